@@ -292,6 +292,14 @@ class Lab:
             hosts_on.power_off(self._record, self._paths, host)  # what an unclean end may have left
             entry.init = hosts_on.power_on(self._record, self._paths, host)
 
+    def reboot(self, host: str) -> None:
+        """Power off and on again; a host that is off stays off."""
+        with self._changing():
+            entry = self._host(host)
+            if entry.init is not None:
+                hosts_on.power_off(self._record, self._paths, host)
+                entry.init = hosts_on.power_on(self._record, self._paths, host)
+
     def restart_daemon(self, host: str, program: str = "fairwayd", number: signal.Signals = signal.SIGKILL) -> int:
         """`kill -9` of the host's fairwayd (or containerd) alone; its first process starts it again.
 

@@ -180,6 +180,14 @@ def start(arguments: argparse.Namespace) -> int:
     return 0
 
 
+def reboot(arguments: argparse.Namespace) -> int:
+    lab = Lab.open(arguments.name)
+    for host in arguments.hosts:
+        lab.reboot(host)
+        print(f"{host} was rebooted")
+    return 0
+
+
 def restart_daemon(arguments: argparse.Namespace) -> int:
     lab = Lab.open(arguments.name)
     for host in arguments.hosts:

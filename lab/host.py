@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 from lab import cgroups, neighbours, switch
-from lab.host_init import SETUP_FILE, DaemonSetup, HostSetup
+from lab.host_init import LAB_PROGRAMS, SETUP_FILE, DaemonSetup, HostSetup
 from lab.layout import LabError, LabPaths
 from lab.processes import ProcessMark, alive, kill_and_wait, mark, namespace_pids
 from lab.record import HostRecord, LabRecord
@@ -144,6 +144,7 @@ def _setup(record: LabRecord, paths: LabPaths, host: str) -> HostSetup:
         process_file=str(state / "processes.json"),
         tree=record.tree,
         commands=neighbours.commands(record.beside),
+        on_reboot=[sys.executable, "-m", "lab.main", "reboot", "--name", record.name, host],
     )
 
 
@@ -167,7 +168,7 @@ def _programs(record: LabRecord) -> str:
 def _environment(record: LabRecord) -> dict[str, str]:
     """A service's environment, not that of the person who typed the command."""
     kept = {name: os.environ[name] for name in ("LANG", "LC_ALL") if name in os.environ}
-    path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+    path = f"{LAB_PROGRAMS}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     if not record.bare:
         path = f"{_programs(record)}:{path}"
     return {**kept, "PATH": path, "HOME": "/root", "PYTHONUNBUFFERED": "1"}

@@ -15,6 +15,7 @@ import dataclasses
 import json
 import os
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -35,10 +36,12 @@ LOG_BYTES_MAX = 64 << 20
 LOG_CHECK_SECONDS = 10.0
 NOTIFY_SOCKET = "/run/.notify"
 SETUP_FILE = "setup.json"  # beside the process file
+LAB_PROGRAMS = "/run/.lab-bin"  # first on a host's PATH
 _NEW = (
     system_calls.NEW_MOUNT | system_calls.NEW_UTS | system_calls.NEW_IPC | system_calls.NEW_PID | system_calls.NEW_NET
 )
 _OVERLAID = ("/etc", "/var/lib", "/var/log")  # writes there stay in memory and end with the host
+_EMPTIED = ("/boot", "/var/lib/apt/lists")  # the machine's own updates are not those of its hosts
 
 
 @dataclass(frozen=True)
@@ -64,6 +67,7 @@ class HostSetup:
     process_file: str  # on the machine: daemon name -> process id inside
     tree: str = ""  # folder on the machine with the host's system; empty: the machine's own
     commands: list[list[str]] = field(default_factory=list)  # run at each start of the host, before its daemons
+    on_reboot: list[str] = field(default_factory=list)  # run on the machine when the host asks for a reboot
 
     def to_json(self) -> str:
         return json.dumps(dataclasses.asdict(self), indent=2)
@@ -90,6 +94,7 @@ class _Daemon:
 
 def main() -> None:
     setup = HostSetup.from_json(Path(sys.argv[1]).read_text())
+    reboot = _await_reboot(setup.on_reboot)
     cgroups.join(setup.cgroup_parent, os.getpid())
     system_calls.unshare(_NEW)
     standing, stands = os.pipe()
@@ -105,12 +110,33 @@ def main() -> None:
         # From here on errors are read in the host's own log.
         _log_to(Path(setup.process_file).with_name("init.log"))
     _mount_all(setup)
+    _offer_reboot(reboot)
     socket.sethostname(setup.hostname)
     os.write(stands, b".")
     os.close(stands)
     if not sys.stdin.readline():
         return  # whoever started us has gone: so do we, and with us the namespaces
     _serve(setup)
+
+
+def _await_reboot(command: list[str]) -> int:
+    """Leaves a shell outside the host, which runs `command` when a line is written to the descriptor that is returned.
+    Else it ends with the host."""
+    reading, writing = os.pipe()
+    streams = [(os.POSIX_SPAWN_DUP2, reading, 0), (os.POSIX_SPAWN_DUP2, 2, 1)]
+    argv = ["sh", "-c", 'read -r _ && exec "$@"', "sh", *command]
+    os.posix_spawn("/bin/sh", argv, os.environ, file_actions=streams, setsid=True)
+    os.close(reading)
+    return writing
+
+
+def _offer_reboot(descriptor: int) -> None:
+    """`reboot` on the host restarts the host alone."""
+    program = Path(LAB_PROGRAMS, "reboot")
+    program.parent.mkdir()
+    program.write_text("#!/bin/sh\nkill -USR1 1\n")
+    program.chmod(0o755)
+    signal.signal(signal.SIGUSR1, lambda *_: os.write(descriptor, b"\n"))
 
 
 def _log_to(path: Path) -> None:
@@ -158,6 +184,8 @@ def _mount_layers() -> None:
             (layers / folder).mkdir(parents=True)
         options = f"lowerdir={lower},upperdir={layers}/upper,workdir={layers}/work"
         system_calls.mount("overlay", lower, "overlay", 0, options)
+    for folder in filter(os.path.isdir, _EMPTIED):
+        system_calls.mount("tmpfs", folder, "tmpfs", 0, "mode=755")
 
 
 def _mount_tree(setup: HostSetup) -> str:

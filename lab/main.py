@@ -77,6 +77,7 @@ def build_parser() -> argparse.ArgumentParser:
     for name, text, action in (
         ("kill", "power cut: everything on the host ends at once", commands.kill),
         ("start", "power for a host that is off", commands.start),
+        ("reboot", "power off and on again, as `reboot` on the host does", commands.reboot),
         ("restart-daemon", "kill -9 of fairwayd alone; it is started again", commands.restart_daemon),
     ):
         verb(name, text, action).add_argument("hosts", nargs="+", metavar="HOST")
