@@ -27,7 +27,7 @@ EXIT_CODES_HELP = """exit status:
   6    doctor, check: errors; net trace: a hop failed; net policy test: denied
   7    deploy, service: new tasks failed and the rollout stopped; deploy, trigger: the job failed
   8    deploy, service: new tasks failed and the service was rolled back
-  9    deploy, service: the rollout is paused or waits for promotion
+  9    deploy, service: the rollout is paused or waits for promotion; maintenance: the run is paused
   10   deploy, down: the app was deployed from another project; nothing was changed
   11   deploy: the app or a service was removed during the deploy
   12   deploy: another deploy changed the app at the same time

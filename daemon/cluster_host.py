@@ -57,6 +57,8 @@ from daemon.joining.join_registration import Registration
 from daemon.joining.join_server import JoinServer, LeaderPlace
 from daemon.known_peers import believe_session, keep_peers_known
 from daemon.leader.leadership import Leadership
+from daemon.maintenance.leading import Maintainer
+from daemon.maintenance.on_host import HostMaintenance
 from daemon.pulling.blob_sending import BlobSending
 from daemon.pulling.pulls import ImagePulls
 from daemon.pulling.wanted_pulls import WantedPulls
@@ -158,6 +160,8 @@ class ClusterHost:
             nursery.start_soon(parts.agent.run, host)
             if parts.host_services.debugging is not None:
                 nursery.start_soon(parts.host_services.debugging.run)
+            if parts.host_services.maintenance is not None:
+                nursery.start_soon(parts.host_services.maintenance.run)
             devices = DeviceAgent(runtime.cdi, config.resources.shared_devices, reports)
             await devices.look()  # before the host is described: it would be one without devices for a while
             nursery.start_soon(devices.run)
@@ -204,17 +208,15 @@ class ClusterHost:
                         break
                 await member.propose(first, FIRST_LEADERSHIP_S_MAX)
         leadership = Leadership(member, identity.node_id, config.timing, config.garbage.image_keep_days)
+        context = VoterContext(config, identity, member, leadership, peers, partial(self._leader_of, member))
+        leadership.maintenance = Maintainer(context).loops()
         nursery.start_soon(leadership.run)
         if first is not None:  # hosts that join at once find a leader in office
             with trio.fail_after(FIRST_LEADERSHIP_S_MAX):
                 while leadership.current is None:
                     await leadership.wait_changed()
         nursery.start_soon(keep_peers_known, member)
-
-        def leader() -> Leader | None:
-            return self._leader_of(member)
-
-        return VoterContext(config, identity, member, leadership, peers, leader)
+        return context
 
     def _leader_of(self, member: Member) -> Leader | None:
         status = member.status()
@@ -358,6 +360,7 @@ class ClusterHost:
                 debugging=DebugContainers(runtime, images, view, task_folders(config)),
                 volume_imports=VolumeImports(volumes, view),
                 volumes=volumes,
+                maintenance=HostMaintenance(config, subject, reports),
             ),
             backups=backups,
             file_archives=archives,

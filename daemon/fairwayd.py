@@ -21,6 +21,7 @@ from daemon.api.control.encryption import ControlEncryption
 from daemon.api.control.garbage import ControlGarbage
 from daemon.api.control.images import ControlImages
 from daemon.api.control.jobs import ControlJobs
+from daemon.api.control.maintenance import ControlMaintenance
 from daemon.api.control.objects import ControlObjects
 from daemon.api.control.permissions import ControlPermissions
 from daemon.api.control.policies import ControlPolicies
@@ -289,6 +290,7 @@ class Fairwayd:
             ControlRegistries(parts.voter, parts.pulls),
             ControlGarbage(parts.voter),
             ControlVolumeData(parts.voter),
+            ControlMaintenance(parts.voter),
         ):
             function: Callable[..., Any] | None = getattr(part, name, None)
             if function is not None:

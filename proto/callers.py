@@ -53,7 +53,7 @@ METHODS: dict[str, dict[str, Rule]] = {
             GetCluster ListNodes ListTokens PlanApp CheckShipped ListApps ListServices ListTasks Why WatchTasks Logs
             Inspect ReadUsage ListProcesses ListImages InspectImage ReadSpace ListRegistries ListEvents RaftStatus
             Doctor TracePath ReadMetrics GetEncryption ListPolicies TestPolicy ListFiles ListQuotas ListPermissions
-            CopyFrom CreateBackup
+            CopyFrom CreateBackup ReadMaintenanceLog
             """,
             changes=False,
         ),
@@ -65,6 +65,7 @@ METHODS: dict[str, dict[str, Rule]] = {
             ImportVolume LoadImage RemoveImage PullImage TagImage PruneImages CollectGarbage UpdateRegistry
             RemoveRegistry TransferLeadership UpdateEncryption ApplyPolicies RemovePolicy CreateFile
             RemoveFile CreateObject RemoveObject SetQuota RemoveQuota Allow Disallow Rebalance
+            StartMaintenance SteerMaintenance SetSchedule RemoveSchedule
             """,
         ),
     },
@@ -75,6 +76,7 @@ METHODS: dict[str, dict[str, Rule]] = {
             """
             LeaderMoved ReadRaft Examine ObservePath ReadPolicyCounts ReadMetrics ReadSpace CollectGarbage
             ReadLog Exec StopTask SignalTask ReadUsage ListProcesses CopyFrom CopyTo Forward ImportVolume CompareVolume
+            RunProgram ReadMaintenanceLog VerifyHost
             """,
         ),
     },

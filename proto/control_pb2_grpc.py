@@ -12,6 +12,7 @@ from proto import garbage_pb2 as proto_dot_garbage__pb2
 from proto import hands_pb2 as proto_dot_hands__pb2
 from proto import host_pb2 as proto_dot_host__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
+from proto import maintenance_pb2 as proto_dot_maintenance__pb2
 from proto import objects_pb2 as proto_dot_objects__pb2
 from proto import permissions_pb2 as proto_dot_permissions__pb2
 from proto import policy_api_pb2 as proto_dot_policy__api__pb2
@@ -921,6 +922,31 @@ class ControlStub:
                 request_serializer=proto_dot_budgets__api__pb2.RebalanceRequest.SerializeToString,
                 response_deserializer=proto_dot_budgets__api__pb2.RebalanceReply.FromString,
                 _registered_method=True)
+        self.StartMaintenance = channel.unary_unary(
+                '/fairway.v1.Control/StartMaintenance',
+                request_serializer=proto_dot_maintenance__pb2.StartMaintenanceRequest.SerializeToString,
+                response_deserializer=proto_dot_maintenance__pb2.StartMaintenanceReply.FromString,
+                _registered_method=True)
+        self.SteerMaintenance = channel.unary_unary(
+                '/fairway.v1.Control/SteerMaintenance',
+                request_serializer=proto_dot_maintenance__pb2.SteerMaintenanceRequest.SerializeToString,
+                response_deserializer=proto_dot_maintenance__pb2.SteerMaintenanceReply.FromString,
+                _registered_method=True)
+        self.ReadMaintenanceLog = channel.unary_unary(
+                '/fairway.v1.Control/ReadMaintenanceLog',
+                request_serializer=proto_dot_maintenance__pb2.ReadMaintenanceLogRequest.SerializeToString,
+                response_deserializer=proto_dot_maintenance__pb2.ReadMaintenanceLogReply.FromString,
+                _registered_method=True)
+        self.SetSchedule = channel.unary_unary(
+                '/fairway.v1.Control/SetSchedule',
+                request_serializer=proto_dot_maintenance__pb2.SetScheduleRequest.SerializeToString,
+                response_deserializer=proto_dot_maintenance__pb2.SetScheduleReply.FromString,
+                _registered_method=True)
+        self.RemoveSchedule = channel.unary_unary(
+                '/fairway.v1.Control/RemoveSchedule',
+                request_serializer=proto_dot_maintenance__pb2.RemoveScheduleRequest.SerializeToString,
+                response_deserializer=proto_dot_maintenance__pb2.RemoveScheduleReply.FromString,
+                _registered_method=True)
 
 
 class ControlServicer:
@@ -1384,6 +1410,37 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def StartMaintenance(self, request, context):
+        """Rolling maintenance of hosts. Inspect lists runs and schedules.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SteerMaintenance(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadMaintenanceLog(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetSchedule(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveSchedule(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ControlServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -1746,6 +1803,31 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.Rebalance,
                     request_deserializer=proto_dot_budgets__api__pb2.RebalanceRequest.FromString,
                     response_serializer=proto_dot_budgets__api__pb2.RebalanceReply.SerializeToString,
+            ),
+            'StartMaintenance': grpc.unary_unary_rpc_method_handler(
+                    servicer.StartMaintenance,
+                    request_deserializer=proto_dot_maintenance__pb2.StartMaintenanceRequest.FromString,
+                    response_serializer=proto_dot_maintenance__pb2.StartMaintenanceReply.SerializeToString,
+            ),
+            'SteerMaintenance': grpc.unary_unary_rpc_method_handler(
+                    servicer.SteerMaintenance,
+                    request_deserializer=proto_dot_maintenance__pb2.SteerMaintenanceRequest.FromString,
+                    response_serializer=proto_dot_maintenance__pb2.SteerMaintenanceReply.SerializeToString,
+            ),
+            'ReadMaintenanceLog': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadMaintenanceLog,
+                    request_deserializer=proto_dot_maintenance__pb2.ReadMaintenanceLogRequest.FromString,
+                    response_serializer=proto_dot_maintenance__pb2.ReadMaintenanceLogReply.SerializeToString,
+            ),
+            'SetSchedule': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetSchedule,
+                    request_deserializer=proto_dot_maintenance__pb2.SetScheduleRequest.FromString,
+                    response_serializer=proto_dot_maintenance__pb2.SetScheduleReply.SerializeToString,
+            ),
+            'RemoveSchedule': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveSchedule,
+                    request_deserializer=proto_dot_maintenance__pb2.RemoveScheduleRequest.FromString,
+                    response_serializer=proto_dot_maintenance__pb2.RemoveScheduleReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -3692,6 +3774,141 @@ class Control:
             '/fairway.v1.Control/Rebalance',
             proto_dot_budgets__api__pb2.RebalanceRequest.SerializeToString,
             proto_dot_budgets__api__pb2.RebalanceReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StartMaintenance(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/StartMaintenance',
+            proto_dot_maintenance__pb2.StartMaintenanceRequest.SerializeToString,
+            proto_dot_maintenance__pb2.StartMaintenanceReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SteerMaintenance(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/SteerMaintenance',
+            proto_dot_maintenance__pb2.SteerMaintenanceRequest.SerializeToString,
+            proto_dot_maintenance__pb2.SteerMaintenanceReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadMaintenanceLog(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ReadMaintenanceLog',
+            proto_dot_maintenance__pb2.ReadMaintenanceLogRequest.SerializeToString,
+            proto_dot_maintenance__pb2.ReadMaintenanceLogReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetSchedule(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/SetSchedule',
+            proto_dot_maintenance__pb2.SetScheduleRequest.SerializeToString,
+            proto_dot_maintenance__pb2.SetScheduleReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveSchedule(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RemoveSchedule',
+            proto_dot_maintenance__pb2.RemoveScheduleRequest.SerializeToString,
+            proto_dot_maintenance__pb2.RemoveScheduleReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -16,6 +16,7 @@ from proto import garbage_pb2 as _garbage_pb2
 from proto import hands_pb2 as _hands_pb2
 from proto import host_pb2 as _host_pb2
 from proto import leaving_pb2 as _leaving_pb2
+from proto import maintenance_pb2 as _maintenance_pb2
 from proto import objects_pb2 as _objects_pb2
 from proto import permissions_pb2 as _permissions_pb2
 from proto import policy_api_pb2 as _policy_api_pb2
@@ -408,6 +409,12 @@ class ControlStub:
     Disallow: _grpc.UnaryUnaryMultiCallable[_permissions_pb2.DisallowRequest, _permissions_pb2.DisallowReply]
     Rebalance: _grpc.UnaryUnaryMultiCallable[_budgets_api_pb2.RebalanceRequest, _budgets_api_pb2.RebalanceReply]
     """Moves tasks from fuller hosts to emptier ones, or says which it would move."""
+    StartMaintenance: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.StartMaintenanceRequest, _maintenance_pb2.StartMaintenanceReply]
+    """Rolling maintenance of hosts. Inspect lists runs and schedules."""
+    SteerMaintenance: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.SteerMaintenanceRequest, _maintenance_pb2.SteerMaintenanceReply]
+    ReadMaintenanceLog: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.ReadMaintenanceLogRequest, _maintenance_pb2.ReadMaintenanceLogReply]
+    SetSchedule: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.SetScheduleRequest, _maintenance_pb2.SetScheduleReply]
+    RemoveSchedule: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.RemoveScheduleRequest, _maintenance_pb2.RemoveScheduleReply]
 
 @_typing.type_check_only
 class ControlAsyncStub(ControlStub):
@@ -511,6 +518,12 @@ class ControlAsyncStub(ControlStub):
     Disallow: _aio.UnaryUnaryMultiCallable[_permissions_pb2.DisallowRequest, _permissions_pb2.DisallowReply]  # type: ignore[assignment]
     Rebalance: _aio.UnaryUnaryMultiCallable[_budgets_api_pb2.RebalanceRequest, _budgets_api_pb2.RebalanceReply]  # type: ignore[assignment]
     """Moves tasks from fuller hosts to emptier ones, or says which it would move."""
+    StartMaintenance: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.StartMaintenanceRequest, _maintenance_pb2.StartMaintenanceReply]  # type: ignore[assignment]
+    """Rolling maintenance of hosts. Inspect lists runs and schedules."""
+    SteerMaintenance: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.SteerMaintenanceRequest, _maintenance_pb2.SteerMaintenanceReply]  # type: ignore[assignment]
+    ReadMaintenanceLog: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.ReadMaintenanceLogRequest, _maintenance_pb2.ReadMaintenanceLogReply]  # type: ignore[assignment]
+    SetSchedule: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.SetScheduleRequest, _maintenance_pb2.SetScheduleReply]  # type: ignore[assignment]
+    RemoveSchedule: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.RemoveScheduleRequest, _maintenance_pb2.RemoveScheduleReply]  # type: ignore[assignment]
 
 class ControlServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -1043,5 +1056,41 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_budgets_api_pb2.RebalanceReply, _abc.Awaitable[_budgets_api_pb2.RebalanceReply]]:
         """Moves tasks from fuller hosts to emptier ones, or says which it would move."""
+
+    @_abc_1.abstractmethod
+    def StartMaintenance(
+        self,
+        request: _maintenance_pb2.StartMaintenanceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_maintenance_pb2.StartMaintenanceReply, _abc.Awaitable[_maintenance_pb2.StartMaintenanceReply]]:
+        """Rolling maintenance of hosts. Inspect lists runs and schedules."""
+
+    @_abc_1.abstractmethod
+    def SteerMaintenance(
+        self,
+        request: _maintenance_pb2.SteerMaintenanceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_maintenance_pb2.SteerMaintenanceReply, _abc.Awaitable[_maintenance_pb2.SteerMaintenanceReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ReadMaintenanceLog(
+        self,
+        request: _maintenance_pb2.ReadMaintenanceLogRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_maintenance_pb2.ReadMaintenanceLogReply, _abc.Awaitable[_maintenance_pb2.ReadMaintenanceLogReply]]: ...
+
+    @_abc_1.abstractmethod
+    def SetSchedule(
+        self,
+        request: _maintenance_pb2.SetScheduleRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_maintenance_pb2.SetScheduleReply, _abc.Awaitable[_maintenance_pb2.SetScheduleReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveSchedule(
+        self,
+        request: _maintenance_pb2.RemoveScheduleRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_maintenance_pb2.RemoveScheduleReply, _abc.Awaitable[_maintenance_pb2.RemoveScheduleReply]]: ...
 
 def add_ControlServicer_to_server(servicer: ControlServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

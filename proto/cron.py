@@ -127,10 +127,6 @@ def parse(text: str, zone: str = "") -> Cron:
     if len(words) != len(_FIELDS):
         raise CronError(f"{text!r} has {len(words)} fields and not five, like '0 3 * * *' (every day at 3:00)")
     sets = [_values(word, *field) for word, field in zip(words, _FIELDS, strict=True)]
-    try:
-        known = ZoneInfo(zone or "UTC")
-    except (KeyError, OSError, ValueError) as error:  # ZoneInfoNotFoundError is a KeyError
-        raise CronError(f"{zone!r} is not a time zone that this host knows, like Europe/Berlin") from error
     return Cron(
         tuple(sorted(sets[0])),
         tuple(sorted(sets[1])),
@@ -139,8 +135,16 @@ def parse(text: str, zone: str = "") -> Cron:
         frozenset(day % 7 for day in sets[4]),
         either_day=not words[2].startswith("*") and not words[4].startswith("*"),
         by_time=words[1].startswith("*"),
-        zone=known,
+        zone=parse_zone(zone),
     )
+
+
+def parse_zone(name: str) -> ZoneInfo:
+    """An IANA name; empty: UTC. Raises CronError."""
+    try:
+        return ZoneInfo(name or "UTC")
+    except (KeyError, OSError, ValueError) as error:  # ZoneInfoNotFoundError is a KeyError
+        raise CronError(f"{name!r} is not a time zone that this host knows, like Europe/Berlin") from error
 
 
 def _values(word: str, name: str, low: int, high: int, names: dict[str, int]) -> frozenset[int]:

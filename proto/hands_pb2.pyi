@@ -10,6 +10,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from proto import files_pb2 as _files_pb2
+from proto import maintenance_pb2 as _maintenance_pb2
 from proto import nodes_pb2 as _nodes_pb2
 from proto import objects_pb2 as _objects_pb2
 from proto import policies_pb2 as _policies_pb2
@@ -219,6 +220,8 @@ class InspectReply(_message.Message):
     CLUSTERS_FIELD_NUMBER: _builtins.int
     REGISTRIES_FIELD_NUMBER: _builtins.int
     WEBHOOKS_FIELD_NUMBER: _builtins.int
+    MAINTENANCES_FIELD_NUMBER: _builtins.int
+    SCHEDULES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def apps(self) -> _containers.RepeatedCompositeFieldContainer[_objects_pb2.App]: ...
     @_builtins.property
@@ -243,6 +246,10 @@ class InspectReply(_message.Message):
     def registries(self) -> _containers.RepeatedCompositeFieldContainer[_registries_pb2.Registry]: ...
     @_builtins.property
     def webhooks(self) -> _containers.RepeatedCompositeFieldContainer[_webhooks_pb2.Webhook]: ...
+    @_builtins.property
+    def maintenances(self) -> _containers.RepeatedCompositeFieldContainer[_maintenance_pb2.Maintenance]: ...
+    @_builtins.property
+    def schedules(self) -> _containers.RepeatedCompositeFieldContainer[_maintenance_pb2.MaintenanceSchedule]: ...
     def __init__(
         self,
         *,
@@ -258,10 +265,12 @@ class InspectReply(_message.Message):
         clusters: _abc.Iterable[_nodes_pb2.Cluster] | None = ...,
         registries: _abc.Iterable[_registries_pb2.Registry] | None = ...,
         webhooks: _abc.Iterable[_webhooks_pb2.Webhook] | None = ...,
+        maintenances: _abc.Iterable[_maintenance_pb2.Maintenance] | None = ...,
+        schedules: _abc.Iterable[_maintenance_pb2.MaintenanceSchedule] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["apps", b"apps", "clusters", b"clusters", "files", b"files", "images", b"images", "networks", b"networks", "nodes", b"nodes", "policies", b"policies", "registries", b"registries", "services", b"services", "tasks", b"tasks", "volumes", b"volumes", "webhooks", b"webhooks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["apps", b"apps", "clusters", b"clusters", "files", b"files", "images", b"images", "maintenances", b"maintenances", "networks", b"networks", "nodes", b"nodes", "policies", b"policies", "registries", b"registries", "schedules", b"schedules", "services", b"services", "tasks", b"tasks", "volumes", b"volumes", "webhooks", b"webhooks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

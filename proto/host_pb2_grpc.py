@@ -8,6 +8,7 @@ from proto import garbage_pb2 as proto_dot_garbage__pb2
 from proto import hands_pb2 as proto_dot_hands__pb2
 from proto import host_pb2 as proto_dot_host__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
+from proto import maintenance_pb2 as proto_dot_maintenance__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
 from proto import volume_data_pb2 as proto_dot_volume__data__pb2
 
@@ -169,6 +170,21 @@ class HostStub:
                 '/fairway.v1.Host/CompareVolume',
                 request_serializer=proto_dot_shipped__pb2.CompareVolumeRequest.SerializeToString,
                 response_deserializer=proto_dot_shipped__pb2.VolumeDifferences.FromString,
+                _registered_method=True)
+        self.RunProgram = channel.unary_unary(
+                '/fairway.v1.Host/RunProgram',
+                request_serializer=proto_dot_maintenance__pb2.RunProgramRequest.SerializeToString,
+                response_deserializer=proto_dot_maintenance__pb2.ProgramStatus.FromString,
+                _registered_method=True)
+        self.ReadMaintenanceLog = channel.unary_unary(
+                '/fairway.v1.Host/ReadMaintenanceLog',
+                request_serializer=proto_dot_maintenance__pb2.ReadMaintenanceLogRequest.SerializeToString,
+                response_deserializer=proto_dot_maintenance__pb2.ReadMaintenanceLogReply.FromString,
+                _registered_method=True)
+        self.VerifyHost = channel.unary_unary(
+                '/fairway.v1.Host/VerifyHost',
+                request_serializer=proto_dot_maintenance__pb2.VerifyHostRequest.SerializeToString,
+                response_deserializer=proto_dot_maintenance__pb2.VerifyHostReply.FromString,
                 _registered_method=True)
 
 
@@ -351,6 +367,25 @@ class HostServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RunProgram(self, request, context):
+        """Maintenance of the callee: a program as root, its output, and whether the host works afterwards.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadMaintenanceLog(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def VerifyHost(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_HostServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -483,6 +518,21 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.CompareVolume,
                     request_deserializer=proto_dot_shipped__pb2.CompareVolumeRequest.FromString,
                     response_serializer=proto_dot_shipped__pb2.VolumeDifferences.SerializeToString,
+            ),
+            'RunProgram': grpc.unary_unary_rpc_method_handler(
+                    servicer.RunProgram,
+                    request_deserializer=proto_dot_maintenance__pb2.RunProgramRequest.FromString,
+                    response_serializer=proto_dot_maintenance__pb2.ProgramStatus.SerializeToString,
+            ),
+            'ReadMaintenanceLog': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadMaintenanceLog,
+                    request_deserializer=proto_dot_maintenance__pb2.ReadMaintenanceLogRequest.FromString,
+                    response_serializer=proto_dot_maintenance__pb2.ReadMaintenanceLogReply.SerializeToString,
+            ),
+            'VerifyHost': grpc.unary_unary_rpc_method_handler(
+                    servicer.VerifyHost,
+                    request_deserializer=proto_dot_maintenance__pb2.VerifyHostRequest.FromString,
+                    response_serializer=proto_dot_maintenance__pb2.VerifyHostReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1187,6 +1237,87 @@ class Host:
             '/fairway.v1.Host/CompareVolume',
             proto_dot_shipped__pb2.CompareVolumeRequest.SerializeToString,
             proto_dot_shipped__pb2.VolumeDifferences.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RunProgram(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/RunProgram',
+            proto_dot_maintenance__pb2.RunProgramRequest.SerializeToString,
+            proto_dot_maintenance__pb2.ProgramStatus.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadMaintenanceLog(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/ReadMaintenanceLog',
+            proto_dot_maintenance__pb2.ReadMaintenanceLogRequest.SerializeToString,
+            proto_dot_maintenance__pb2.ReadMaintenanceLogReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def VerifyHost(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/VerifyHost',
+            proto_dot_maintenance__pb2.VerifyHostRequest.SerializeToString,
+            proto_dot_maintenance__pb2.VerifyHostReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -12,6 +12,7 @@ from proto import garbage_pb2 as _garbage_pb2
 from proto import hands_pb2 as _hands_pb2
 from proto import host_pb2 as _host_pb2
 from proto import leaving_pb2 as _leaving_pb2
+from proto import maintenance_pb2 as _maintenance_pb2
 from proto import shipped_pb2 as _shipped_pb2
 from proto import volume_data_pb2 as _volume_data_pb2
 from proto.garbage_pb2 import CollectGarbageReply as CollectGarbageReply
@@ -125,6 +126,10 @@ class HostStub:
     """Secrets and configs of a task of the caller's own, in the clear. Answered by voters."""
     CompareVolume: _grpc.UnaryUnaryMultiCallable[_shipped_pb2.CompareVolumeRequest, _shipped_pb2.VolumeDifferences]
     """What newer files of its project would do to a volume on the callee."""
+    RunProgram: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.RunProgramRequest, _maintenance_pb2.ProgramStatus]
+    """Maintenance of the callee: a program as root, its output, and whether the host works afterwards."""
+    ReadMaintenanceLog: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.ReadMaintenanceLogRequest, _maintenance_pb2.ReadMaintenanceLogReply]
+    VerifyHost: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.VerifyHostRequest, _maintenance_pb2.VerifyHostReply]
 
 @_typing.type_check_only
 class HostAsyncStub(HostStub):
@@ -176,6 +181,10 @@ class HostAsyncStub(HostStub):
     """Secrets and configs of a task of the caller's own, in the clear. Answered by voters."""
     CompareVolume: _aio.UnaryUnaryMultiCallable[_shipped_pb2.CompareVolumeRequest, _shipped_pb2.VolumeDifferences]  # type: ignore[assignment]
     """What newer files of its project would do to a volume on the callee."""
+    RunProgram: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.RunProgramRequest, _maintenance_pb2.ProgramStatus]  # type: ignore[assignment]
+    """Maintenance of the callee: a program as root, its output, and whether the host works afterwards."""
+    ReadMaintenanceLog: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.ReadMaintenanceLogRequest, _maintenance_pb2.ReadMaintenanceLogReply]  # type: ignore[assignment]
+    VerifyHost: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.VerifyHostRequest, _maintenance_pb2.VerifyHostReply]  # type: ignore[assignment]
 
 class HostServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -380,5 +389,27 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_shipped_pb2.VolumeDifferences, _abc.Awaitable[_shipped_pb2.VolumeDifferences]]:
         """What newer files of its project would do to a volume on the callee."""
+
+    @_abc_1.abstractmethod
+    def RunProgram(
+        self,
+        request: _maintenance_pb2.RunProgramRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_maintenance_pb2.ProgramStatus, _abc.Awaitable[_maintenance_pb2.ProgramStatus]]:
+        """Maintenance of the callee: a program as root, its output, and whether the host works afterwards."""
+
+    @_abc_1.abstractmethod
+    def ReadMaintenanceLog(
+        self,
+        request: _maintenance_pb2.ReadMaintenanceLogRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_maintenance_pb2.ReadMaintenanceLogReply, _abc.Awaitable[_maintenance_pb2.ReadMaintenanceLogReply]]: ...
+
+    @_abc_1.abstractmethod
+    def VerifyHost(
+        self,
+        request: _maintenance_pb2.VerifyHostRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_maintenance_pb2.VerifyHostReply, _abc.Awaitable[_maintenance_pb2.VerifyHostReply]]: ...
 
 def add_HostServicer_to_server(servicer: HostServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -440,6 +440,7 @@ class Node(_message.Message):
     CONDITIONS_FIELD_NUMBER: _builtins.int
     AWAITED_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     MISSED_FIELD_NUMBER: _builtins.int
+    CORDONS_FIELD_NUMBER: _builtins.int
     role: Global___NodeRole.ValueType
     availability: Global___Availability.ValueType
     address: _builtins.str
@@ -477,6 +478,10 @@ class Node(_message.Message):
     def conditions(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeCondition]:
         """what is wrong there, as the host reports it; at most 32"""
 
+    @_builtins.property
+    def cordons(self) -> _containers.RepeatedCompositeFieldContainer[Global___Cordon]:
+        """who has set its availability, which is that of the strictest"""
+
     def __init__(
         self,
         *,
@@ -498,14 +503,56 @@ class Node(_message.Message):
         conditions: _abc.Iterable[Global___NodeCondition] | None = ...,
         awaited_until_unix_ms: _builtins.int = ...,
         missed: _builtins.bool = ...,
+        cordons: _abc.Iterable[Global___Cordon] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "meta", b"meta", "network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "conditions", b"conditions", "description", b"description", "join_port", b"join_port", "meta", b"meta", "missed", b"missed", "network", b"network", "public_key_sha256", b"public_key_sha256", "raft_port", b"raft_port", "role", b"role", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "join_port", b"join_port", "meta", b"meta", "missed", b"missed", "network", b"network", "public_key_sha256", b"public_key_sha256", "raft_port", b"raft_port", "role", b"role", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Node: _TypeAlias = Node  # noqa: Y015
+
+@_typing.final
+class Cordon(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HOLDER_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    AVAILABILITY_FIELD_NUMBER: _builtins.int
+    SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
+    TEMPORARY_FIELD_NUMBER: _builtins.int
+    ALLOW_DOWNTIME_FIELD_NUMBER: _builtins.int
+    holder: _builtins.str
+    """who may remove it: the id of a maintenance run; empty: any operator"""
+    owner: _builtins.str
+    """who set it, in words"""
+    reason: _builtins.str
+    availability: Global___Availability.ValueType
+    since_unix_ms: _builtins.int
+    temporary: _builtins.bool
+    """the host comes back: tasks wait for their bind mounts and anonymous volumes too"""
+    allow_downtime: _builtins.bool
+    """tasks that fit on no other host stop, as far as their budgets allow"""
+    def __init__(
+        self,
+        *,
+        holder: _builtins.str = ...,
+        owner: _builtins.str = ...,
+        reason: _builtins.str = ...,
+        availability: Global___Availability.ValueType = ...,
+        since_unix_ms: _builtins.int = ...,
+        temporary: _builtins.bool = ...,
+        allow_downtime: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_downtime", b"allow_downtime", "availability", b"availability", "holder", b"holder", "owner", b"owner", "reason", b"reason", "since_unix_ms", b"since_unix_ms", "temporary", b"temporary"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Cordon: _TypeAlias = Cordon  # noqa: Y015
 
 @_typing.final
 class NodeCondition(_message.Message):

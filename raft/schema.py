@@ -15,6 +15,7 @@ from typing import Any, TypeVar, cast
 from google.protobuf.message import Message
 
 from proto import objects_pb2 as objects
+from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
 from proto.webhooks_pb2 import Webhook
 from raft.features import COMPOSE_LEVEL, WORKLOADS_LEVEL
 
@@ -166,6 +167,15 @@ KINDS: tuple[Kind, ...] = (
         unique={"name": _name},
         level=COMPOSE_LEVEL,
         secret=("sealed_url", "sealed_secret"),
+        told=(CREATED, REMOVED),
+    ),
+    Kind(Maintenance, "maintenances", unique={"name": _name}, level=COMPOSE_LEVEL, secret=("sealed_script",)),
+    Kind(
+        MaintenanceSchedule,
+        "schedules",
+        unique={"name": _name},
+        level=COMPOSE_LEVEL,
+        secret=("sealed_script",),
         told=(CREATED, REMOVED),
     ),
     Kind(

@@ -8,10 +8,11 @@ does not have equals nothing, so `!=` holds for it. All constraints of a service
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from proto import objects_pb2 as objects
+from spec.kinds import read_by
 
 LABEL_PREFIX = "node.labels."
 KEYS = ("node.id", "node.hostname", "node.role", "node.platform.os", "node.platform.arch")
@@ -115,19 +116,5 @@ def _refused(text: str, why: str) -> ValueError:
     return ValueError(f"{text!r} is not a constraint: {why} (example: node.labels.disk == ssd)")
 
 
-def constraint_problem(text: str) -> str:
-    """What is wrong with a constraint; empty where nothing is."""
-    return _problem(parse, text)
-
-
-def key_problem(text: str) -> str:
-    """The same of a property of hosts."""
-    return _problem(check_key, text)
-
-
-def _problem(read: Callable[[str], object], text: str) -> str:
-    try:
-        read(text)
-    except ValueError as error:
-        return str(error)
-    return ""
+constraint_problem = read_by(parse)
+key_problem = read_by(check_key)  # of a property of hosts

@@ -20,6 +20,19 @@ Rule = Callable[[Any], str]
 LABEL_CHARACTERS_MAX = 60  # of a value in a plan
 
 
+def read_by(read: Callable[[str], object]) -> Rule:
+    """The rule that `read` takes a text without a ValueError."""
+
+    def problem(text: str) -> str:
+        try:
+            read(text)
+        except ValueError as error:
+            return str(error)
+        return ""
+
+    return problem
+
+
 _KIND_SCHEMA: Schema = {"type": ["string", "number", "boolean", "null"]}
 
 

@@ -14,6 +14,7 @@ class Page(enum.Enum):
     """In a message it is the path: f"see {Page.UPGRADE}"."""
 
     DEVICES = "devices"
+    MAINTENANCE = "maintenance"
     OPERATIONS = "operations"
     TROUBLESHOOTING = "troubleshooting"
     UPGRADE = "upgrade"

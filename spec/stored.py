@@ -47,6 +47,8 @@ STORED = (
         about="manage webhooks that receive events",
         example="team --url https://chat.example.com/hooks/1 --event node --event service.rolled-back",
     ),
+    Stored("maintenance", "maintenances"),
+    Stored("schedule", "schedules", "maintenance schedule ls"),
     Stored("cluster", "clusters", "status"),
 )
 WORDS = {each.word: each for each in STORED}

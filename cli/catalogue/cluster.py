@@ -16,6 +16,8 @@ from cli.catalogue.command import (
     repeated,
 )
 
+_REASON = option("--reason", metavar="TEXT", default="", help="tell other operators why; shown by node ls and show")
+
 CLUSTER: tuple[Command, ...] = (
     Command(
         "status",
@@ -97,8 +99,8 @@ CLUSTER: tuple[Command, ...] = (
         "node cordon",
         "cli.commands.nodes:cordon",
         "Stop scheduling new tasks on a node. Running tasks stay.",
-        ("fairway node cordon host-2",),
-        (NODE, OUTPUT),
+        ("fairway node cordon host-2 --reason 'disk errors'",),
+        (NODE, _REASON, OUTPUT),
         "hosts",
     ),
     Command(
@@ -106,7 +108,7 @@ CLUSTER: tuple[Command, ...] = (
         "cli.commands.nodes:drain",
         "Move all tasks off a node. Each replacement starts before the old task stops.",
         ("fairway node drain host-2", "fairway node drain host-2 --timeout 5m"),
-        (NODE, DETACH, TIMEOUT, OUTPUT),
+        (NODE, _REASON, DETACH, TIMEOUT, OUTPUT),
         "hosts",
     ),
     Command(

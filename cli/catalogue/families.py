@@ -8,6 +8,7 @@ from cli.catalogue.cluster import CLUSTER
 from cli.catalogue.command import Command
 from cli.catalogue.doctor import DOCTOR
 from cli.catalogue.images import IMAGES
+from cli.catalogue.maintenance import MAINTENANCE
 from cli.catalogue.migration import MIGRATION
 from cli.catalogue.objects import OBJECT_FAMILIES, OBJECTS
 from cli.catalogue.permissions import PERMISSIONS
@@ -35,6 +36,8 @@ FAMILIES = {
     "net encryption": "manage the encryption of traffic between hosts",
     "net policy": "manage network policies",
     "node": "manage nodes",
+    "maintenance": "patch and reboot hosts without downtime",
+    "maintenance schedule": "manage maintenance windows",
     "image": "manage images",
     "registry": "manage registries and their credentials",
     "secret": "manage secrets",
@@ -64,5 +67,6 @@ COMMANDS: tuple[Command, ...] = (
     *PERMISSIONS,
     *OBJECTS,
     *CLUSTER,
+    *MAINTENANCE,
     *STATE,
 )

@@ -63,8 +63,9 @@ def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
 
 
 def _troubles(node: objects_pb2.Node) -> str:
-    """What the host says of itself; paths between hosts are for `show` and `doctor`."""
-    return "; ".join(each.kind for each in node.conditions if not each.node_id)
+    """Why it is cordoned, and what it says of itself; paths between hosts are for `show` and `doctor`."""
+    reasons = [each.owner if each.holder else each.reason for each in node.cordons]
+    return "; ".join([*filter(None, reasons), *(each.kind for each in node.conditions if not each.node_id)])
 
 
 def state_words(node: objects_pb2.Node) -> str:
@@ -101,6 +102,10 @@ def show(options: argparse.Namespace) -> int:
         ("Id", node.meta.id),
         ("State", f"{state_words(node)}, for {words.age(node.state_since_unix_ms, now)}"),
         ("Message", node.state_message),
+        *(
+            ("Cordon", f"by {each.owner}, for {words.age(each.since_unix_ms, now)}: {each.reason}".removesuffix(": "))
+            for each in node.cordons
+        ),
         ("Lacks", "; ".join(description.missing_features)),
         ("Role", role_words(view)),
         ("Address", f"{node.address} (API port {node.api_port})"),
@@ -141,7 +146,8 @@ def cordon(options: argparse.Namespace) -> int:
 
 def activate(options: argparse.Namespace) -> int:
     node = _set_availability(options, "activate", objects_pb2.AVAILABILITY_ACTIVE)
-    return _changed(options, node, "accepts tasks again")
+    held = "; ".join(each.owner for each in node.cordons if each.holder)
+    return _changed(options, node, f"stays cordoned for {held}" if held else "accepts tasks again")
 
 
 def drain(options: argparse.Namespace) -> int:
@@ -241,7 +247,9 @@ def _set_availability(
     availability: objects_pb2.Availability.ValueType,
     cluster: Cluster | None = None,
 ) -> objects_pb2.Node:
-    request = control_pb2.UpdateNodeRequest(node=options.node, availability=availability)
+    request = control_pb2.UpdateNodeRequest(
+        node=options.node, availability=availability, reason=getattr(options, "reason", "")
+    )
     return (
         (cluster or connect(options))
         .call(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import Iterable
 from typing import TextIO
 
 from cli.printing import output
@@ -33,6 +34,16 @@ class Live:
         lines = render(progress, size.columns, self._colour)
         if len(lines) > size.lines - 1:  # what has scrolled away cannot be redrawn: show what is not done
             lines = lines[-(size.lines - 1) :]
+        self.draw(lines)
+
+    def print_above(self, lines: Iterable[str]) -> None:
+        """Lines that stay. What was drawn is erased first."""
+        for line in lines:
+            self.draw([])
+            print(line, file=self.stream, flush=True)
+
+    def draw(self, lines: list[str]) -> None:
+        """In place of those drawn last; they must fit the terminal."""
         if lines == self._drawn:
             return
         if self._drawn:

@@ -8,6 +8,7 @@ from daemon.orchestration.services.secrets import kind_word
 from daemon.orchestration.state.services import follows_hosts, is_job
 from daemon.orchestration.state.tasks import ending
 from proto import objects_pb2 as objects
+from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule
 from raft.schema import CREATED, REMOVED, UPDATED, kind_of_table
 from raft.store import Change, ChangeBatch
 from spec.stored import WORD_OF
@@ -43,6 +44,11 @@ def _words(change: Change) -> list[Words]:
             return _service(cast(objects.Service | None, before), cast(objects.Service | None, after))
         case "images":
             return _image(cast(objects.Image | None, before), cast(objects.Image | None, after))
+        case "maintenances" if isinstance(after, Maintenance):
+            return _maintenance(cast(Maintenance | None, before), after)
+        case "schedules" if isinstance(before, MaintenanceSchedule) and isinstance(after, MaintenanceSchedule):
+            missed = after.missed_count > before.missed_count
+            return [("missed" if missed else "opened", after.last_result, missed)]
         case "task_files":
             version = cast(objects.TaskFile, after or before).version
             return [(CREATED if before is None else REMOVED, f"version {version}", False)]
@@ -156,6 +162,20 @@ def _rollout(service: objects.Service) -> list[Words]:
         case objects.Rollout.STATE_DONE:
             return [("rolled back" if rollout.back_to else "rolled out", rollout.message, False)]
     return []
+
+
+def _maintenance(before: Maintenance | None, after: Maintenance) -> list[Words]:
+    if before is None:
+        return [("started", f"by {after.started_by}", False)]
+    words: list[Words] = []
+    for old, host in zip(before.hosts, after.hosts, strict=True):
+        if old.state != host.state and host.steps:
+            state = MaintenanceHost.State.Name(host.state).removeprefix("STATE_").lower()
+            words.append((f"host-{state}", f"{host.name}: {host.message}".removesuffix(": "), host.failure))
+    if before.state != after.state:
+        failed = after.state == Maintenance.STATE_PAUSED and not after.paused_by_operator
+        words.append((Maintenance.State.Name(after.state).removeprefix("STATE_").lower(), after.message, failed))
+    return words
 
 
 def _image(before: objects.Image | None, after: objects.Image | None) -> list[Words]:

@@ -25,6 +25,7 @@ from daemon.errors import Kind, Refused
 from daemon.garbage.collector import Collector
 from daemon.host.view import HostView
 from daemon.identity.renewal_plan import sign_renewal
+from daemon.maintenance.on_host import HostMaintenance
 from daemon.orchestration.state.tasks import ended
 from daemon.pulling.blob_sending import BlobSending
 from daemon.rpc.caller import Caller, require_node
@@ -34,6 +35,7 @@ from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from proto import host_pb2 as host
 from proto import leaving_pb2 as leaving
+from proto import maintenance_pb2 as maintenance
 from proto import shipped_pb2 as shipped
 from proto import volume_data_pb2 as volume_data
 from runtime.errors import NotFound
@@ -68,6 +70,7 @@ class HostServices:
     debugging: DebugContainers | None = None
     volume_imports: VolumeImports | None = None
     volumes: LocalVolumes | None = None
+    maintenance: HostMaintenance | None = None
 
 
 class HostApi(HostHands):
@@ -227,6 +230,24 @@ class HostApi(HostHands):
         voter = self._voter()
         identity = voter.identity
         return read_contents(voter.store, identity.cluster_id, identity.cluster_key, node_id, request.task_id)
+
+    async def run_program(self, request: maintenance.RunProgramRequest, caller: Caller) -> maintenance.ProgramStatus:
+        leader = self._services.leader()
+        if leader is None or leader.node_id != require_node(caller):
+            raise Refused("only the leader runs programs on hosts", Kind.UNAVAILABLE)
+        return await self._maintenance().run_program(request)
+
+    async def read_maintenance_log(
+        self, request: maintenance.ReadMaintenanceLogRequest, caller: Caller
+    ) -> maintenance.ReadMaintenanceLogReply:
+        return await self._maintenance().read_log(request)
+
+    async def verify_host(self, _request: maintenance.VerifyHostRequest, caller: Caller) -> maintenance.VerifyHostReply:
+        return await self._maintenance().verify()
+
+    def _maintenance(self) -> HostMaintenance:
+        assert self._services.maintenance is not None
+        return self._services.maintenance
 
     def _voter(self) -> VoterContext:
         if self._services.voter is None:

@@ -6,6 +6,7 @@ from daemon.commands.permissions import without_permissions_on
 from daemon.errors import Kind, Refused
 from daemon.identity.node_names import labels_error
 from daemon.lookup import find_node
+from daemon.orchestration.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
 from daemon.orchestration.state.leases import leases_held_by
 from daemon.orchestration.state.task_steps import mark_lost
 from daemon.orchestration.state.tasks import ended
@@ -15,15 +16,21 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.words import names_text
 
+REASON_CHARACTERS_MAX = 300
 
-def plan_update_node(store: Store, request: control.UpdateNodeRequest) -> tuple[objects.Node, TransactionBuilder]:
+
+def plan_update_node(
+    store: Store, request: control.UpdateNodeRequest, actor: str = "", now_unix_ms: int = 0
+) -> tuple[objects.Node, TransactionBuilder]:
     """The node as it will be: availability and labels. Raises Refused."""
     builder = TransactionBuilder()
     before = find_node(store, request.node)
     after = objects.Node()
     after.CopyFrom(before)
-    if request.availability != objects.AVAILABILITY_UNSPECIFIED:
-        after.availability = request.availability
+    if request.availability == objects.AVAILABILITY_ACTIVE:
+        _activate(after)
+    elif request.availability != objects.AVAILABILITY_UNSPECIFIED:
+        _cordon(after, request, actor, now_unix_ms)
     for key in request.remove_labels:
         if key not in before.meta.labels:
             raise Refused(f"{before.meta.name} has no label {key!r}", Kind.NOT_FOUND)
@@ -35,6 +42,30 @@ def plan_update_node(store: Store, request: control.UpdateNodeRequest) -> tuple[
     if after != before:
         builder.update(after)
     return after, builder
+
+
+def _activate(node: objects.Node) -> None:
+    cordons = cordons_of(node)
+    if cordons and all(each.holder != OPERATORS for each in cordons):
+        raise Refused(
+            f"{node.meta.name} is cordoned for {cordons[0].owner}, which removes that cordon itself; to do it now: "
+            f"`fairway maintenance skip {node.meta.name}` or `fairway maintenance abort`",
+            Kind.NOT_POSSIBLE,
+        )
+    remove_cordon(node, OPERATORS)
+
+
+def _cordon(node: objects.Node, request: control.UpdateNodeRequest, actor: str, now_unix_ms: int) -> None:
+    if len(request.reason) > REASON_CHARACTERS_MAX:
+        raise Refused(f"a reason has at most {REASON_CHARACTERS_MAX} characters")
+    before = next((each for each in cordons_of(node) if each.holder == OPERATORS), objects.Cordon())
+    cordon = objects.Cordon(
+        owner=actor,
+        reason=request.reason or before.reason,
+        availability=request.availability,
+        since_unix_ms=before.since_unix_ms or now_unix_ms,
+    )
+    set_cordon(node, cordon)
 
 
 def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[str, TransactionBuilder]:

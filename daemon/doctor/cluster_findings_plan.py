@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from statistics import median
 
 from daemon.doctor.finding_words import error, note, several, warning
-from daemon.host.conditions import BARRING, CPU
+from daemon.host.conditions import BARRING, CPU, REBOOT_NEEDED, SECURITY_UPDATES
 from daemon.host.disk_space import CONDITION as DISK_USE
 from daemon.leader.conditions_plan import PATH_KINDS
 from daemon.orchestration.state.misfits import misplaced
@@ -188,6 +188,8 @@ def _hosts(facts: ClusterFacts) -> list[Finding]:
             finding = warning(
                 "hosts", "the host joined and was never heard of", "look at `journalctl -u fairwayd` there"
             )
+        elif held := [each.owner for each in node.cordons if each.holder]:
+            finding = note("hosts", f"the host is cordoned for {held[0]}", "`fairway node show` has the details")
         elif node.availability in (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING):
             word = "cordoned" if node.availability == objects.AVAILABILITY_CORDONED else "draining"
             finding = note("hosts", f"the host is {word}: it gets no new tasks", "`fairway node activate` ends that")
@@ -356,6 +358,8 @@ def _encryption(facts: ClusterFacts) -> list[Finding]:
 _PAGES = {
     "device specification": Page.DEVICES,
     CPU: Page.OPERATIONS,
+    REBOOT_NEEDED: Page.MAINTENANCE,
+    SECURITY_UPDATES: Page.MAINTENANCE,
     DISK_USE: Page.OPERATIONS,
     **dict.fromkeys(BARRING, Page.OPERATIONS),
 }
@@ -372,7 +376,7 @@ def _conditions(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
             if stale or (condition.kind in PATH_KINDS and isinstance(answer, Answer)):
                 continue  # a host that answers says itself which paths fail now
             seconds = max(0, facts.now_unix_ms - condition.since_unix_ms) // 1000
-            make = note if condition.kind == CPU else warning
+            make = note if condition.kind in (CPU, REBOOT_NEEDED, SECURITY_UPDATES) else warning
             finding = make(
                 "conditions",
                 f"{condition.kind}: {condition.message} (since {seconds} s)",

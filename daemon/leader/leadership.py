@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -55,6 +55,7 @@ class Leadership:
     def __init__(self, member: Member, node_id: str, timing: TimingConfig, image_keep_days: int) -> None:
         self.current: Leading | None = None
         self.pull_images: Callable[[], Awaitable[float]] | None = None  # set once this host can; seconds until the next
+        self.maintenance: Sequence[Loop] = ()  # they call other hosts; set before `run`
         self._member = member
         self._node_id = node_id
         self._limits = Limits(timing.host_down_ms / 1000, timing.host_restart_ms / 1000, timing.host_return_s)
@@ -183,6 +184,7 @@ class Leadership:
             Loop("unused images", 0, partial(keep_image_ages, writer, self._image_keep_days)),
             # A deploy by the command line has pulled already; what else comes may be loaded in the next moment.
             Loop("image pulls", 2, self._pull_images, wakes=_may_want_images, settle_s=2),
+            *self.maintenance,
         ]
 
     async def _pull_images(self) -> float | None:

@@ -89,7 +89,7 @@ class ControlCluster:
 
     async def update_node(self, request: control.UpdateNodeRequest, caller: Caller) -> control.UpdateNodeReply:
         node, _ = await self._context.leading().writer.commit(
-            lambda store, _now, _id: swapped(plan_update_node(store, request)), caller.actor
+            lambda store, now, _id: swapped(plan_update_node(store, request, caller.actor, now)), caller.actor
         )
         return control.UpdateNodeReply(node=self._context.store.get(objects.Node, node.meta.id) or node)
 

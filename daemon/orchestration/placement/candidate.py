@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from daemon.errors import Refused
 from daemon.orchestration.placement.scheduler import Candidate
 from daemon.orchestration.state.companions import shared_words, shares, to_join
+from daemon.orchestration.state.cordons import comes_back
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.handover import home_of, inherited, waits_for_holder, waits_to_inherit
 from daemon.orchestration.state.images import find_image, image_of_digest, missing_image, replaced_image
@@ -54,6 +55,8 @@ def candidate_of(
     leave_lost_hosts(draft, volumes, nodes)
     volumes = [draft.get(objects.Volume, volume.meta.id) or volume for volume in volumes]
     home, before = home_of(draft, task, nodes)
+    if home and comes_back(nodes[home]):
+        return f"waits for {nodes[home].meta.name}, which has its data and is in maintenance"
     if before is not None and not wanted(before):
         return waits_to_inherit(before, nodes)
     node_id = ""

@@ -3,6 +3,8 @@
 They cannot be replaced elsewhere first, so they are stopped when every task that can move has been moved, as far as
 the disruption budgets of their services allow;
 their successors stay pending, and say why, until the host takes tasks again.
+
+Where the host is to come back, as in maintenance, tasks also wait for its bind mounts and anonymous volumes.
 """
 
 from __future__ import annotations
@@ -10,11 +12,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from daemon.orchestration.state.budget import may_disrupt
+from daemon.orchestration.state.cordons import comes_back, cordons_of
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.leases import host_ports
-from daemon.orchestration.state.reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, hindered_by
+from daemon.orchestration.state.reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, Hindrances, hindered_by
 from daemon.orchestration.state.task_steps import create_task, stop_task
-from daemon.orchestration.state.tasks import age_key, alive, assigned, named_volumes
+from daemon.orchestration.state.tasks import age_key, alive, assigned, has_local_data, named_volumes
 from proto import objects_pb2 as objects
 
 
@@ -28,7 +31,7 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
             task = draft.get(objects.Task, stored.meta.id)
             if task is not None and alive(task):
                 tasks.append(task)
-        tied = (named_volumes(task.spec) or task.shares_with or _others_have_theirs(draft, task) for task in tasks)
+        tied = (waits_for_data(task, node) or task.shares_with or _has_no_place(draft, task, node) for task in tasks)
         if not all(tied):
             continue
         for task in sorted(tasks, key=age_key):
@@ -39,15 +42,25 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
             others = [other for other in draft.tasks_of(service.meta.id) if other.slot == task.slot and alive(other)]
             if not others:
                 like = None if task.generation == service.generation else task
-                create_task(draft, service, task.slot, like=like)
+                inherits = (task.inherits or task.meta.id) if comes_back(node) and has_local_data(task) else ""
+                create_task(draft, service, task.slot, like=like, inherits=inherits)
 
 
-def _others_have_theirs(draft: Draft, task: objects.Task) -> bool:
-    """Its successor waits for a host without the port that it publishes, with devices left, or with fewer tasks of its
-    service: as long as the others run, there is none."""
+def waits_for_data(task: objects.Task, node: objects.Node) -> bool:
+    """Its successor is to run on the same host."""
+    return bool(named_volumes(task.spec)) or (comes_back(node) and has_local_data(task))
+
+
+def lasting_hindrances(task: objects.Task) -> Hindrances:
+    """Its successor may wait for a host without the port that it publishes, with devices left, or with fewer tasks of
+    its service: as long as the others run, there is none."""
+    return [PER_NODE_MAX, *([PORT_TAKEN] if host_ports(task.spec) else []), *([DEVICES_HELD] if task.devices else [])]
+
+
+def _has_no_place(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
     others = (other for other in draft.tasks_of(task.service_id) if other.slot == task.slot and alive(other))
     waiting = [other for other in others if not assigned(other)]
-    reasons = [PER_NODE_MAX]
-    reasons += [PORT_TAKEN] if host_ports(task.spec) else []
-    reasons += [DEVICES_HELD] if task.devices else []
-    return any(hindered_by(other, reason) for other in waiting for reason in reasons)
+    refused = any(other.status.message and not other.attempt for other in waiting)
+    if refused and any(each.allow_downtime for each in cordons_of(node)):
+        return True
+    return any(hindered_by(other, reason) for other in waiting for reason in lasting_hindrances(task))

@@ -28,6 +28,7 @@ from daemon.orchestration.services.companions import (
     kept_for_sharers,
     may_have_ended_with_owner,
 )
+from daemon.orchestration.services.drain import waits_for_data
 from daemon.orchestration.services.rollout import (
     Counts,
     Course,
@@ -54,9 +55,9 @@ from daemon.orchestration.state.tasks import (
     age_key,
     alive,
     assigned,
-    data_mounts,
     done_well,
     ended,
+    has_local_data,
     named_volumes,
     serving,
     settled,
@@ -369,7 +370,7 @@ def _drain(draft: Draft, slots: Slots, nodes: Mapping[str, objects.Node]) -> Non
         if draft.full or moving >= DRAINS_AT_ONCE_MAX:
             return
         newest = tasks[-1]
-        if not alive(newest) or not _leaves(slots, newest, nodes) or named_volumes(newest.spec):
+        if not alive(newest) or not _leaves(slots, newest, nodes) or waits_for_data(newest, nodes[newest.node_id]):
             continue
         if stops_first(newest.spec) and not may_disrupt(draft, newest, nodes):
             continue
@@ -416,7 +417,7 @@ def _hands_over(slots: Slots, old: objects.Task) -> bool:
     """Data that are tied to a host only while the task is there are to be the next one's, unless the service says that
     this one starts first."""
     said = slots.course.config.order == objects.UPDATE_ORDER_START_FIRST or slots.service.HasField("traffic")
-    return not said and (old.status.keeps_data or bool(data_mounts(old.spec)))
+    return not said and has_local_data(old)
 
 
 def _image_comes(draft: Draft, slots: Slots, old: objects.Task) -> bool:

@@ -8,9 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from daemon.orchestration.state.cordons import comes_back
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.services import volume_of
-from daemon.orchestration.state.tasks import age_key, assigned, data_mounts, ended, gone, named_volumes, wanted
+from daemon.orchestration.state.tasks import (
+    age_key,
+    assigned,
+    data_mounts,
+    ended,
+    gone,
+    has_local_data,
+    named_volumes,
+    wanted,
+)
 from proto import objects_pb2 as objects
 
 Mounts = Mapping[str, Sequence[objects.Mount]]
@@ -47,13 +57,17 @@ def waits_for_holder(
 
 
 def home_of(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> tuple[str, objects.Task | None]:
-    """The host with the volumes without a name that `task` may take over, where that takes tasks; and the task that
+    """The host with the data that `task` may take over, where that takes tasks or is about to again; and the task that
     still has them."""
     before = _last_that_ran(draft, task) if task.inherits else None
-    if before is None or not before.status.keeps_data:
+    if before is None or not has_local_data(before):
         return "", None
     node = nodes.get(before.node_id)
-    if node is None or node.state != objects.NODE_STATE_READY or node.availability != objects.AVAILABILITY_ACTIVE:
+    if node is None:
+        return "", None
+    if (node.state, node.availability) != (objects.NODE_STATE_READY, objects.AVAILABILITY_ACTIVE) and not comes_back(
+        node
+    ):
         return "", None
     return before.node_id, None if gone(before) else before
 

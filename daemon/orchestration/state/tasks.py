@@ -88,6 +88,11 @@ def data_mounts(spec: objects.ServiceSpec) -> list[str]:
     )
 
 
+def has_local_data(task: objects.Task) -> bool:
+    """It has data on its host that do not tie it there: anonymous volumes, or paths that it writes to."""
+    return task.status.keeps_data or bool(data_mounts(task.spec))
+
+
 def named_volumes(spec: objects.ServiceSpec) -> list[str]:
     """Names of the volumes, within the app, that bind a task to a host; sorted."""
     return sorted(

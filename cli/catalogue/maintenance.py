@@ -1,0 +1,73 @@
+"""The commands for rolling maintenance of hosts."""
+
+from __future__ import annotations
+
+from cli.catalogue.command import DETACH, NODE, OUTPUT, QUIET, Command, Option, flag, option, repeated
+
+_WHICH = "name of the run (default: the open one, or else the last)"
+_RUN = option("run_name", metavar="MAINTENANCE", nargs="?", default="", help=_WHICH)
+
+
+def _command(verb: str, about: str, examples: tuple[str, ...], *options: Option, form: str = "") -> Command:
+    return Command(
+        f"maintenance {verb}",
+        f"cli.commands.maintenance:{verb.replace(' ', '_')}",
+        about,
+        tuple(f"fairway maintenance {verb} {each}".rstrip() for each in examples),
+        options,
+        "hosts",
+        form,
+    )
+
+
+MAINTENANCE: tuple[Command, ...] = (
+    _command(
+        "run",
+        "Patch or reboot hosts one after the other. Each is drained first and verified afterwards.",
+        (
+            "--reboot --dry-run",
+            "--command 'apt-get -y upgrade' --reboot-if-needed",
+            "--hosts zone=a --script patch.sh --reboot --check 'systemctl is-active ssh'",
+        ),
+        flag("--dry-run", help="only show what would happen to each host and its tasks"),
+        DETACH,
+        OUTPUT,
+        form="spec.maintenance:RUN",
+    ),
+    _command("ls", "List maintenance runs.", ("",), QUIET, OUTPUT),
+    _command(
+        "show",
+        "Show the hosts and steps of a run.",
+        ("", "run-3 --follow"),
+        _RUN,
+        flag("-f", "--follow", help="show progress until the run ends or pauses"),
+        OUTPUT,
+    ),
+    _command(
+        "logs",
+        "Show the output of a run's commands.",
+        ("", "run-3 --host host-2"),
+        _RUN,
+        repeated("--host", metavar="NODE", help="only this host; may be repeated"),
+        flag("-f", "--follow", help="keep printing until the run ends or pauses"),
+    ),
+    _command("pause", "Pause a run. Hosts that are in progress finish.", ("",), _RUN, OUTPUT),
+    _command("resume", "Resume a run. Hosts that failed are tried again.", ("",), _RUN, DETACH, OUTPUT),
+    _command("skip", "Leave a host out of a run. A run that it paused continues.", ("host-2",), NODE, _RUN, OUTPUT),
+    _command("abort", "End a run and remove its cordons. Commands that have started finish.", ("",), _RUN, OUTPUT),
+    _command(
+        "schedule set",
+        "Create or replace a schedule, which starts a run in each of its windows.",
+        ("monthly --window 'second Tuesday 02:00-05:00' --time-zone Europe/Berlin --reboot-if-needed",),
+        option("name", metavar="SCHEDULE", help="name of the schedule"),
+        OUTPUT,
+        form="spec.maintenance:SCHEDULE",
+    ),
+    _command("schedule ls", "List schedules with their next window.", ("",), QUIET, OUTPUT),
+    _command(
+        "schedule rm",
+        "Remove a schedule. Its run takes no further host.",
+        ("monthly",),
+        option("name", metavar="SCHEDULE", help="name of the schedule"),
+    ),
+)

@@ -1,0 +1,264 @@
+"""`maintenance`: runs and their schedules."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+import uuid
+from collections.abc import Sequence
+from pathlib import Path
+
+from google.protobuf.message import Message
+
+from cli.commands.inspect import fetch
+from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_PAUSED, EXIT_USAGE, CommandFailed
+from cli.printing import output, words
+from cli.progress import maintenance as progress
+from proto import maintenance_pb2 as maintenance
+from proto.maintenance_pb2 import Maintenance, MaintenanceHost, SteerMaintenanceRequest
+from spec import maintenance as rules
+from spec.encodings import NotText, read_text
+from spec.problems import At, Findings
+from spec.table import Table
+from spec.windows import Calendar
+
+
+def run(options: argparse.Namespace) -> int:
+    request = maintenance.StartMaintenanceRequest()
+    _read(rules.RUN, options, request.spec)
+    request.script = _script(request.spec)
+    return start(connect(options), request, options)
+
+
+def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, options: argparse.Namespace) -> int:
+    """Starts a run and follows it, as the options dry_run, detach and output say."""
+    _refuse(rules.run_problems(request.spec, request.script))
+    request.dry_run, request.request_id = options.dry_run, uuid.uuid4().hex
+    reply = cluster.call(
+        "start maintenance",
+        lambda control: control.StartMaintenance(request, timeout=CALL_SECONDS_MAX),
+        repeatable=True,
+    )
+    if not reply.HasField("run"):
+        if options.output == "json":
+            output.print_json(output.plain(reply))
+        else:
+            _print_forecast(reply.hosts, request.spec)
+        return EXIT_FAILED if any(host.obstacles for host in reply.hosts) else EXIT_OK
+    for host in reply.hosts:
+        for text in (*host.interruptions, *(f"blocked: {each}" for each in host.obstacles)):
+            output.warn(f"{host.name}: {text}")
+    said = f"Started {reply.run.meta.name} on {words.plural(len(reply.hosts), 'host')}: {rules.work_text(request.spec)}"
+    return _print(options, reply.run, said) if options.detach else _follow(cluster, options, reply.run, said)
+
+
+def _print_forecast(hosts: Sequence[maintenance.HostForecast], spec: maintenance.MaintenanceSpec) -> None:
+    for host in hosts:
+        moves = f"{words.plural(host.moved_count, 'task')} would move without interruption"
+        print(f"{host.name}: {'its tasks would keep running' if spec.no_drain else moves}")
+        for text in (*host.interruptions, *(f"blocked: {each}" for each in host.obstacles)):
+            print(f"  {text}")
+    if blocked := [host.name for host in hosts if host.obstacles]:
+        skips = spec.on_blocked == maintenance.ON_BLOCKED_SKIP
+        print(f"The run would skip {', '.join(blocked)}." if skips else f"The run would pause before {blocked[0]}.")
+    print("Nothing was changed." if hosts else "No host needs it.")
+
+
+def _follow(cluster: Cluster, options: argparse.Namespace, started: Maintenance, said: str) -> int:
+    stream, name = sys.stderr if options.output == "json" else sys.stdout, started.meta.name
+    print(said, file=stream, flush=True)
+    try:
+        last = progress.follow(cluster, started, stream)
+    except KeyboardInterrupt:
+        print(f"\nDetached. The run continues; 'fairway maintenance pause {name}' pauses it.", file=sys.stderr)
+        return EXIT_INTERRUPTED
+    _print(options, last, _summary(last))
+    if last.state == Maintenance.STATE_PAUSED:
+        return EXIT_PAUSED
+    succeeded = last.state == Maintenance.STATE_DONE and not any(host.failure for host in last.hosts)
+    return EXIT_OK if succeeded else EXIT_FAILED
+
+
+def _summary(found: Maintenance) -> str:
+    name = found.meta.name
+    if rules.has_ended(found):
+        return f"{name} ended after {words.age(found.meta.created_unix_ms, found.ended_unix_ms)}: {found.message}"
+    said = found.message or progress.progress_text(found, time.time_ns() // 1_000_000)
+    lines = [f"{name} is {progress.state_text(found)}: {said}"]
+    if found.state == Maintenance.STATE_PAUSED:
+        failed = rules.hosts_in(found, MaintenanceHost.STATE_FAILED)
+        lines.append(f"  to {'try again' if failed else 'continue'}: fairway maintenance resume {name}")
+        lines += [f"  to go on without it: fairway maintenance skip {host.name} {name}" for host in failed]
+        lines.append(f"  to end the run: fairway maintenance abort {name}")
+    return "\n".join(lines)
+
+
+def ls(options: argparse.Namespace) -> int:
+    now = time.time_ns() // 1_000_000
+    return output.print_list(
+        options,
+        _runs(connect(options), ""),
+        lambda each: each.meta.name,
+        ["RUN", "STATE", "DONE", "AGE", "STARTED BY", "ACTION"],
+        lambda each: [
+            each.meta.name,
+            progress.state_text(each),
+            f"{len(rules.hosts_in(each, MaintenanceHost.STATE_DONE))}/{len(each.hosts)}",
+            words.age(each.meta.created_unix_ms, now),
+            each.started_by,
+            rules.work_text(each.spec),
+        ],
+    )
+
+
+def show(options: argparse.Namespace) -> int:
+    cluster = connect(options)
+    found = _find(cluster, options.run_name)
+    said = f"{found.meta.name}, started by {found.started_by}: {rules.work_text(found.spec)}"
+    if options.follow:
+        return _follow(cluster, options, found, said)
+    rows = [progress.host_row(host, time.time_ns() // 1_000_000) for host in found.hosts]
+    return _print(options, found, "\n".join([said, *output.table(progress.HEADINGS, rows), _summary(found)]))
+
+
+def logs(options: argparse.Namespace) -> int:
+    cluster = connect(options)
+    found = _find(cluster, options.run_name)
+    names = {host.name for host in found.hosts}
+    if unknown := sorted(set(options.host) - names):
+        raise CommandFailed("maintenance logs", f"{found.meta.name} has no host {unknown[0]!r}")
+    names, outputs, code = set(options.host) or names, progress.Outputs(cluster, found), EXIT_OK
+    for now in progress.watch(cluster, found) if options.follow else ():
+        found = now
+        for line in outputs.available_lines([host for host in found.hosts if host.name in names]):
+            print(line, flush=True)
+    for host in found.hosts:
+        try:
+            for line in outputs.new_lines(host, to_the_end=True) if host.name in names else ():
+                print(line)
+        except CommandFailed as failure:
+            output.warn(str(failure))
+            code = EXIT_FAILED
+    return code
+
+
+def pause(options: argparse.Namespace) -> int:
+    changed = _steer(connect(options), options, SteerMaintenanceRequest.VERB_PAUSE)
+    return _print(options, changed, f"Paused {changed.meta.name}. Hosts that are in progress finish.")
+
+
+def resume(options: argparse.Namespace) -> int:
+    cluster = connect(options)
+    changed = _steer(cluster, options, SteerMaintenanceRequest.VERB_RESUME)
+    said = f"Resumed {changed.meta.name}."
+    return _print(options, changed, said) if options.detach else _follow(cluster, options, changed, said)
+
+
+def skip(options: argparse.Namespace) -> int:
+    changed = _steer(connect(options), options, SteerMaintenanceRequest.VERB_SKIP, options.node)
+    return _print(options, changed, f"Skipped {options.node}. {_summary(changed)}")
+
+
+def abort(options: argparse.Namespace) -> int:
+    changed = _steer(connect(options), options, SteerMaintenanceRequest.VERB_ABORT)
+    return _print(options, changed, f"Aborted {changed.meta.name} and removed its cordons.")
+
+
+def schedule_set(options: argparse.Namespace) -> int:
+    request = maintenance.SetScheduleRequest()
+    _read(rules.SCHEDULE, options, request.schedule)
+    request.schedule.sealed_script = _script(request.schedule.spec)
+    _refuse(rules.schedule_problems(request.schedule))
+    reply = connect(options).call(
+        f"set schedule {options.name}", lambda control: control.SetSchedule(request, timeout=CALL_SECONDS_MAX)
+    )
+    return _print(options, reply.schedule, f"The next window of {options.name} opens {_next(reply.schedule)}.")
+
+
+def schedule_ls(options: argparse.Namespace) -> int:
+    return output.print_list(
+        options,
+        sorted(fetch(connect(options), "schedule", "").schedules, key=lambda each: each.meta.name),
+        lambda each: each.meta.name,
+        ["SCHEDULE", "WINDOWS", "NEXT", "LAST", "ACTION"],
+        lambda each: [
+            each.meta.name,
+            "; ".join(each.windows),
+            _next(each),
+            each.last_result or "-",
+            rules.work_text(each.spec),
+        ],
+    )
+
+
+def schedule_rm(options: argparse.Namespace) -> int:
+    request = maintenance.RemoveScheduleRequest(name=options.name)
+    connect(options).call(
+        f"remove schedule {options.name}", lambda control: control.RemoveSchedule(request, timeout=CALL_SECONDS_MAX)
+    )
+    print(options.name)
+    return EXIT_OK
+
+
+def _next(schedule: maintenance.MaintenanceSchedule) -> str:
+    try:
+        calendar = Calendar((), schedule.time_zone)
+    except ValueError:  # this machine lacks the zone
+        return words.timestamp(schedule.next_start_unix_ms)
+    return calendar.text(schedule.next_start_unix_ms) if schedule.next_end_unix_ms else "never"
+
+
+def _read(table: Table, options: argparse.Namespace, message: Message) -> None:
+    given = {field.key: getattr(options, field.key.replace("-", "_")) for field in table.fields}
+    findings = Findings()
+    table.read({key: value for key, value in given.items() if value}, message, At(findings))
+    _refuse([f"--{each}" for each in findings.problems])
+
+
+def _script(spec: maintenance.MaintenanceSpec) -> bytes:
+    """As UTF-8 with Unix line ends, however it was saved. Of its path only the name stays in `spec`."""
+    if not spec.script_name:
+        return b""
+    path = Path(spec.script_name)
+    spec.script_name = path.name
+    try:
+        return read_text(path, rules.SCRIPT_BYTES_MAX).replace("\r\n", "\n").encode()
+    except (OSError, NotText) as error:
+        raise CommandFailed(f"read {path}", getattr(error, "strerror", "") or str(error)) from error
+
+
+def _refuse(problems: Sequence[str]) -> None:
+    if problems:
+        raise CommandFailed("maintenance", "; ".join(problems), EXIT_USAGE)
+
+
+def _runs(cluster: Cluster, name: str) -> list[Maintenance]:
+    return sorted(fetch(cluster, "maintenance", name).maintenances, key=lambda each: each.number)
+
+
+def _find(cluster: Cluster, name: str) -> Maintenance:
+    runs = _runs(cluster, f"run-{name}" if name.isdecimal() else name)
+    meant = [each for each in runs if not rules.has_ended(each)] or runs[-1:]
+    if not meant:
+        raise CommandFailed("maintenance", "there has been no run; start one with 'fairway maintenance run'")
+    if len(meant) > 1:
+        _refuse([f"several runs are open; name one of {', '.join(each.meta.name for each in meant)}"])
+    return meant[0]
+
+
+def _steer(
+    cluster: Cluster, options: argparse.Namespace, verb: SteerMaintenanceRequest.Verb.ValueType, host: str = ""
+) -> Maintenance:
+    request = SteerMaintenanceRequest(run=_find(cluster, options.run_name).meta.id, verb=verb, host=host)
+    asked = f"maintenance {words.enum(SteerMaintenanceRequest.Verb.DESCRIPTOR, verb)}"
+    return cluster.call(asked, lambda control: control.SteerMaintenance(request, timeout=CALL_SECONDS_MAX)).run
+
+
+def _print(options: argparse.Namespace, message: Message, text: str) -> int:
+    if options.output == "json":
+        output.print_json(output.plain(message))
+    else:
+        print(text)
+    return EXIT_OK

@@ -1,0 +1,169 @@
+"""Follows a maintenance run: its hosts and steps, and what its commands print."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator, Sequence
+from typing import TextIO
+
+from cli.connection import CALL_SECONDS_MAX, Cluster
+from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from cli.printing import output, words
+from cli.printing.plain_text import harmless
+from cli.progress.live import Live
+from proto import control_pb2
+from proto import maintenance_pb2 as maintenance
+from proto.maintenance_pb2 import Maintenance, MaintenanceHost
+from spec.maintenance import DEADLINE_MS, has_ended, hosts_in, step_of
+
+LOOK_SECONDS = 0.25
+ANSWER_SECONDS_MAX = 5.0  # the host that is asked may be the one that reboots
+LINE_BYTES_MAX = 64 << 10
+HEADINGS = ("HOST", "STATE", "STEP", "TIME", "MESSAGE")
+
+
+def watch(cluster: Cluster, run: Maintenance) -> Iterator[Maintenance]:
+    """The run, again and again, until it has ended or stands paused. Raises CommandFailed."""
+    request = control_pb2.InspectRequest(kind="maintenance", name=run.meta.id)
+    heard = time.monotonic()
+    yield run
+    while run.state == Maintenance.STATE_RUNNING or hosts_in(run, MaintenanceHost.STATE_RUNNING):
+        time.sleep(LOOK_SECONDS)
+        try:
+            asked = f"follow {run.meta.name}"
+            reply = cluster.call(asked, lambda control: control.Inspect(request, timeout=ANSWER_SECONDS_MAX))
+        except CommandFailed as failure:
+            late = time.monotonic() - heard > max(run.spec.deadline_ms or DEADLINE_MS, 60_000) / 1000
+            if late or failure.exit_code not in (EXIT_UNREACHABLE, EXIT_TIMED_OUT):
+                raise
+            cluster.reconnect()
+            continue
+        heard, run = time.monotonic(), reply.maintenances[0]
+        yield run
+
+
+class Outputs:
+    """What the programs of a run have printed on its hosts; each line once."""
+
+    def __init__(self, cluster: Cluster, run: Maintenance) -> None:
+        self._cluster = cluster
+        self._run_id = run.meta.id
+        self._offsets: dict[str, int] = {}
+        self._complete: dict[str, MaintenanceHost] = {}  # as each was when all of its output had been read
+
+    def pass_over(self, host: MaintenanceHost) -> None:
+        """Its output is not wanted unless it changes."""
+        self._complete[host.node_id] = host
+
+    def new_lines(self, host: MaintenanceHost, *, to_the_end: bool = False) -> Iterator[str]:
+        """`to_the_end`: also a line that is still being written. Raises CommandFailed."""
+        began = host.programs_ended or step_of(host) >= maintenance.MAINTENANCE_STEP_ACTION
+        if not began or self._complete.get(host.node_id) == host:
+            return
+        running = host.state == MaintenanceHost.STATE_RUNNING
+        while data := self._read(host):
+            whole = data[: data.rfind(b"\n") + 1]
+            if not whole and running and not to_the_end and len(data) < LINE_BYTES_MAX:
+                return
+            self._offsets[host.node_id] = self._offsets.get(host.node_id, 0) + len(whole or data)
+            for line in (whole or data).removesuffix(b"\n").split(b"\n"):
+                shown = line.rstrip(b"\r").rpartition(b"\r")[2]  # dpkg overwrites its progress
+                yield f"{host.name} | {harmless(shown.decode(errors='replace'))}"
+        if not running:
+            self._complete[host.node_id] = host
+
+    def available_lines(self, hosts: Sequence[MaintenanceHost]) -> Iterator[str]:
+        """Those of a host that does not answer come when it is back."""
+        for host in hosts:
+            if (host.state, step_of(host)) != (MaintenanceHost.STATE_RUNNING, maintenance.MAINTENANCE_STEP_REBOOT):
+                with contextlib.suppress(CommandFailed):
+                    yield from self.new_lines(host)
+
+    def _read(self, host: MaintenanceHost) -> bytes:
+        request = maintenance.ReadMaintenanceLogRequest(
+            run_id=self._run_id, node_id=host.node_id, offset_bytes=self._offsets.get(host.node_id, 0)
+        )
+        asked = f"read the output of {host.name}"
+        return self._cluster.call(
+            asked, lambda control: control.ReadMaintenanceLog(request, timeout=CALL_SECONDS_MAX)
+        ).data
+
+
+def follow(cluster: Cluster, run: Maintenance, stream: TextIO) -> Maintenance:
+    """Shows it until it has ended or stands paused: a table on a terminal, a line for each change in a pipe."""
+    live, outputs, before = Live(stream), Outputs(cluster, run), run
+    for host in hosts_in(run, MaintenanceHost.STATE_DONE, MaintenanceHost.STATE_SKIPPED):
+        outputs.pass_over(host)
+    for now in watch(cluster, run):
+        if not stream.isatty():
+            live.print_above(news(before, now))
+        live.print_above(outputs.available_lines(now.hosts))
+        if stream.isatty():
+            live.draw(screen(now, _now_unix_ms(), output.terminal_columns(stream), output.terminal_lines(stream)))
+        before = now
+    return before
+
+
+def news(before: Maintenance, run: Maintenance) -> Iterator[str]:
+    for old, host in zip(before.hosts, run.hosts, strict=True):
+        known = {(each.step, each.started_unix_ms) for each in old.steps}
+        for each in host.steps:
+            if (each.step, each.started_unix_ms) not in known:
+                yield f"{host.name}: {_step(each.step)}"
+        if host.state == MaintenanceHost.STATE_RUNNING:
+            if host.message and host.message != old.message:
+                yield f"{host.name}: {_step(step_of(host))}: {host.message}"
+        elif host.state == MaintenanceHost.STATE_DONE != old.state:
+            yield f"{host.name}: done in {words.duration(_took_ms(host, 0))}; {progress_text(run, _now_unix_ms())}"
+        elif host.state != old.state and host.message:
+            yield f"{host.name}: {state_text(host)}: {host.message}"
+    if run.state == Maintenance.STATE_RUNNING and run.message not in ("", before.message):
+        yield f"{run.meta.name} {run.message}"
+
+
+def screen(run: Maintenance, now_unix_ms: int, columns: int, lines: int) -> list[str]:
+    """Of more hosts than fit, those that are in progress or have failed come first."""
+    hosts, room = list(run.hosts), max(lines - 3, 1)
+    if len(hosts) > room:
+        order = (MaintenanceHost.STATE_RUNNING, MaintenanceHost.STATE_FAILED, MaintenanceHost.STATE_WAITING)
+        hosts = [host for state in order for host in hosts_in(run, state)][:room]
+    waits = f"; {run.message}" if run.state == Maintenance.STATE_RUNNING and run.message else ""
+    table = output.table(HEADINGS, [host_row(host, now_unix_ms) for host in hosts], columns)
+    return [*table, f"{progress_text(run, now_unix_ms)}{waits}"[:columns]]
+
+
+def host_row(host: MaintenanceHost, now_unix_ms: int) -> list[str]:
+    began = bool(host.steps) and host.state != MaintenanceHost.STATE_WAITING
+    step = _step(step_of(host)) if began and host.state != MaintenanceHost.STATE_DONE else "-"
+    took = words.duration(_took_ms(host, now_unix_ms)) if began else "-"
+    return [host.name, state_text(host), step, took, host.message]
+
+
+def progress_text(run: Maintenance, now_unix_ms: int) -> str:
+    """ "1 of 3 hosts done, about 4m left": each host is expected to take as long as those before it."""
+    done = hosts_in(run, MaintenanceHost.STATE_DONE)
+    text = f"{len(done)} of {words.plural(len(run.hosts), 'host')} done"
+    running, waiting = hosts_in(run, MaintenanceHost.STATE_RUNNING), hosts_in(run, MaintenanceHost.STATE_WAITING)
+    if not done or has_ended(run) or not (running or waiting):
+        return text
+    each_ms = sum(_took_ms(host, now_unix_ms) for host in done) // len(done)
+    left_ms = len(waiting) * (each_ms + run.spec.pause_between_ms)
+    left_ms += sum(max(each_ms - _took_ms(host, now_unix_ms), 0) for host in running)
+    return f"{text}, about {words.duration(max(left_ms // max(len(running), 1), 1000))} left"
+
+
+def state_text(of: Maintenance | MaintenanceHost) -> str:
+    return words.enum(type(of).State.DESCRIPTOR, of.state)
+
+
+def _step(step: int) -> str:
+    return words.enum(maintenance.MaintenanceStep.DESCRIPTOR, step)
+
+
+def _took_ms(host: MaintenanceHost, now_unix_ms: int) -> int:
+    return (host.ended_unix_ms or now_unix_ms) - host.steps[0].started_unix_ms
+
+
+def _now_unix_ms() -> int:
+    return time.time_ns() // 1_000_000

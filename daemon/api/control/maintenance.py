@@ -1,0 +1,110 @@
+"""The control API's methods about maintenance runs and their schedules. `Inspect` lists both."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import trio
+
+from daemon.clock import now_unix_ms
+from daemon.context import VoterContext
+from daemon.errors import Refused
+from daemon.identity.field_sealing import seal_fields
+from daemon.ids import id_of, new_id
+from daemon.maintenance.leading import ANSWER_S_MAX, commit_draft, consensus_of
+from daemon.maintenance.runs_plan import chosen_nodes, create_run, steer
+from daemon.maintenance.schedules_plan import remove_schedule, set_schedule
+from daemon.maintenance.spare_plan import host_obstacles
+from daemon.orchestration.state.draft import Draft
+from daemon.rpc.caller import Caller
+from proto import maintenance_pb2 as maintenance
+from proto import objects_pb2 as objects
+from raft.schema import without_secrets
+from raft.store import Store
+from spec.maintenance import run_problems, schedule_problems
+
+
+class ControlMaintenance:
+    """Runs on the leader."""
+
+    def __init__(self, context: VoterContext) -> None:
+        self._context = context
+
+    async def start_maintenance(
+        self, request: maintenance.StartMaintenanceRequest, caller: Caller
+    ) -> maintenance.StartMaintenanceReply:
+        if problems := run_problems(request.spec, request.script):
+            raise Refused("; ".join(problems))
+        nodes = chosen_nodes(await self._context.current_store(), request.spec)
+        reply = maintenance.StartMaintenanceReply(hosts=await self._forecasts(nodes, request.spec))
+        run_id = id_of(request.request_id) if request.request_id else new_id()
+
+        def start(draft: Draft) -> maintenance.Maintenance:
+            run = draft.get(maintenance.Maintenance, run_id)  # the answer to the first try may have been lost
+            if run is None:
+                run = create_run(draft, run_id, request.spec, nodes, caller.actor)
+                run.sealed_script = request.script
+                seal_fields(self._context.identity, run)
+            return without_secrets(run)
+
+        if nodes and not request.dry_run:
+            reply.run.CopyFrom(await commit_draft(self._context, start, caller.actor))
+        return reply
+
+    async def _forecasts(
+        self, chosen: Sequence[objects.Node], spec: maintenance.MaintenanceSpec
+    ) -> list[maintenance.HostForecast]:
+        from daemon.maintenance.forecast_plan import Forecast, Forecaster  # loads NumPy, which only leaders need
+
+        store = Store()  # a copy: the leader goes on working between hosts
+        store.take_over(self._context.store.tables(), (), self._context.store.revision)
+        nodes = {node.meta.id: node for node in store.table(objects.Node)}
+        forecaster, consensus = Forecaster(store, nodes, now_unix_ms()), consensus_of(self._context.member.status())
+        found = []
+        for node in sorted(chosen, key=lambda node: node.meta.id == consensus.leader_id):
+            forecast = Forecast() if spec.no_drain else forecaster.of(node, spec.allow_downtime)
+            found.append(
+                maintenance.HostForecast(
+                    name=node.meta.name,
+                    moved_count=forecast.moved_count,
+                    interruptions=forecast.interruptions,
+                    obstacles=[
+                        each.words for each in (*host_obstacles(node, spec, nodes, consensus), *forecast.obstacles)
+                    ],
+                )
+            )
+            await trio.lowlevel.checkpoint()
+        return found
+
+    async def steer_maintenance(
+        self, request: maintenance.SteerMaintenanceRequest, caller: Caller
+    ) -> maintenance.SteerMaintenanceReply:
+        run = await commit_draft(self._context, lambda draft: steer(draft, request, caller.actor), caller.actor)
+        return maintenance.SteerMaintenanceReply(run=without_secrets(run))
+
+    async def read_maintenance_log(
+        self, request: maintenance.ReadMaintenanceLogRequest, _caller: Caller
+    ) -> maintenance.ReadMaintenanceLogReply:
+        if self._context.store.get(objects.Node, request.node_id) is None:
+            raise Refused("the host has left the cluster, and its output with it")
+        reply: maintenance.ReadMaintenanceLogReply = await self._context.pass_on(
+            request.node_id, "ReadMaintenanceLog", request, timeout=ANSWER_S_MAX
+        )
+        return reply
+
+    async def set_schedule(
+        self, request: maintenance.SetScheduleRequest, caller: Caller
+    ) -> maintenance.SetScheduleReply:
+        schedule = request.schedule
+        if problems := schedule_problems(schedule):
+            raise Refused("; ".join(problems))
+        schedule.meta.CopyFrom(objects.Meta(id=new_id(), name=schedule.meta.name, tenant="default", format=1))
+        seal_fields(self._context.identity, schedule)
+        await commit_draft(self._context, lambda draft: set_schedule(draft, schedule), caller.actor)
+        return maintenance.SetScheduleReply(schedule=without_secrets(schedule))
+
+    async def remove_schedule(
+        self, request: maintenance.RemoveScheduleRequest, caller: Caller
+    ) -> maintenance.RemoveScheduleReply:
+        await commit_draft(self._context, lambda draft: remove_schedule(draft, request.name), caller.actor)
+        return maintenance.RemoveScheduleReply()

@@ -1,0 +1,136 @@
+"""What a drain for maintenance would do to the tasks of a host, and what stands in its way. Pure.
+
+Nothing depends on it for safety: the drain itself keeps to budgets, and stops no task that can move before its
+replacement is ready.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from daemon.maintenance.spare_plan import Obstacle
+from daemon.orchestration.placement.scheduler import Candidate, Scheduler
+from daemon.orchestration.services.drain import lasting_hindrances
+from daemon.orchestration.state.budget import budget_text, standing_of, stops_first
+from daemon.orchestration.state.cordons import cordons_of
+from daemon.orchestration.state.images import image_of_digest, replaced_image
+from daemon.orchestration.state.permissions import permissions_of
+from daemon.orchestration.state.services import follows_hosts, is_job
+from daemon.orchestration.state.tasks import alive, has_local_data, named_volumes, serving
+from proto import objects_pb2 as objects
+from raft.store import Store
+from spec.words import names_text
+
+
+class Fate(enum.Enum):
+    MOVES = enum.auto()  # its replacement is ready first
+    RESTARTS = enum.auto()  # it stops, and then starts elsewhere
+    WAITS = enum.auto()  # it stops until its host is back
+    STUCK = enum.auto()  # it could move, and fits nowhere
+
+
+@dataclass
+class Forecast:
+    moved_count: int = 0
+    interruptions: list[str] = field(default_factory=list)
+    obstacles: list[Obstacle] = field(default_factory=list)
+
+
+class Forecaster:
+    """For any number of hosts, each as if it were the only one."""
+
+    def __init__(self, store: Store, nodes: Mapping[str, objects.Node], now_unix_ms: int) -> None:
+        self._store = store
+        self._nodes = nodes
+        self._tasks = store.table(objects.Task)
+        self._scheduler = Scheduler(nodes.values(), self._tasks, now_unix_ms, permissions_of(store))
+        self._standings = {
+            service.meta.id: standing_of(service, self._tasks.by("service", service.meta.id), nodes)
+            for service in store.table(objects.Service)
+        }
+
+    def of(self, node: objects.Node, allow_downtime: bool) -> Forecast:
+        found = Forecast()
+        fates: dict[str, tuple[Fate, str]] = {}
+        stopped: dict[str, list[objects.Task]] = {}  # by service
+        stays_cordoned = any(not each.temporary for each in cordons_of(node))
+        for task in sorted(filter(alive, self._tasks.by("node", node.meta.id)), key=_owners_first):
+            fate, why = fates[task.meta.id] = self._fate(task, fates)
+            if fate is Fate.WAITS and stays_cordoned and not follows_hosts(task.spec):
+                fate, why = Fate.STUCK, f"{why}, and an operator's cordon would keep it from starting again"
+            if fate is Fate.MOVES:
+                found.moved_count += 1
+            elif fate is Fate.STUCK and not allow_downtime:
+                words = f"{task.app}/{task.meta.name} cannot move: {why}; --allow-downtime stops it"
+                found.obstacles.append(Obstacle(words))
+            else:
+                stopped.setdefault(task.service_id, []).append(task)
+        self._scheduler.undo(0)
+        for service_id, tasks in stopped.items():
+            service = self._store.get(objects.Service, service_id)
+            if service is not None and not service.removing:
+                self._interrupt(found, service, tasks, *fates[tasks[0].meta.id])
+        return found
+
+    def _interrupt(
+        self, found: Forecast, service: objects.Service, tasks: list[objects.Task], fate: Fate, why: str
+    ) -> None:
+        name, standing = f"{service.app}/{service.meta.name}", self._standings[service.meta.id]
+        if is_job(service.spec):
+            found.interruptions.append(f"job {name} is stopped and starts again")
+            return
+        ready = len({task.slot for task in tasks if serving(task)})
+        lost = min(ready, 1) if fate is Fate.RESTARTS else ready
+        if lost and lost > standing.room:
+            never = lost > standing.wanted - standing.required
+            words = (
+                f"the disruption budget of {name} ({budget_text(service.spec.disruption_budget)}) "
+                f"{'can never' if never else 'cannot now'} be met: {lost} of {standing.available} ready tasks must stop"
+            )
+            found.obstacles.append(Obstacle(f"{words}, since {why}", never))
+            return
+        left = standing.available - lost
+        state = f"runs with {left} of {standing.wanted} tasks" if left > 0 else "is down"
+        until = "until its task has started elsewhere" if fate is Fate.RESTARTS else "until the host is back"
+        found.interruptions.append(f"{name} {state} {until}: {why}")
+
+    def _fate(self, task: objects.Task, known: Mapping[str, tuple[Fate, str]]) -> tuple[Fate, str]:
+        if is_job(task.spec):
+            return Fate.RESTARTS, ""
+        if follows_hosts(task.spec):
+            return Fate.WAITS, "it has one task on each host"
+        if volumes := named_volumes(task.spec):
+            return Fate.WAITS, f"the host has its data ({names_text(volumes, 'volumes')})"
+        if task.shares_with in known:
+            return known[task.shares_with][0], "it shares namespaces with a task that cannot be replaced first"
+        if has_local_data(task):
+            return Fate.WAITS, "the host has its data (a writable bind mount or an anonymous volume)"
+        return self._place(task)
+
+    def _place(self, task: objects.Task) -> tuple[Fate, str]:
+        image = image_of_digest(self._store, task.image_digest)
+        if image is None:
+            return Fate.STUCK, replaced_image(task.spec.container.image)
+        candidate, hosts, asked = Candidate(task, image), self._scheduler.hosts, task.spec.resources
+        fits = self._scheduler.fits(candidate)
+        fits[hosts.index[task.node_id]] = False
+        rows = fits.nonzero()[0]
+        if len(rows):
+            loads = hosts.load(rows, asked.cpu_reserved_millis, asked.memory_reserved_bytes)
+            self._scheduler.promise(int(rows[loads.argmin()]), task)
+            return (Fate.RESTARTS, "it is stateful") if stops_first(task.spec) else (Fate.MOVES, "")
+        refused = [(node, all_[0]) for node, all_ in self._scheduler.examine(candidate) if node.meta.id != task.node_id]
+        if not refused:
+            return Fate.STUCK, "there is no other host"
+        kind, count = Counter(each.kind for _, each in refused).most_common(1)[0]
+        node, refusal = next(pair for pair in refused if pair[1].kind == kind)
+        why = f"{node.meta.name} {refusal.verb_one}" if count == 1 else f"{count} hosts {refusal.verb_many}"
+        waits = any(each.hindrance in lasting_hindrances(task) for _, each in refused)
+        return Fate.WAITS if waits else Fate.STUCK, why
+
+
+def _owners_first(task: objects.Task) -> tuple[bool, str, str]:
+    return bool(task.shares_with), task.app, task.meta.name

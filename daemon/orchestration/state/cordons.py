@@ -1,0 +1,45 @@
+"""Who keeps tasks off a host, and why. Pure.
+
+Each holder has one cordon and removes only its own. A node's availability is that of its strictest cordon.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from proto import objects_pb2 as objects
+
+OPERATORS = ""  # the holder of what `fairway node cordon` and `drain` set
+
+
+def cordons_of(node: objects.Node) -> list[objects.Cordon]:
+    """Leaders of release 0.1 set only the availability: that counts as an operator's cordon."""
+    if _strictest(node.cordons) == node.availability:
+        return list(node.cordons)
+    return [objects.Cordon(availability=node.availability)] if node.availability > objects.AVAILABILITY_ACTIVE else []
+
+
+def set_cordon(node: objects.Node, cordon: objects.Cordon) -> None:
+    """Adds it to `node` in place, or replaces that of its holder."""
+    _keep(node, [*(each for each in cordons_of(node) if each.holder != cordon.holder), cordon])
+
+
+def remove_cordon(node: objects.Node, holder: str) -> None:
+    """Changes `node` in place."""
+    _keep(node, [each for each in cordons_of(node) if each.holder != holder])
+
+
+def comes_back(node: objects.Node) -> bool:
+    """The host is away for a while only, so tasks wait for their data on it."""
+    return any(each.temporary for each in cordons_of(node))
+
+
+def _keep(node: objects.Node, cordons: list[objects.Cordon]) -> None:
+    kept = objects.Node(cordons=cordons)
+    del node.cordons[:]
+    node.cordons.extend(kept.cordons)
+    node.availability = _strictest(node.cordons)
+
+
+def _strictest(cordons: Iterable[objects.Cordon]) -> objects.Availability.ValueType:
+    return max((each.availability for each in cordons), default=objects.AVAILABILITY_ACTIVE)

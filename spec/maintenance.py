@@ -1,0 +1,159 @@
+"""What a maintenance run does, and when a schedule starts one (`fairway maintenance`)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from proto import maintenance_pb2 as maintenance
+from proto.cron import parse_zone
+from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule, MaintenanceSpec
+from spec.forms import Form
+from spec.kinds import Choice, Duration, Flag, Integer, Text, Texts, read_by
+from spec.problems import At, Findings
+from spec.table import Field, Table
+from spec.windows import parse_blackout, parse_window
+from spec.words import bytes_text
+
+HOSTS_MAX = 2_000  # of one run
+SCRIPT_BYTES_MAX = 128 << 10
+DEADLINE_MS = 3_600_000
+_WEEK_MS = 7 * 86_400_000
+_TERM = r"\s*[^\s,=!]+\s*((==?|!=)[^,=]+)?"
+
+RUN = Table(
+    Field(
+        "hosts",
+        "hosts",
+        Texts(Text(f"{_TERM}(,{_TERM})*", "web-1,web-2 or zone=a", what="a list of hosts"), count_max=HOSTS_MAX),
+        "names, patterns such as 'web-*', or labels such as zone=a and zone!=b (default: all hosts)",
+        "NODE",
+    ),
+    Field(
+        "only-if",
+        "only_if",
+        Choice(
+            {
+                "reboot-needed": maintenance.ONLY_IF_REBOOT_NEEDED,
+                "security-updates": maintenance.ONLY_IF_SECURITY_UPDATES,
+            }
+        ),
+        "only hosts that report reboot-needed, or security-updates",
+        "CONDITION",
+    ),
+    Field("command", "command", Text(), "shell command to run as root on each host"),
+    Field("script", "script_name", Text(), "script to run as root on each host; stored encrypted", "FILE"),
+    Field("reboot", "reboot", Flag(), "reboot each host, after the command or script"),
+    Field("reboot-if-needed", "reboot_if_needed", Flag(), "reboot only hosts that need it"),
+    Field("check", "check", Text(), "shell command that must succeed before a host gets tasks again", "COMMAND"),
+    Field("no-drain", "no_drain", Flag(), "leave tasks running; not with a reboot"),
+    Field(
+        "allow-downtime",
+        "allow_downtime",
+        Flag(),
+        "stop tasks that fit on no other host, and reboot the only voter; disruption budgets still apply",
+    ),
+    Field("max-unavailable", "unavailable_max", Integer(1, 100), "hosts at the same time (default 1)", "N"),
+    Field(
+        "canary",
+        "canary",
+        Integer(0, HOSTS_MAX),
+        "until this many hosts have succeeded, take one at a time and pause if the action or a check fails (default 1)",
+        "N",
+    ),
+    Field("pause-between", "pause_between_ms", Duration(0, _WEEK_MS), "wait this long after each host", "DURATION"),
+    Field(
+        "on-blocked",
+        "on_blocked",
+        Choice({"pause": maintenance.ON_BLOCKED_PAUSE, "skip": maintenance.ON_BLOCKED_SKIP}),
+        "pause the run (default) or skip the host when a step fails or is refused",
+        "pause|skip",
+    ),
+    Field("deadline", "deadline_ms", Duration(1_000, _WEEK_MS), "time limit for each host (default 1h)", "DURATION"),
+)
+
+CALENDAR = Table(
+    Field(
+        "window",
+        "windows",
+        Texts(Text(rule=read_by(parse_window), characters_max=200), count_max=32),
+        "when hosts may start, such as 'second Tuesday 02:00-05:00' or 'Mon-Fri 22:00-01:00'",
+    ),
+    Field("time-zone", "time_zone", Text(rule=read_by(parse_zone)), "such as Europe/Berlin (default UTC)", "ZONE"),
+    Field(
+        "blackout",
+        "blackouts",
+        Texts(Text(rule=read_by(parse_blackout), characters_max=200)),
+        "no maintenance on this date or range, such as 2027-12-20..2028-01-03",
+        "DATES",
+    ),
+    Field(
+        "on-missed",
+        "on_missed",
+        Choice({"skip": maintenance.ON_MISSED_SKIP, "run": maintenance.ON_MISSED_RUN}),
+        "skip a window during which the cluster was down (default), or run as soon as it is back",
+        "skip|run",
+    ),
+)
+SCHEDULE = Form(
+    *CALENDAR.fields, *(replace(field, target=f"spec.{field.target}") for field in RUN.fields), needs=("window",)
+)
+
+
+def run_problems(spec: MaintenanceSpec, script: bytes) -> list[str]:
+    """Everything that client and daemon refuse."""
+    findings = Findings()
+    RUN.check(spec, At(findings))
+    return [*map(str, findings.problems), *_conflicts(spec, script)]
+
+
+def schedule_problems(schedule: MaintenanceSchedule) -> list[str]:
+    """The same of a schedule whose script is not sealed yet."""
+    return [*map(str, SCHEDULE.problems(schedule)), *_conflicts(schedule.spec, schedule.sealed_script)]
+
+
+def _conflicts(spec: MaintenanceSpec, script: bytes) -> list[str]:
+    rules = (
+        (not action_text(spec) and not may_reboot(spec), "say what to do: --reboot, --command or --script"),
+        (spec.command and spec.script_name, "use either --command or --script"),
+        (spec.reboot and spec.reboot_if_needed, "use either --reboot or --reboot-if-needed"),
+        (spec.no_drain and may_reboot(spec), "a reboot stops the tasks of a host: leave out --no-drain"),
+        (spec.script_name and not script.strip(), "the script is empty"),
+        (script and not spec.script_name, "the script has no name"),
+        (len(script) > SCRIPT_BYTES_MAX, f"the script is larger than {bytes_text(SCRIPT_BYTES_MAX)}"),
+        (b"\0" in script, "the script is not text"),
+        (not all(spec.hosts), "--hosts is empty; leave it out for all hosts"),
+    )
+    return [words for broken, words in rules if broken]
+
+
+def may_reboot(spec: MaintenanceSpec) -> bool:
+    return spec.reboot or spec.reboot_if_needed
+
+
+def action_text(spec: MaintenanceSpec) -> str:
+    """What runs on each host before any reboot; empty: nothing."""
+    return spec.command or (f"script {spec.script_name}" if spec.script_name else "")
+
+
+def work_text(spec: MaintenanceSpec) -> str:
+    """ "apt-get -y upgrade, then reboot if needed" """
+    reboot = "reboot" if spec.reboot else "reboot if needed" if spec.reboot_if_needed else ""
+    return ", then ".join(filter(None, (action_text(spec), reboot)))
+
+
+def has_ended(run: Maintenance) -> bool:
+    return run.state in (Maintenance.STATE_DONE, Maintenance.STATE_ABORTED)
+
+
+def hosts_in(run: Maintenance, *states: MaintenanceHost.State.ValueType) -> list[MaintenanceHost]:
+    return [host for host in run.hosts if host.state in states]
+
+
+def step_of(host: MaintenanceHost) -> maintenance.MaintenanceStep.ValueType:
+    """The step that it is at, or ended at."""
+    return host.steps[-1].step if host.steps else maintenance.MAINTENANCE_STEP_UNSPECIFIED
+
+
+def step_text(step: maintenance.MaintenanceStep.ValueType) -> str:
+    """ "hand-over" """
+    return maintenance.MaintenanceStep.Name(step).removeprefix("MAINTENANCE_STEP_").lower().replace("_", "-")

@@ -1,0 +1,118 @@
+"""Maintenance windows such as "second Tuesday 02:00-05:00", and blackout dates. Pure.
+
+Times are those of the wall clock. One that the clock skips comes as long after midnight as on other days; of one that
+comes twice the first counts.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import date, datetime, time, timedelta
+
+from proto.cron import parse_zone
+
+DAYS_AHEAD_MAX = 3_660
+_WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
+_GROUPS = {"": "mon-sun", "daily": "mon-sun", "day": "mon-sun", "weekdays": "mon-fri", "weekends": "sat-sun"}
+_LAST = -1
+_WEEKS = {"first": 1, "1st": 1, "second": 2, "2nd": 2, "third": 3, "3rd": 3, "fourth": 4, "4th": 4, "last": _LAST}
+_WINDOW = re.compile(r"(?:every )?(?:(.*) )?(\d\d?):([0-5]\d)-(\d\d?):([0-5]\d)", re.ASCII)
+_DAY = timedelta(days=1)
+
+
+@dataclass(frozen=True)
+class Window:
+    """`week`: which of these weekdays of a month; 0: all. `start` and `end` count from the midnight before it."""
+
+    weekdays: frozenset[int]
+    week: int
+    start: timedelta
+    end: timedelta
+
+    def opens_on(self, day: date) -> bool:
+        if day.weekday() not in self.weekdays:
+            return False
+        if self.week == _LAST:
+            return (day + 7 * _DAY).month != day.month
+        return self.week in (0, (day.day + 6) // 7)
+
+
+def parse_window(text: str) -> Window:
+    """Raises ValueError."""
+    plain = re.sub(r" ?([-,]) ?", r"\1", " ".join(text.lower().replace("\N{EN DASH}", "-").split()))
+    found = _WINDOW.fullmatch(plain)
+    if found is None:
+        raise ValueError(f"{text!r} is not a window like 'second Tuesday 02:00-05:00' or 'Mon-Fri 22:00-01:00'")
+    start, end = (timedelta(hours=int(found[at]), minutes=int(found[at + 1])) for at in (2, 4))
+    if start >= _DAY or end > _DAY or start == end:
+        raise ValueError(f"{text!r} needs two different times from 00:00 to 24:00")
+    days = found[1] or ""
+    first, _, rest = days.partition(" ")
+    week = _WEEKS.get(first, 0)
+    return Window(_weekdays(rest if week else _GROUPS.get(days, days)), week, start, end if end > start else end + _DAY)
+
+
+def _weekdays(text: str) -> frozenset[int]:
+    found: set[int] = set()
+    for part in text.split(","):
+        first, dash, last = part.partition("-")
+        begin, end = _weekday(first), _weekday(last if dash else first)
+        found.update((begin + step) % 7 for step in range((end - begin) % 7 + 1))
+    return frozenset(found)
+
+
+def _weekday(word: str) -> int:
+    for number, name in enumerate(_WEEKDAYS):
+        if len(word) >= 3 and f"{name}s".startswith(word):
+            return number
+    raise ValueError(f"{word!r} is not a day of the week")
+
+
+def parse_blackout(text: str) -> tuple[date, date]:
+    """Its first and last day. Raises ValueError."""
+    first, dots, last = text.partition("..")
+    try:
+        begin, end = date.fromisoformat(first.strip()), date.fromisoformat((last if dots else first).strip())
+    except ValueError:
+        raise ValueError(f"{text!r} is not a date like 2027-12-24 or a range like 2027-12-20..2028-01-03") from None
+    if end < begin:
+        raise ValueError(f"{text!r} ends before it begins")
+    return begin, end
+
+
+class Calendar:
+    """Raises ValueError where one of the texts cannot be read."""
+
+    def __init__(self, windows: Iterable[str], zone: str = "", blackouts: Iterable[str] = ()) -> None:
+        self._windows = sorted(map(parse_window, windows), key=lambda window: (window.start, -window.end))
+        self._zone = parse_zone(zone)
+        self._blackouts = [parse_blackout(each) for each in blackouts]
+
+    def next_window(self, unix_ms: int) -> tuple[int, int]:
+        """Start and end of the first window that ends after that time and touches no blackout; (0, 0): none."""
+        yesterday = self._local(unix_ms).date() - _DAY
+        for day in (yesterday + ahead * _DAY for ahead in range(DAYS_AHEAD_MAX)):
+            midnight = datetime.combine(day, time(), self._zone)
+            for window in self._windows:
+                if not window.opens_on(day):
+                    continue
+                start, end = (int((midnight + since).timestamp()) * 1000 for since in (window.start, window.end))
+                if end <= start:  # the clock skips all of it
+                    end = start + int((window.end - window.start).total_seconds()) * 1000
+                if end > unix_ms and not self.blacked_out(start, end):
+                    return start, end
+        return 0, 0
+
+    def blacked_out(self, start_unix_ms: int, end_unix_ms: int) -> bool:
+        """Whether any of that time is on a blackout date."""
+        first, last = self._local(start_unix_ms).date(), self._local(end_unix_ms - 1).date()
+        return any(begin <= last and first <= end for begin, end in self._blackouts)
+
+    def text(self, unix_ms: int) -> str:
+        """ "Tue 2027-01-12 02:00 CET" """
+        return self._local(unix_ms).strftime("%a %Y-%m-%d %H:%M %Z")
+
+    def _local(self, unix_ms: int) -> datetime:
+        return datetime.fromtimestamp(unix_ms // 1000, self._zone)
