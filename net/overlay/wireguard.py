@@ -64,6 +64,7 @@ class _Known:
     implementation: Implementation
     told: dict[bytes, Peer] = field(default_factory=dict)
     greeted: list[Peer] = field(default_factory=list)  # whose keepalives are still to be turned off
+    awaited: set[bytes] = field(default_factory=set)  # keys of peers that are to shake hands first
 
 
 class WireGuard:
@@ -108,7 +109,7 @@ class WireGuard:
                     mtu_bytes = underlay_mtu_bytes() - overhead_bytes(desired)
                     known, words = self._mend(device, mtu_bytes)
                     found += [Difference(DEVICE, f"device {device.name}: {each}") for each in words]
-                self._tell(device, known)
+                self._tell(device, known, in_use=device.epoch == desired.config.encryption.sending)
             except (NetworkError, OSError) as error:
                 self._known.pop(device.name, None)
                 problems.append(str(error))
@@ -184,13 +185,21 @@ class WireGuard:
             words.append(f"it did not have the address {inner}")
         return words
 
-    def _tell(self, device: Device, known: _Known) -> None:
-        """One message to the device where a host came or went."""
+    def _tell(self, device: Device, known: _Known, *, in_use: bool) -> None:
+        """Tells the device of hosts that came or went, and greets new ones.
+
+        Without the keepalive, which shakes hands, the first packets of each pair would wait for that. Two handshakes
+        that cross spoil each other, and WireGuard tries again only after 5 s. So of two hosts that learn of new keys
+        together, the one with the lower key greets at once and the other when it begins to send by them."""
         change = peer_change(device.peers, known.told, known.told)
-        if change.put or change.removed:
-            # Without the keepalive, which shakes hands, the first packets of each pair would wait for that.
-            known.implementation.set_peers(device.name, change.put, change.removed, GREET_KEEPALIVE_SECONDS)
-            known.greeted += change.put
+        if change.put or change.removed or (in_use and known.awaited):
+            own, new = self._keys.public(device.epoch), known.awaited | {peer.public_key for peer in change.put}
+            known.awaited = {key for key in new if key < own and not in_use}
+            if quiet := [peer for peer in change.put if peer.public_key in known.awaited]:
+                known.implementation.set_peers(device.name, quiet, ())
+            greeted = [peer for key, peer in device.peers.items() if key in new and key not in known.awaited]
+            known.implementation.set_peers(device.name, greeted, change.removed, GREET_KEEPALIVE_SECONDS)
+            known.greeted += greeted
             known.told = dict(device.peers)
         self._known[device.name] = known
 
