@@ -28,8 +28,10 @@ from daemon.leader.loops import Failure, Loop, Loops
 from daemon.leader.rebalancer import Rebalancer
 from daemon.leader.sessions import Sessions
 from daemon.leader.voters import Voters
+from daemon.leader.voters_plan import wanted_count
 from daemon.leader.writer import Writer
 from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, relevant
+from proto.objects_pb2 import NODE_ROLE_VOTER, Node
 from raft.errors import NotServed
 from raft.member import Member
 from raft.watch import ChangeBatch
@@ -133,7 +135,10 @@ class Leadership:
         sessions = Sessions(writer, waking.now, now_unix_ms)
         if former is not None:
             sessions.last_heard_s[former[0]] = waking.now() - (time.monotonic() - former[1])
-        first = former is None and not self._has_led
+        # The only voter of a cluster with other hosts that could vote has recovered or restored it: those are lost.
+        able = sum(node.role == NODE_ROLE_VOTER for node in writer.store.table(Node))
+        recovered = len(self._member.status().voters) == 1 < wanted_count(able)
+        first = former is None and not self._has_led and not recovered
         self._has_led = True
         logger.info("this host leads the cluster now")
         loops = Loops(writer.store, now_unix_ms)
