@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -19,6 +20,7 @@ from daemon.rpc.peers import Peers
 from daemon.rpc.relay import host_method, relay
 from daemon.rpc.service import Send
 from proto import objects_pb2 as objects
+from proto.callers import rule_of
 from proto.grpc_trio import call
 from proto.host_pb2 import RaftMember, ReadRaftRequest
 from proto.host_pb2_grpc import HostStub
@@ -28,6 +30,7 @@ from raft.store import Store
 
 READ_TIMEOUT_S = 5.0
 CATCH_UP_S_MAX = 2.0
+CONNECT_S_MAX = 2.0
 
 
 @dataclass(frozen=True)
@@ -98,6 +101,10 @@ class VoterContext:
     async def pass_on(self, node_id: str, method: str, asked: Any, send: Send | None = None, **options: Any) -> Any:
         """Calls a method of the host-to-host service of a task's node, as `relay` does. Raises Refused, AioRpcError."""
         node = self.node(node_id)
+        if rule_of(host_method(method).path).changes:  # it cannot be repeated, so a read finds a dead connection first
+            with contextlib.suppress(grpc.aio.AioRpcError, ConnectionAbortedError):
+                read = self.host(node).ReadRaft(ReadRaftRequest(), timeout=CONNECT_S_MAX, wait_for_ready=True)
+                await call(read)  # type: ignore[arg-type]
         channel = self.peers.channel(node.meta.id, node.address, node.api_port)
         return await relay(channel, host_method(method), asked, send, **options)
 

@@ -70,15 +70,17 @@ METHODS: dict[str, dict[str, Rule]] = {
         ),
     },
     "fairway.v1.Host": {
-        **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster ReadBlob FindBlobs ReadTaskFiles"),
+        **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster"),
+        **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles", changes=False),
         **_each(
             VOTERS,
             """
-            LeaderMoved ReadRaft Examine ObservePath ReadPolicyCounts ReadMetrics ReadSpace CollectGarbage
-            ReadLog Exec StopTask SignalTask ReadUsage ListProcesses CopyFrom CopyTo Forward ImportVolume CompareVolume
-            RunProgram ReadMaintenanceLog VerifyHost
+            ReadRaft Examine ObservePath ReadPolicyCounts ReadMetrics ReadSpace ReadLog ReadUsage ListProcesses CopyFrom
+            CompareVolume ReadMaintenanceLog VerifyHost
             """,
+            changes=False,
         ),
+        **_each(VOTERS, "LeaderMoved CollectGarbage Exec StopTask SignalTask CopyTo Forward ImportVolume RunProgram"),
     },
     "grpc.health.v1.Health": _each(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),
     "grpc.reflection.v1alpha.ServerReflection": _each(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Callable
 
 import grpc
 
+from proto.callers import METHODS
 from proto.grpc_trio import call
 from proto.host_pb2_grpc import HostStub
 
@@ -16,6 +18,19 @@ MESSAGE_BYTES_MAX = 64 << 20
 KEEPALIVE_MS = 5_000
 KEEPALIVE_TIMEOUT_MS = 3_000
 RECONNECT_BACK_OFF_MS_MAX = 1_000
+
+# An idle connection to a host that has rebooted looks fine until it is used. Calls that change nothing are repeated.
+_HOST = "fairway.v1.Host"
+_REPEATED = {
+    "name": [{"service": _HOST, "method": name} for name, rule in METHODS[_HOST].items() if not rule.changes],
+    "retryPolicy": {
+        "maxAttempts": 2,
+        "initialBackoff": "0.05s",
+        "maxBackoff": "0.05s",
+        "backoffMultiplier": 1,
+        "retryableStatusCodes": ["UNAVAILABLE"],
+    },
+}
 
 OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
@@ -31,6 +46,7 @@ OPTIONS: list[tuple[str, int | str]] = [
     # Hosts of a cluster talk to each other directly, whatever the environment says.
     ("grpc.enable_http_proxy", 0),
     ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.service_config", json.dumps({"methodConfig": [_REPEATED]})),
 ]
 
 
