@@ -59,7 +59,7 @@ def leaks(first: Inventory, now: Inventory, slots: int) -> list[str]:
     maxima = {
         TASK_RECORDS: voters * remembered_max,
         LOG_FOLDERS: remembered_max,
-        GONE_ELEMENTS: len(now.hosts) * GONE_MAX,
+        GONE_ELEMENTS: len(now.hosts) * 2 * GONE_MAX,  # for IPv4 and IPv6
         LOG_ENTRIES: voters * 2 * RaftSettings.log_entries_kept_max,
         DATABASE_BYTES: voters * DATABASE_BYTES_MAX,
     }

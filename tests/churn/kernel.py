@@ -63,7 +63,7 @@ def _nftables(listed: list[dict[str, Any]]) -> Counter[str]:
             if kind != "metainfo":
                 found[f"nftables {kind}s"] += 1
             if kind in ("set", "map"):
-                which = GONE_ELEMENTS if value["name"] == "gone" else "nftables elements"
+                which = GONE_ELEMENTS if value["name"] in ("gone", "gone_ipv6") else "nftables elements"
                 found[which] += len(value.get("elem", ()))
     return found
 

@@ -205,7 +205,7 @@ CASES = (
         cut_off,
         TRACE,
         r"no task of {app}/back is ready|the host is down",
-        also=(DOCTOR, r"{b}: hosts: the host is down"),
+        also=(DOCTOR, r"{b}: hosts: the host has been down"),
     ),
     # On a host.
     Case(

@@ -125,7 +125,10 @@ def test_status_tells_roles_and_what_a_loss_would_mean(disaster: Cluster) -> Non
         assert found["voters_up"] == found["voter_count"] == 3
         assert {one["role"] for one in found["members"]} == {"leader", "follower"}
         assert member(disaster, leader, host)["role"] == "leader"
-        assert all("goes on" in one["if_lost"] for one in found["members"])
+        assert {one["if_lost"] for one in found["members"]} == {
+            "cluster keeps running",
+            "another host takes over within 2 s",
+        }
     table = disaster.fairway("raft", "status").stdout
     assert "can lose 1 more voter" in table
     assert "IF THIS HOST IS LOST" in table

@@ -80,7 +80,7 @@ services:
 # Knows the address of printer.example and no other name; says that it listens, and then each name that it is asked for.
 NAME_SERVER = """
 import socket, sys
-from net import dns_message as message
+from net.dns import messages as message
 server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 server.bind((sys.argv[1], 53))
 print("listens", flush=True)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.cluster import Cluster, run_in_task
+from tests.system.cluster import Cluster, Failed, run_in_task
 from tests.system.terminal import Client, Pipe, Terminal
 
 Deploy = Callable[[str], str]
@@ -171,43 +171,6 @@ def test_logs_are_chosen_by_task_stream_and_time(cluster: Cluster, app: str) -> 
     assert first == ""
 
 
-def test_exec_and_forwarded_ports_go_on_while_the_leadership_moves(cluster: Cluster, app: str) -> None:
-    """From the host that is asked to another, and when that one's daemon is killed."""
-    box = f"{app}/box.1"
-    there = host_of(cluster, box)
-    asked, other = (host for host in cluster.lab.hosts() if host != there)
-
-    def lead(host: str) -> None:
-        if cluster.leader() != host:
-            cluster.fairway("raft", "transfer", host)
-            cluster.wait(lambda: {cluster.leader(each) for each in cluster.lab.hosts()} == {host}, f"{host} leads")
-
-    lead(other)
-    clients = [
-        Pipe(cluster, *words, host=asked) for words in (("exec", "-i", box, "cat"), ("port-forward", box, ":7778"))
-    ]
-    with contextlib.ExitStack() as stack:
-        stack.callback(close_all, clients)
-        clients[1].expect(" -> ")
-        port = int(clients[1].seen.split(b" -> ")[0].rpartition(b":")[2])
-        connection = stack.enter_context(socket.create_connection(("127.0.0.1", port), timeout=30))
-
-        def talk(word: str) -> None:
-            clients[0].write(f"{word}\n")
-            clients[0].expect(f"{word}\n")
-            connection.sendall(b"x")
-            assert connection.recv(1) == b"x"
-
-        talk("begun")
-        lead(asked)
-        talk("asked")
-        lead(other)
-        talk("other")
-        cluster.restart(other)
-        talk("killed")
-    cluster.make_whole()
-
-
 def test_clients_that_are_killed_leave_nothing(cluster: Cluster, app: str, tmp_path: Path) -> None:
     box, shell = f"{app}/box.1", f"{app}/shell.1"
     there = host_of(cluster, box)
@@ -262,6 +225,44 @@ def test_clients_that_are_killed_leave_nothing(cluster: Cluster, app: str, tmp_p
             )
 
 
+# After the test above, which would count the connections that hosts make again after this restart.
+def test_exec_and_forwarded_ports_go_on_while_the_leadership_moves(cluster: Cluster, app: str) -> None:
+    """From the host that is asked to another, and when that one's daemon is killed."""
+    box = f"{app}/box.1"
+    there = host_of(cluster, box)
+    asked, other = (host for host in cluster.lab.hosts() if host != there)
+
+    def lead(host: str) -> None:
+        if cluster.leader() != host:
+            cluster.fairway("raft", "transfer", host)
+            cluster.wait(lambda: {cluster.leader(each) for each in cluster.lab.hosts()} == {host}, f"{host} leads")
+
+    lead(other)
+    clients = [
+        Pipe(cluster, *words, host=asked) for words in (("exec", "-i", box, "cat"), ("port-forward", box, ":7778"))
+    ]
+    with contextlib.ExitStack() as stack:
+        stack.callback(close_all, clients)
+        clients[1].expect(" -> ")
+        port = int(clients[1].seen.split(b" -> ")[0].rpartition(b":")[2])
+        connection = stack.enter_context(socket.create_connection(("127.0.0.1", port), timeout=30))
+
+        def talk(word: str) -> None:
+            clients[0].write(f"{word}\n")
+            clients[0].expect(f"{word}\n")
+            connection.sendall(b"x")
+            assert connection.recv(1) == b"x"
+
+        talk("begun")
+        lead(asked)
+        talk("asked")
+        lead(other)
+        talk("other")
+        cluster.restart(other)
+        talk("killed")
+    cluster.make_whole()
+
+
 def held(cluster: Cluster, host: str) -> dict[str, int]:
     """What fairwayd of a host holds: descriptors but those of logs, threads but those that wait for any work, and what
     it has made."""
@@ -282,7 +283,9 @@ def held(cluster: Cluster, host: str) -> dict[str, int]:
 
 
 def is_within(now: dict[str, int], before: dict[str, int]) -> bool:
-    return all(now[kind] <= count for kind, count in before.items())
+    if any(now[kind] > count for kind, count in before.items()):
+        raise Failed(f"it holds {now}")
+    return True
 
 
 def processes_with(word: str) -> list[int]:

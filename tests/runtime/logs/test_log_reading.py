@@ -25,7 +25,7 @@ from tests.runtime.conftest import drive, request_for, until
 ATTACHED = """
 import sys, trio
 from pathlib import Path
-from runtime.logs import TaskLogs
+from runtime.logs.logs import TaskLogs
 from runtime.model import RuntimeSettings
 
 async def main() -> None:
