@@ -8,7 +8,21 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from bench import balance, deploy, dns, endpoints, fetch, idle, logs, overlay, pull, rollout, schedule, start
+from bench import (
+    balance,
+    deploy,
+    dns,
+    endpoints,
+    fetch,
+    idle,
+    logs,
+    maintenance,
+    overlay,
+    pull,
+    rollout,
+    schedule,
+    start,
+)
 from bench.raft import measure as raft
 from bench.table import Report
 from lab.layout import LabError
@@ -28,6 +42,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     ),
     "fetch": ("an image of 200 MB to three hosts at once, beside `ctr content fetch` on each", fetch.measure),
     "pull": ("an image of 200 MB out of a registry, beside `ctr image pull` and skopeo", pull.measure),
+    "maintenance": ("three hosts with 30 services, drained in turn, beside Docker Swarm", maintenance.measure),
     "rollout": ("a rolling update of ten tasks, two at a time, beside Docker Swarm", rollout.measure),
     "schedule": (
         "placements a second, balance and memory of the scheduler, in simulation, beside published numbers",
@@ -52,7 +67,7 @@ def main() -> int:
     arguments = parser.parse_args()
     if arguments.name is None:
         for name, (text, _) in sorted(BENCHMARKS.items()):
-            print(f"{name:10} {text}")
+            print(f"{name:12} {text}")
         return 0
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that all that was started is ended
     try:

@@ -1,0 +1,171 @@
+"""Maintenance of three hosts with 30 services, beside Docker Swarm with a script around `docker node update`."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+
+from bench.dockerd import Dockerd
+from bench.fairway_side import IMAGE, FairwaySide
+from bench.table import Report, Row, quotient
+from lab import switch
+from lab.images import base_root
+from lab.layout import LabError, host_address
+from lab.oci_archive import RootFilesystem
+from lab.processes import kill_and_wait
+
+HOSTS, CLIENT_HOST = ("host-1", "host-2", "host-3"), "host-4"
+SERVICES = [f"web{number}" for number in range(30)]
+SERVER = ["httpd", "-f", "-p", "8000", "-h", "/www"]
+REQUEST = "timeout 2 wget -qO- http://$name:8000/ 2>/dev/null || echo failed"
+CLIENT = ["sh", "-c", f"while :; do for name in {' '.join(SERVICES)}; do ({REQUEST}) & sleep 0.05; done; done"]
+ACTION_SECONDS = 2
+RUNS = 3
+WAIT_SECONDS_MAX = 300.0
+
+
+@dataclass(frozen=True)
+class Side:
+    """`answers`: "ok" or "failed" for each request so far."""
+
+    maintain: Callable[[], None]
+    answers: Callable[[], list[str]]
+
+
+@contextlib.contextmanager
+def fairway(root: RootFilesystem) -> Iterator[Side]:
+    def service(command: list[str], operator: str) -> dict[str, object]:
+        placement = {"constraints": [f"node.hostname {operator} {CLIENT_HOST}"]}
+        return {"image": IMAGE, "command": command, "stop_grace_period": "0s", "deploy": {"placement": placement}}
+
+    with FairwaySide(root, len(HOSTS) + 1) as side:
+
+        def maintain() -> None:
+            side.fairway("maintenance", "run", "--hosts", ",".join(HOSTS), "--command", f"sleep {ACTION_SECONDS}")
+            side.fairway("rebalance", "--stop")  # Swarm does not rebalance
+
+        services = {name: service(SERVER, "!=") for name in SERVICES} | {"client": service(CLIENT, "==")}
+        side.deploy("site", json.dumps({"name": "site", "services": services}).replace("$", "$$"))
+        yield Side(maintain, lambda: [line.split()[-1] for line in side.fairway("logs", "site/client").splitlines()])
+
+
+@contextlib.contextmanager
+def swarm(root: RootFilesystem) -> Iterator[Side]:
+    with contextlib.ExitStack() as stack:
+        hosts = _swarm_hosts(stack, root)
+        first, last = hosts[HOSTS[0]], hosts[CLIENT_HOST]
+        first.docker("network", "create", "--driver", "overlay", "site")
+        common = [
+            "--detach",
+            "--no-resolve-image",
+            "--network",
+            "site",
+            "--endpoint-mode",
+            "dnsrr",
+            "--stop-grace-period",
+            "0s",
+        ]
+        for name, operator, command in (*((name, "!=", SERVER) for name in SERVICES), ("client", "==", CLIENT)):
+            own = ("--name", name, "--constraint", f"node.hostname{operator}{CLIENT_HOST}")
+            first.docker("service", "create", *common, *own, "--update-order", "start-first", IMAGE, *command)
+
+        def wait_moved(drained: str) -> None:
+            def moved() -> bool:
+                counts = {name: len(host.get("/containers/json")) for name, host in hosts.items()}
+                return not counts.get(drained) and sum(counts.values()) == len(SERVICES) + 1
+
+            _wait(moved, "Swarm's tasks run")
+
+        def maintain() -> None:
+            for name in reversed(HOSTS):
+                first.docker("node", "update", "--availability", "drain", name)
+                wait_moved(name)
+                time.sleep(ACTION_SECONDS)
+                first.docker("node", "update", "--availability", "active", name)
+
+        wait_moved("")
+        yield Side(maintain, lambda: last.docker("logs", last.get("/containers/json")[0]["Id"]).split())
+
+
+def _swarm_hosts(stack: contextlib.ExitStack, root: RootFilesystem) -> dict[str, Dockerd]:
+    """Three managers and a worker."""
+    hub, hosts = switch.make_switch(), dict[str, Dockerd]()
+    stack.callback(kill_and_wait, hub)
+    for number, name in enumerate((*HOSTS, CLIENT_HOST), 1):
+        host = hosts[name] = stack.enter_context(Dockerd(name))
+        switch.connect(hub, host.first_process, name, host_address(number), switch.MAIN_BRIDGE)
+        (host.folder / "rootfs.tar").write_bytes(root.layer())
+        host.docker("import", str(host.folder / "rootfs.tar"), IMAGE)
+        if number == 1:
+            host.docker("swarm", "init", "--advertise-addr", host_address(1))
+        else:
+            token = hosts[HOSTS[0]].docker("swarm", "join-token", "-q", "manager" if name in HOSTS else "worker")
+            host.docker("swarm", "join", "--token", token.strip(), host_address(1))
+    return hosts
+
+
+def _wait(condition: Callable[[], bool], what: str) -> None:
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while not condition():
+        if time.monotonic() > deadline:
+            raise LabError(f"waited {WAIT_SECONDS_MAX:.0f} s in vain until {what}")
+        time.sleep(0.25)
+
+
+def _one_run(side: Side) -> tuple[float, list[str]]:
+    """Its seconds, and the answers from its start until all services answer again."""
+
+    def wait_served() -> None:
+        since, rounds = len(side.answers()), ["ok"] * 2 * len(SERVICES)
+        _wait(lambda: side.answers()[since:][-len(rounds) :] == rounds, "all services answer")
+
+    wait_served()
+    before, started = len(side.answers()), time.monotonic()
+    side.maintain()
+    seconds = time.monotonic() - started
+    wait_served()
+    return seconds, side.answers()[before:]
+
+
+def measure(sides: Sequence[str]) -> Report:
+    """One side after the other: each needs the whole machine."""
+    root = base_root()
+    root.add_text("www/index.html", "ok\n")
+    seconds: dict[str, list[float]] = {"fairway": [], "swarm": []}
+    failed: dict[str, list[float]] = {"fairway": [], "swarm": []}
+    for name, make in (("swarm", swarm), ("fairway", fairway)):
+        if name not in sides:
+            continue
+        with make(root) as side:
+            for _ in range(RUNS):
+                took, answers = _one_run(side)
+                seconds[name].append(took)
+                failed[name].append(answers.count("failed"))
+                print(f"{name}: {took:.1f} s, {failed[name][-1]} of {len(answers)} failed", file=sys.stderr, flush=True)
+    report = Report("maintenance", f"Maintenance of 3 hosts with {len(SERVICES)} services, medians of {RUNS} runs")
+    ratio = quotient(seconds["swarm"], seconds["fairway"])
+    fast, clean = ratio >= 1 if ratio is not None else None, not any(failed["fairway"]) if failed["fairway"] else None
+    report.rows += [
+        Row(
+            "all hosts",
+            "s",
+            seconds["fairway"],
+            "swarm",
+            seconds["swarm"],
+            "swarm / fairway",
+            ratio,
+            "at least 1",
+            fast,
+        ),
+        Row("failed requests", "", failed["fairway"], "swarm", failed["swarm"], "", None, "0 in every run", clean),
+    ]
+    report.notes.append(
+        f"Each service has one task. The action takes {ACTION_SECONDS} s, no reboot. A task on a fourth host asks\n"
+        "the services by name in turn, up to 20 times a second. Swarm: Debian's docker.io, an overlay network,\n"
+        "dnsrr (virtual addresses need IPVS), start-first, offline images. Grace period 0 s on both sides."
+    )
+    return report
