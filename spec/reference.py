@@ -6,11 +6,11 @@ import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from spec import container, network
+from spec import container, maintenance, network
 from spec.app import NETWORK, VOLUME
 from spec.balance import BALANCE
 from spec.devices import DEVICES
-from spec.forms import Form, form_of
+from spec.forms import form_of
 from spec.health import HEALTH
 from spec.jobs import KIND
 from spec.lifecycle import LIFECYCLE
@@ -25,7 +25,7 @@ from spec.service import HINTS, SERVICE
 from spec.sharing import SHARING
 from spec.single_task import SINGLE_TASK
 from spec.stored import STORED
-from spec.table import Field
+from spec.table import Field, Table
 
 SCHEMA = DOCS / "compose.schema.json"
 _BEGIN, _END = "<!-- {}: made by python -m spec.reference -->", "<!-- end of {} -->"
@@ -45,12 +45,14 @@ def parts() -> dict[str, list[str]]:
     """The generated parts by their names. Each is where a page has its name."""
     return {
         **{f"options of {row.word}": _options(form_of(row.form)) for row in STORED if row.form},
+        "options of a run": _options(maintenance.RUN),
+        "options of a schedule": _options(maintenance.CALENDAR),
         "keys": _keys(),
         "missing keys": _table([(f"`{key}`", f"{why[0].upper()}{why[1:]}") for key, why in sorted(HINTS.items())]),
     }
 
 
-def _options(form: Form) -> list[str]:
+def _options(form: Table) -> list[str]:
     """Of the command that creates an object."""
     rows = [f"| `--{field.key}` | {field.about} |" for field in form.fields if field.key != "name"]
     return ["| option | description |", "| --- | --- |", *rows]

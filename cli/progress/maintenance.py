@@ -106,7 +106,8 @@ def follow(cluster: Cluster, run: Maintenance, stream: TextIO) -> Maintenance:
 
 
 def news(before: Maintenance, run: Maintenance) -> Iterator[str]:
-    for old, host in zip(before.hosts, run.hosts, strict=True):
+    pairs = zip(before.hosts, run.hosts, strict=True)
+    for old, host in sorted(pairs, key=lambda pair: pair[1].state == MaintenanceHost.STATE_RUNNING):
         known = {(each.step, each.started_unix_ms) for each in old.steps}
         for each in host.steps:
             if (each.step, each.started_unix_ms) not in known:
