@@ -737,6 +737,7 @@ class RunProgramRequest(_message.Message):
     RUN_ID_FIELD_NUMBER: _builtins.int
     RUN_NAME_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
+    STATUS_ONLY_FIELD_NUMBER: _builtins.int
     TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     COMMAND_FIELD_NUMBER: _builtins.int
     SCRIPT_FIELD_NUMBER: _builtins.int
@@ -744,6 +745,8 @@ class RunProgramRequest(_message.Message):
     run_id: _builtins.str
     run_name: _builtins.str
     number: _builtins.int
+    status_only: _builtins.bool
+    """starts nothing: the cluster cannot spare the host just now"""
     timeout_ms: _builtins.int
     command: _builtins.str
     script: _builtins.bytes
@@ -754,6 +757,7 @@ class RunProgramRequest(_message.Message):
         run_id: _builtins.str = ...,
         run_name: _builtins.str = ...,
         number: _builtins.int = ...,
+        status_only: _builtins.bool = ...,
         timeout_ms: _builtins.int = ...,
         command: _builtins.str = ...,
         script: _builtins.bytes = ...,
@@ -761,7 +765,7 @@ class RunProgramRequest(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "program", b"program", "reboot", b"reboot", "script", b"script"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "number", b"number", "program", b"program", "reboot", b"reboot", "run_id", b"run_id", "run_name", b"run_name", "script", b"script", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "number", b"number", "program", b"program", "reboot", b"reboot", "run_id", b"run_id", "run_name", b"run_name", "script", b"script", "status_only", b"status_only", "timeout_ms", b"timeout_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_program: _TypeAlias = _typing.Literal["command", "script", "reboot"]  # noqa: Y015
     _WhichOneofArgType_program: _TypeAlias = _typing.Literal["program", b"program"]  # noqa: Y015
@@ -779,7 +783,7 @@ class ProgramStatus(_message.Message):
 
     class _StateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[ProgramStatus._State.ValueType], _builtins.type):
         DESCRIPTOR: _descriptor.EnumDescriptor
-        STATE_UNSPECIFIED: ProgramStatus._State.ValueType  # 0
+        STATE_NOT_STARTED: ProgramStatus._State.ValueType  # 0
         STATE_RUNNING: ProgramStatus._State.ValueType  # 1
         STATE_EXITED: ProgramStatus._State.ValueType  # 2
         STATE_INTERRUPTED: ProgramStatus._State.ValueType  # 3
@@ -787,7 +791,7 @@ class ProgramStatus(_message.Message):
         STATE_TIMED_OUT: ProgramStatus._State.ValueType  # 4
 
     class State(_State, metaclass=_StateEnumTypeWrapper): ...
-    STATE_UNSPECIFIED: ProgramStatus.State.ValueType  # 0
+    STATE_NOT_STARTED: ProgramStatus.State.ValueType  # 0
     STATE_RUNNING: ProgramStatus.State.ValueType  # 1
     STATE_EXITED: ProgramStatus.State.ValueType  # 2
     STATE_INTERRUPTED: ProgramStatus.State.ValueType  # 3

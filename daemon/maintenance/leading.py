@@ -16,7 +16,7 @@ from daemon.maintenance import steps_plan as steps
 from daemon.maintenance.runs_plan import open_runs
 from daemon.maintenance.schedules_plan import next_schedule, plan_window
 from daemon.maintenance.spare_plan import Consensus
-from daemon.maintenance.turns_plan import Question, in_progress, plan_runs, question
+from daemon.maintenance.turns_plan import Question, in_progress, may_start_program, plan_runs, question
 from daemon.orchestration.state.draft import Draft
 from daemon.rpc.asking import ask_each
 from proto.maintenance_pb2 import (
@@ -107,8 +107,10 @@ class Maintainer:
         if step in (steps.RECHECK, steps.VERIFY):
             answer = await context.pass_on(host.node_id, "VerifyHost", VerifyHostRequest(), timeout=ANSWER_S_MAX)
         elif step in (steps.ACTION, steps.REBOOT, steps.CHECK):
-            await context.current_store()  # a leader that was replaced may not know of an abort
-            answer = await context.pass_on(host.node_id, "RunProgram", self._program(run, host), timeout=ANSWER_S_MAX)
+            store = await context.current_store()  # a leader that was replaced may not know of an abort
+            request = self._program(run, host)
+            request.status_only = not may_start_program(store, run, host, consensus_of(context.member.status()))
+            answer = await context.pass_on(host.node_id, "RunProgram", request, timeout=ANSWER_S_MAX)
         return answer
 
     def _program(self, run: Maintenance, host: MaintenanceHost) -> RunProgramRequest:

@@ -45,6 +45,8 @@ class Programs:
         try:
             with self._starting:
                 if not record.with_suffix(STARTED).exists():
+                    if request.status_only or request.timeout_ms <= 0:
+                        return ProgramStatus(state=ProgramStatus.STATE_NOT_STARTED)
                     self._start(record, request, host_name)
                 return _status(record)
         except (OSError, subprocess.SubprocessError) as error:
@@ -64,8 +66,6 @@ class Programs:
         return self._records / run_id
 
     def _start(self, record: Path, request: RunProgramRequest, host_name: str) -> None:
-        if request.timeout_ms <= 0:
-            raise Refused("it was not started", Kind.NOT_POSSIBLE)
         if any(_status(each).state == ProgramStatus.STATE_RUNNING for each in self._records.glob(f"*/*{STARTED}")):
             raise Refused("a program of an earlier run is still running", Kind.NOT_POSSIBLE)
         for folder in (self._records, record.parent, self._orders):

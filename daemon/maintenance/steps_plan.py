@@ -226,6 +226,8 @@ class Visit:
         status = self.answer
         if not isinstance(status, ProgramStatus):
             return Outcome(str(status))
+        if status.state == ProgramStatus.STATE_NOT_STARTED:
+            return self._blocked(self._host_obstacles()) or Outcome()
         if status.state == ProgramStatus.STATE_RUNNING:
             return Outcome()
         self.host.programs_ended += 1
@@ -253,7 +255,7 @@ class Visit:
             if status.rebooted:
                 self.host.programs_ended += 1
                 return None
-            if status.exit_code > 0:  # a signal may be that of the shutdown
+            if status.state == ProgramStatus.STATE_NOT_STARTED or status.exit_code > 0:  # a shutdown sends signals
                 return self.program()
             return Outcome("it has not gone down yet")
         return Outcome(str(status))

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from daemon.maintenance.runs_plan import OPEN, end_host, end_run, open_runs
-from daemon.maintenance.spare_plan import Consensus
+from daemon.maintenance.runs_plan import ONCE, OPEN, end_host, end_run, open_runs
+from daemon.maintenance.spare_plan import Consensus, host_obstacles
 from daemon.maintenance.steps_plan import DRAIN, PREFLIGHT, Answer, Visit, in_canary, program_number
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.reasons import ZONE_LABEL
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
+from raft.store import Store
 from spec.maintenance import hosts_in, step_of
 from spec.words import duration_text, names_text
 
@@ -30,6 +31,20 @@ def in_progress(runs: Sequence[Maintenance]) -> list[tuple[Maintenance, Maintena
     return [(run, host) for run in runs for host in hosts_in(run, MaintenanceHost.STATE_RUNNING)]
 
 
+def may_start_program(store: Store, run: Maintenance, host: MaintenanceHost, consensus: Consensus) -> bool:
+    """Asked at the last moment: the leader that recorded the step may be the voter that has failed since."""
+    nodes = {node.meta.id: node for node in store.table(objects.Node)}
+    if store.get(Maintenance, run.meta.id) != run or host.node_id not in nodes:
+        return False
+    others = _others(in_progress(open_runs(store)), host)
+    return step_of(host) not in ONCE or not any(host_obstacles(nodes[host.node_id], run.spec, nodes, consensus, others))
+
+
+def _others(busy: Sequence[tuple[Maintenance, MaintenanceHost]], host: MaintenanceHost) -> set[str]:
+    """Ids of the other hosts that may be away at any moment."""
+    return {other.node_id for _, other in busy if step_of(other) != PREFLIGHT} - {host.node_id}
+
+
 def plan_runs(draft: Draft, consensus: Consensus, answers: Mapping[Question, Answer]) -> None:
     """Takes each host that is in progress one step further, and starts the next ones."""
     runs = [draft.edit(run) for run in open_runs(draft.store)]
@@ -43,7 +58,7 @@ def plan_runs(draft: Draft, consensus: Consensus, answers: Mapping[Question, Ans
         if step_of(host) == PREFLIGHT and (run.state == Maintenance.STATE_PAUSED or _window_closed(draft, run)):
             end_host(draft, run, host, MaintenanceHost.STATE_WAITING)
             continue
-        others = {other.node_id for _, other in busy if step_of(other) != PREFLIGHT} - {host.node_id}
+        others = _others(busy, host)
         Visit(draft, run, host, nodes, consensus, others, answers.get(question(run, host), "")).advance()
     for run in runs:
         if not hosts_in(run, *OPEN):

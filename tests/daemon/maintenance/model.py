@@ -9,7 +9,7 @@ from daemon.commands.nodes import plan_update_node
 from daemon.maintenance import steps_plan as steps
 from daemon.maintenance.runs_plan import chosen_nodes, create_run, open_runs, steer
 from daemon.maintenance.spare_plan import Consensus
-from daemon.maintenance.turns_plan import in_progress, plan_runs, question
+from daemon.maintenance.turns_plan import in_progress, may_start_program, plan_runs, question
 from daemon.orchestration.state.draft import Draft
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -115,6 +115,8 @@ class Maintained(ClusterModel):
             return self.verified
         if key in self._programs:
             return self._programs[key]
+        if not may_start_program(self.store, run, host, Consensus(self.leader_id, self.voters, self._healthy())):
+            return ProgramStatus(state=ProgramStatus.STATE_NOT_STARTED)
         self.ran.append((host.name, step_text(step)))
         status = self._programs[key] = ProgramStatus(
             state=ProgramStatus.STATE_EXITED, exit_code=self.exit_codes.get(self.ran[-1], 0)

@@ -50,6 +50,7 @@ def end_of(folder: Path, **fields: Any) -> ProgramStatus:
 )
 def test_a_program_runs_once(tmp_path: Path, program: dict[str, Any], code: int, output: bytes) -> None:
     expected = ProgramStatus(state=ProgramStatus.STATE_EXITED, exit_code=code)
+    assert ask(tmp_path, status_only=True, **program).state == ProgramStatus.STATE_NOT_STARTED
     assert end_of(tmp_path, **program) == ask(tmp_path, **program) == expected
     assert programs(tmp_path).read_output(RUN, 0) == output
     assert not list((tmp_path / "run/maintenance").iterdir())

@@ -108,7 +108,7 @@ def test_operators_and_runs_keep_their_own_cordons() -> None:
     assert [(each.owner, each.reason) for each in model.nodes["node-host-2"].cordons] == [("bob", "bad disk")]
 
 
-@pytest.mark.parametrize("step", [steps.PREFLIGHT, steps.DRAIN, steps.ACTION], ids=step_text)
+@pytest.mark.parametrize("step", STEPS[: STEPS.index(steps.VERIFY)], ids=step_text)
 def test_no_host_reboots_while_another_is_down(step: int) -> None:
     model = cluster_with()
     model.start(**EVERYTHING)
