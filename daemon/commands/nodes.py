@@ -48,8 +48,8 @@ def _activate(node: objects.Node) -> None:
     cordons = cordons_of(node)
     if cordons and all(each.holder != OPERATORS for each in cordons):
         raise Refused(
-            f"{node.meta.name} is cordoned for {cordons[0].owner}, which removes that cordon itself; to do it now: "
-            f"`fairway maintenance skip {node.meta.name}` or `fairway maintenance abort`",
+            f"{node.meta.name} is cordoned for {cordons[0].owner}, which removes that cordon itself. To take it out of "
+            f"a maintenance run: `fairway maintenance skip {node.meta.name}`",
             Kind.NOT_POSSIBLE,
         )
     remove_cordon(node, OPERATORS)

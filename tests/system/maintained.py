@@ -17,8 +17,7 @@ BALANCER = "10.99.0.199"
 APP = """
 name: kept
 x-web: &web
-  image: static-web:1
-  init: true
+  image: shop-api:1  # the listen queue of busybox's httpd overflows on a busy machine
 services:
   web: {<<: *web, ports: ["8097:8000"], deploy: {replicas: 3}}
   single: {<<: *web, ports: ["8098:8000"]}
@@ -114,7 +113,7 @@ def patch_and_reboot_all(cluster: Cluster) -> None:
     assert "kept/unnamed is down until the host is back" in forecast
     with contextlib.ExitStack() as stack:
         stack.enter_context(outside_balancer(cluster))
-        urls = [f"http://{BALANCER}:{port}/" for port in (8097, 8098)]
+        urls = [f"http://{BALANCER}:{port}/healthz" for port in (8097, 8098)]
         loads = [stack.enter_context(steady_load(cluster, url, seconds=900)) for url in urls]
         said = cluster.fairway(*words, "--deadline", "2m").stdout
         results = [finish() for finish in loads]

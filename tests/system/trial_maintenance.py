@@ -42,7 +42,8 @@ def test_five_hosts_in_three_zones(tmp_path: Path) -> None:
         cluster = Cluster(lab, tmp_path)
         for host, zone in zip(lab.hosts(), "aabbc", strict=True):
             cluster.fairway("node", "label", host, f"zone={zone}")
-        cluster.load_image("static-web")
+        for image in ("static-web", "shop-api"):
+            cluster.load_image(image)
         lab.client()
         patch_and_reboot_all(cluster)
 
