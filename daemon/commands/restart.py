@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_services, find_tasks
 from daemon.orchestration.services.revisions import start_rollout
+from daemon.orchestration.state.dependencies import waits_for
 from daemon.orchestration.state.services import is_job
 from daemon.orchestration.state.task_steps import tell_to_stop
 from daemon.orchestration.state.tasks import assigned, wanted
@@ -65,6 +66,12 @@ def _restart_service(
     store: Store, service: objects.Service, now_unix_ms: int
 ) -> tuple[control.RestartReply, TransactionBuilder]:
     name = _checked_name(service)
+    if reason := _update_waits(store, service):
+        raise Refused(
+            f"a restart would start the new version of {name}, which {reason}. Deploy again when that is fixed, or "
+            f"give up the new version first: `fairway service rollback {name}`",
+            Kind.NOT_POSSIBLE,
+        )
     builder = TransactionBuilder().needs(WORKLOADS_LEVEL)
     after = _restarted(service, RESTARTED, now_unix_ms)
     builder.update(after)
@@ -72,11 +79,24 @@ def _restart_service(
     others = {each.meta.name: each for each in of_app if not each.removing and not is_job(each.spec)}
     replaced = {service.meta.name: None}
     for each in dependencies_first({other: others[other].spec for other in others}):
-        if each not in replaced and (of := restarted_with(others[each].spec, replaced)):
+        of = restarted_with(others[each].spec, replaced)
+        if of and each not in replaced and not _update_waits(store, others[each]):
             builder.update(_restarted(others[each], f"{RESTARTED}, with {of}", now_unix_ms, len(others)))
             replaced[each] = None
     with_it = "".join(f", and those of {each}" for each in list(replaced)[1:])
     return control.RestartReply(service=after, message=f"{name}: its tasks are replaced{with_it}"), builder
+
+
+def _update_waits(store: Store, service: objects.Service) -> str | None:
+    """What a deployed version waits for before it may begin, in words. A restart must not let it past that."""
+    rollout = service.rollout
+    if rollout.generation != service.generation or rollout.released or rollout.back_to:
+        return None
+    return waits_for(
+        service,
+        lambda name: store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name)),
+        lambda service_id: list(store.table(objects.Task).by("service", service_id)),
+    )
 
 
 def _restarted(service: objects.Service, why: str, now_unix_ms: int, together: int = 1) -> objects.Service:

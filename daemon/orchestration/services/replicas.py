@@ -177,7 +177,7 @@ def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, object
             slots.gaps.add(slot)
         else:
             slots.wanted[slot] = [
-                create_task(draft, slots.service, slot, like=_pattern(slots), inherits=_left_by(slots, slot))
+                create_task(draft, slots.service, slot, like=_pattern(slots, slot), inherits=_left_by(slots, slot))
             ]
         return
     newest, older = wanted_here[-1], wanted_here[:-1]
@@ -288,13 +288,15 @@ def _kept(
     return [task for task in older if task.generation < split and serving(task) and not _draining(task, nodes)]
 
 
-def _pattern(slots: Slots) -> objects.Task | None:
+def _pattern(slots: Slots, slot: int) -> objects.Task | None:
     """What a slot that had no task begins with: the old version, while the new one is not to go further."""
     spec = slots.service.spec
+    # A task of a version that is held back would leave the slot empty.
+    last = slots.keepers.get(slot) if slots.held_back else None
     if has_own_volumes(spec) or not slots.at_limit:
-        return None
+        return last
     old = [tasks[-1] for tasks in slots.wanted.values() if not slots.current(tasks[-1])]
-    return old[0] if old else None
+    return old[0] if old else last
 
 
 def _update(draft: Draft, slots: Slots, slot_count: int) -> None:

@@ -10,8 +10,10 @@ from hypothesis import strategies as st
 
 from daemon.api.control.views import wanted_and_running
 from daemon.commands.restart import plan_restart
-from daemon.deploying.deploy import plan_remove_app
+from daemon.commands.rollouts import plan_steer
+from daemon.deploying.deploy import plan_remove_app, plan_scale
 from daemon.doctor.cluster_findings_plan import ClusterFacts, cluster_findings
+from daemon.errors import Refused
 from daemon.orchestration.placement.explain import why
 from daemon.orchestration.state.tasks import ended, gone
 from proto import control_pb2 as control
@@ -134,6 +136,38 @@ def test_a_restart_and_a_way_back_wait_for_nothing() -> None:
     model.apply(plan_restart(model.store, "web", model.now_unix_ms)[1])
     model.settle()
     assert before.isdisjoint(task.meta.id for task in model.serving("web"))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("what", ["restart", "restart db", "restart web.1", "rollback", "scale", "drain", "host lost"])
+def test_nothing_that_follows_a_failed_migration_starts_its_version(kind: int, what: str) -> None:
+    model = ClusterModel()
+    model.completes = lambda task: task.service == "migrate"
+    model.fails = lambda task: task.service == "migrate" and versions([task]) != {"1"}
+    for version in (1, 2, 3):
+        app = shop(version, kind)
+        app.services["db"].CopyFrom(service_spec(1))
+        app.services["web"].depends_on.add(service="db", restart=True)
+        model.deploy(app)
+        model.settle()
+    host = model.store.get(objects.Node, model.serving("web")[0].node_id).meta.name
+    match what.split():
+        case ["restart"]:
+            with pytest.raises(Refused, match=r"waits until service migrate .*fairway service rollback"):
+                plan_restart(model.store, "web", model.now_unix_ms)
+        case ["restart", target]:
+            model.apply(plan_restart(model.store, target, model.now_unix_ms)[1])
+        case ["rollback"]:
+            back = control.SteerRolloutRequest(action=control.SteerRolloutRequest.ROLL_BACK)
+            model.apply(plan_steer(model.store, model.service("web"), back, model.now_unix_ms)[1])
+        case ["scale"]:
+            model.apply(plan_scale(model.store, model.service("web"), 3)[1])
+        case ["drain"]:
+            model.change_node(host, availability=objects.AVAILABILITY_DRAINING)
+        case _:
+            model.change_node(host, state=objects.NODE_STATE_DOWN)
+    model.settle()
+    assert versions(model.serving("web")) == {"1"}
 
 
 def test_what_is_switched_off_holds_up_no_update() -> None:
