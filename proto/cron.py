@@ -44,6 +44,10 @@ class CronError(ValueError):
     """A schedule that cannot be read, or a time zone that is not known here; says why."""
 
 
+class UnknownZone(CronError):
+    """The time zone is what is wrong."""
+
+
 @dataclass(frozen=True)
 class Cron:
     """One schedule. The sets hold the values that match; `by_time`: it follows time as it passes (see above)."""
@@ -140,11 +144,11 @@ def parse(text: str, zone: str = "") -> Cron:
 
 
 def parse_zone(name: str) -> ZoneInfo:
-    """An IANA name; empty: UTC. Raises CronError."""
+    """An IANA name; empty: UTC. Raises UnknownZone."""
     try:
         return ZoneInfo(name or "UTC")
     except (KeyError, OSError, ValueError) as error:  # ZoneInfoNotFoundError is a KeyError
-        raise CronError(f"{name!r} is not a time zone that this host knows, like Europe/Berlin") from error
+        raise UnknownZone(f"{name!r} is not a time zone that this host knows, like Europe/Berlin") from error
 
 
 def _values(word: str, name: str, low: int, high: int, names: dict[str, int]) -> frozenset[int]:

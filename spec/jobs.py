@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from proto import objects_pb2 as objects
-from proto.cron import CronError, parse
+from proto.cron import CronError, UnknownZone, parse
 from spec.kinds import Choice, Duration, Flag, Integer, Own, Text, entries
 from spec.problems import At
 from spec.rollout import JOBS
@@ -90,7 +90,7 @@ class _Schedule(Part):
             if parse(value.cron, value.time_zone).next_after(0) is None:
                 at["cron"].refuse(f"{value.cron!r} matches no date")
         except CronError as error:
-            at["time_zone" if value.time_zone and "zone" in str(error) else "cron"].refuse(str(error))
+            at["time_zone" if isinstance(error, UnknownZone) else "cron"].refuse(str(error))
         super().check(value, at)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
