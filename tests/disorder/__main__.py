@@ -1,9 +1,9 @@
 """`./run disorder [--changes N] [--minutes N] [--hosts N] [--seed S] [--only FAULT,...] [--json FILE]`: random changes
 of workloads beside random failures of hosts, and whether the end is what was asked for.
 
-Exit status 0: every service has its tasks, no volume ever had two holders, nothing is left of what has ended, every
-address has one holder, and stores, balancers and names of all hosts are alike. 1: what is wrong, by name. 2: it could
-not be carried out.
+Exit status 0: every service has its tasks, no volume ever had two holders, no version began before the job that it
+waits for, nothing is left of what has ended, every address has one holder, and stores, balancers and names of all hosts
+are alike. 1: what is wrong, by name. 2: it could not be carried out.
 """
 
 from __future__ import annotations
@@ -80,7 +80,8 @@ def main() -> int:
     print(f"failures: {result.faults}; {len(result.went_back_by_themselves)} services went back by themselves")
     print(
         f"{result.tasks_started} tasks started in {result.seconds:.0f} s; quiet after {result.quiet_seconds:.0f} s; "
-        f"{result.looks_for_holders} looks for holders of volumes, at most {result.holders_at_once} at once"
+        f"{result.looks_for_holders} looks for holders of volumes, at most {result.holders_at_once} at once; "
+        f"{result.orders_judged} versions had to wait for a job"
     )
     for each in result.wrong[:WRONG_SHOWN_MAX]:
         print(f"WRONG {each}")

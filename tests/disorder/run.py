@@ -20,6 +20,7 @@ from tests.disorder.clients import RETRY_SECONDS_MAX, Clients, change_host
 from tests.disorder.finishing import activate, finish_step
 from tests.disorder.holders import Watch
 from tests.disorder.model import Model
+from tests.disorder.order import watching
 from tests.torture.faults import Faults
 
 FAULTS = ("power cut", "daemon killed", "containerd killed", "frozen", "partition", "one way partition")
@@ -48,6 +49,7 @@ class Result:
     tasks_started: int = 0
     looks_for_holders: int = 0
     holders_at_once: int = 0
+    orders_judged: int = 0
     done: dict[str, int] = field(default_factory=dict)
     refused: dict[str, int] = field(default_factory=dict)
     faults: dict[str, int] = field(default_factory=dict)
@@ -91,9 +93,12 @@ def disorder(
     clients = Clients(model, sockets, seed, CLIENTS, changes)
     faults = Faults(Lab.open(lab.name), {}, random.Random(seed), say, only, hold_seconds)
     try:
-        clients.start()
-        _fail(clients, faults, faults_max, began + seconds_max, random.Random(~seed))
-        clients.stop()
+        with watching(Lab.open(lab.name)) as order:
+            clients.start()
+            _fail(clients, faults, faults_max, began + seconds_max, random.Random(~seed))
+            clients.stop()
+        result.wrong += order.found
+        result.orders_judged = order.judged
         say(f"{clients.count} changes; {sum(clients.refused.values())} were not possible; now all is to be quiet")
         quiet = time.monotonic()
         result.wrong += clients.errors

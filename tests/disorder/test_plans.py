@@ -26,6 +26,7 @@ from tests.disorder import judging
 from tests.disorder.clients import app_change, host_change
 from tests.disorder.finishing import activate, finish_step
 from tests.disorder.model import Model
+from tests.disorder.order import Order
 from tests.disorder.stored import Stored
 
 SEEDS = 6
@@ -133,6 +134,7 @@ def run(seed: int, changes: int) -> list[str]:
     names = [node.meta.name for node in cluster.store.table(objects.Node)]
     _lease_nodes(cluster)
     model, planners = Model([f"d-{number}" for number in range(5)], names, 18000), Planners(cluster)
+    order = Order()
     for _ in range(changes):
         if choose.random() < 0.15:
             state = choose.choice([objects.NODE_STATE_READY, objects.NODE_STATE_READY, objects.NODE_STATE_DOWN])
@@ -146,6 +148,7 @@ def run(seed: int, changes: int) -> list[str]:
         for _ in range(choose.randint(0, 3)):
             if choose.random() < 0.7:
                 cluster.plan()
+                order.look(_stored(cluster))
             cluster.host_step(choose.sample(names, choose.randint(0, 3)))
             cluster.now_unix_ms += choose.randint(0, 3_000)
     for name in names:
@@ -157,7 +160,7 @@ def run(seed: int, changes: int) -> list[str]:
         if not _step(cluster) and done:
             break
     bays = {host.name: host.bay for host in model.hosts}
-    return judging.differences(model.services(), model.versions(), bays, "d-", _stored(cluster), {})
+    return order.found + judging.differences(model.services(), model.versions(), bays, "d-", _stored(cluster), {})
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
