@@ -73,15 +73,14 @@ def _restart_service(
             Kind.NOT_POSSIBLE,
         )
     builder = TransactionBuilder().needs(WORKLOADS_LEVEL)
-    after = _restarted(service, RESTARTED, now_unix_ms)
+    after = _restarted(store, service, RESTARTED, now_unix_ms)
     builder.update(after)
     of_app = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
     others = {each.meta.name: each for each in of_app if not each.removing and not is_job(each.spec)}
     replaced = {service.meta.name: None}
     for each in dependencies_first({other: others[other].spec for other in others}):
-        of = restarted_with(others[each].spec, replaced)
-        if of and each not in replaced and not _update_waits(store, others[each]):
-            builder.update(_restarted(others[each], f"{RESTARTED}, with {of}", now_unix_ms, len(others)))
+        if each not in replaced and (of := restarted_with(others[each].spec, replaced)):
+            builder.update(_restarted(store, others[each], f"{RESTARTED}, with {of}", now_unix_ms, len(others)))
             replaced[each] = None
     with_it = "".join(f", and those of {each}" for each in list(replaced)[1:])
     return control.RestartReply(service=after, message=f"{name}: its tasks are replaced{with_it}"), builder
@@ -99,13 +98,15 @@ def _update_waits(store: Store, service: objects.Service) -> str | None:
     )
 
 
-def _restarted(service: objects.Service, why: str, now_unix_ms: int, together: int = 1) -> objects.Service:
+def _restarted(
+    store: Store, service: objects.Service, why: str, now_unix_ms: int, together: int = 1
+) -> objects.Service:
     after = objects.Service()
     after.CopyFrom(service)
     # The number makes the version another one, so none of the tasks that run can be taken over into it.
     after.spec.restarted = service.generation + 1
     start_rollout(service, after, [why], now_unix_ms, together=together)
-    after.rollout.released = True  # it waits for no other service
+    after.rollout.released = not _update_waits(store, service)  # the restart itself waits for no other service
     return after
 
 
