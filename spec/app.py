@@ -127,6 +127,7 @@ def read_app(data: Mapping[str, Any], findings: Findings, values: Mapping[Path, 
     for key in data.keys() - _TOP_KEYS:
         if why := why_unknown(key, _TOP_KEYS):
             top[key].refuse(why)
+            findings.unknown_keys.add((key,))
     app = control.AppSpec(name=text_of(data.get("name")))
     for section, table, parts in (("networks", NETWORK, app.networks), ("volumes", VOLUME, app.volumes)):
         for name, each in entries(data.get(section), top[section]).items():

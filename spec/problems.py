@@ -40,6 +40,7 @@ class Findings:
 
     problems: list[Problem] = field(default_factory=list)
     warnings: list[Problem] = field(default_factory=list)
+    unknown_keys: set[Path] = field(default_factory=set)  # those problems that are mistakes wherever the file is used
     read_file: Callable[[str, int], bytes] = no_file  # (absolute path, most bytes) -> content; raises OSError
     variables: Mapping[str, str] = field(default_factory=dict)  # of whoever deploys
     binds: list[tuple[Path, Any]] = field(default_factory=list)  # mounts of paths, which may lie beside the file

@@ -98,6 +98,8 @@ class Table:
                 self._refuse_unknown(found, below, at[key], f"{before}{key}.")
             elif found is None and (why := self._why_unknown(before + key, key, known)):
                 at[key].refuse(why)
+                if before + key not in self.hints:
+                    at.findings.unknown_keys.add(at[key].path)
 
     def _why_unknown(self, path: str, key: str, known: Mapping[str, Any]) -> str:
         if path in self.hints:

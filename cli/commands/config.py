@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from cli.compose import mentioned
+from cli.compose import mentioned, project
 from cli.compose.model import Choices, Model
 from cli.compose.printing import as_json, as_yaml
 from cli.compose_files import is_file_name, read_model
@@ -33,6 +33,8 @@ def config(options: argparse.Namespace) -> int:
     )
     model = read_model([*files, *options.files], choices)
     if options.quiet:
+        if choices.checks and not choices.keeps_variables:
+            _validate(model)
         return EXIT_OK
     form, target = options.format, options.output
     if target in FORMATS:
@@ -59,6 +61,15 @@ def config(options: argparse.Namespace) -> int:
     except OSError as error:
         raise CommandFailed(f"write {target}", error.strerror or str(error)) from error
     return EXIT_OK
+
+
+def _validate(model: Model) -> None:
+    """Fails for unknown keys, as Compose does. The rest may be right elsewhere: a pipeline often lacks the secrets."""
+    lines, unknown_key = project.validate(model)
+    if unknown_key:
+        raise CommandFailed("", "\n".join(lines))
+    for line in lines:
+        print(f"warning: {line}", file=sys.stderr)
 
 
 def _services(model: Model) -> Iterable[str]:

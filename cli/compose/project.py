@@ -13,13 +13,14 @@ from pathlib import Path
 from cli.compose import model
 from cli.compose.local_mounts import collect
 from cli.compose.model import Choices, Model
+from cli.compose.problems import ComposeRefused
 from cli.compose.tree import spelled
 from cli.shipping.mounts import LocalMount
 from proto import control_pb2
 from spec.app import check_app, read_app
 from spec.problems import Findings, Problem
 
-__all__ = ["Choices", "Project", "load", "parse"]
+__all__ = ["Choices", "Project", "load", "parse", "validate"]
 PLACES_SHOWN = 3
 
 
@@ -54,8 +55,22 @@ def parse(text: str, file: str, folder: Path, variables: Mapping[str, str], choi
     return _project(model.parse(text, file, folder, variables, choices))
 
 
-def _project(read: Model) -> Project:
-    findings = Findings(read_file=partial(_read_file, Path(read.folder)), variables=read.environment)
+def validate(read: Model) -> tuple[list[str], bool]:
+    """The lines with which a deploy would refuse the project, and whether an unknown key is among the reasons."""
+    findings = _findings(read)
+    try:
+        _project(read, findings)
+    except ComposeRefused as refused:
+        return str(refused).splitlines(), bool(findings.unknown_keys)
+    return [], False
+
+
+def _findings(read: Model) -> Findings:
+    return Findings(read_file=partial(_read_file, Path(read.folder)), variables=read.environment)
+
+
+def _project(read: Model, findings: Findings | None = None) -> Project:
+    findings = findings or _findings(read)
     app = read_app(read.data, findings, read.values)
     mounts = list(collect(app, read, findings))
     for name, network in app.networks.items():

@@ -99,3 +99,22 @@ def test_what_is_wrong_is_said_with_its_line(folder: Path, capsys: pytest.Captur
 def test_with_a_verb_it_is_about_the_configs_of_a_cluster(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--socket", str(folder / "none.sock"), "config", "ls"]) == 3
     assert "list configs" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("written", "code", "said"),
+    [
+        ("comand: b", 1, "services.x-ray.comand is not known; did you mean command?"),
+        ("x-fairwey: {}", 1, "did you mean x-fairway?"),
+        ("x-fairway: {statefull: true}", 1, "did you mean stateful?"),
+        ("deploy: {x-fairway: {stateful: true}}", 1, "x-fairway has no effect here"),
+        ("use_api_socket: true", 0, "warning: compose.yaml:1: services.x-ray.use_api_socket"),
+        ("x-notes: b", 0, ""),
+    ],
+)
+def test_validation_fails_for_unknown_keys_and_warns_of_what_else_a_deploy_refuses(
+    folder: Path, capsys: pytest.CaptureFixture[str], written: str, code: int, said: str
+) -> None:
+    (folder / "compose.yaml").write_text(f"services: {{x-ray: {{image: a, {written}}}}}")
+    assert main(["config", "-q"]) == code
+    assert said in capsys.readouterr().err
