@@ -38,6 +38,7 @@ CLUSTER: tuple[Command, ...] = (
             LABEL,
             option("--address-pool", metavar="CIDR", default="", help="address range for tasks"),
             option("--vip-pool", metavar="CIDR", default="", help="address range for services"),
+            option("--vxlan-port", metavar="PORT", type=int, default=0, help="UDP port of the overlay (default: 4789)"),
             option(
                 "--ipv6-prefix",
                 metavar="CIDR",

@@ -20,7 +20,7 @@ DOCTOR: tuple[Command, ...] = (
         "clock and disks. Changes nothing. Run it before 'fairway init' or 'fairway join', or at any time. "
         "Exits with 0 if ready, 5 on warnings and 6 on errors.",
         ("fairway check", "fairway check --all"),
-        (flag("-a", "--all", help="include notes and passed checks"), OUTPUT),
+        (flag("-a", "--all", help="include passed checks"), OUTPUT),
     ),
     Command(
         "net trace",

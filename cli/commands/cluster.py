@@ -7,6 +7,7 @@ import os
 import sys
 
 from cli import contexts
+from cli.commands.doctor import warn_about_host
 from cli.commands.encryption import ENCRYPTIONS
 from cli.commands.nodes import print_nodes
 from cli.connection import CALL_SECONDS_MAX, Cluster, connect, connect_local
@@ -20,6 +21,8 @@ TOKEN_CHARACTERS_MAX = 4096
 
 
 def init(options: argparse.Namespace) -> int:
+    if not 0 <= options.vxlan_port <= 65535:
+        raise CommandFailed("--vxlan-port", f"{options.vxlan_port} is not between 1 and 65535", EXIT_USAGE)
     request = control_pb2.InitialiseRequest(
         cluster_name=options.name,
         node_name=options.node_name,
@@ -27,15 +30,16 @@ def init(options: argparse.Namespace) -> int:
         network=objects_pb2.NetworkSettings(
             host_pool=options.address_pool,
             vip_pool=options.vip_pool,
+            vxlan_port=options.vxlan_port,
             trusted_cidrs=options.trusted_cidr,
             ipv6_prefix=options.ipv6_prefix,
             encryption=ENCRYPTIONS[options.encryption],
         ),
         labels=labels_of(options.label),
     )
-    reply = connect_local(options).local(
-        "make a cluster", lambda local: local.Initialise(request, timeout=MEMBERSHIP_SECONDS_MAX)
-    )
+    daemon = connect_local(options)
+    warn_about_host(daemon)
+    reply = daemon.local("make a cluster", lambda local: local.Initialise(request, timeout=MEMBERSHIP_SECONDS_MAX))
     context = "" if options.no_context else _store_context(options.name, reply)
     if options.output == "json":
         output.print_json({**output.plain(reply), "context": context})
@@ -84,7 +88,9 @@ def join(options: argparse.Namespace) -> int:
         advertise_address=options.advertise,
         labels=labels_of(options.label),
     )
-    reply = connect_local(options).local(
+    daemon = connect_local(options)
+    warn_about_host(daemon)
+    reply = daemon.local(
         f"join the cluster at {options.address}",
         lambda local: local.Join(request, timeout=MEMBERSHIP_SECONDS_MAX),
     )

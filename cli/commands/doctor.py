@@ -5,12 +5,13 @@ from __future__ import annotations
 import argparse
 import sys
 
-from cli.connection import CALL_SECONDS_MAX, connect, connect_local
+from cli.connection import CALL_SECONDS_MAX, Cluster, connect, connect_local
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, EXIT_WARNINGS, CommandFailed
 from cli.printing import output, words
 from proto import doctor_pb2
 
 SECURITY = "security"  # such notes are always shown
+FIREWALL = "packet filters"
 PLACES_MAX = 6  # named; the rest is counted
 _LEVELS = {
     doctor_pb2.FINDING_LEVEL_ERROR: ("BROKEN", "red"),
@@ -39,29 +40,42 @@ def examine(options: argparse.Namespace) -> int:
 
 def check(options: argparse.Namespace) -> int:
     """The same of this host alone, in a cluster or not."""
+    return _say(_check(connect_local(options)), options, notes=True)
+
+
+def warn_about_host(host: Cluster) -> None:
+    """Before `init` and `join`: what `check` finds wrong, and what the host's firewall needs."""
+    try:
+        findings = _check(host).findings
+    except CommandFailed:
+        return  # a daemon of 0.1.0 has no check; any other cause is reported by the call that follows
+    for finding in findings:
+        if finding.level != doctor_pb2.FINDING_LEVEL_INFO or (finding.check == FIREWALL and finding.advice):
+            output.warn("; ".join(filter(None, (finding.message, finding.advice))))
+
+
+def _check(host: Cluster) -> doctor_pb2.DoctorReply:
     request = doctor_pb2.DoctorRequest()
-    local = connect_local(options)
-    reply = local.local("check this host", lambda stub: stub.CheckHost(request, timeout=CALL_SECONDS_MAX))
-    return _say(reply, options)
+    return host.local("check this host", lambda stub: stub.CheckHost(request, timeout=CALL_SECONDS_MAX))
 
 
-def _say(reply: doctor_pb2.DoctorReply, options: argparse.Namespace) -> int:
+def _say(reply: doctor_pb2.DoctorReply, options: argparse.Namespace, *, notes: bool = False) -> int:
     worst = max((finding.level for finding in reply.findings), default=doctor_pb2.FINDING_LEVEL_INFO)
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:
-        _print_findings(reply, options.all)
+        _print_findings(reply, options.all, notes)
     if worst == doctor_pb2.FINDING_LEVEL_ERROR:
         return EXIT_FOUND_BROKEN
     return EXIT_WARNINGS if worst == doctor_pb2.FINDING_LEVEL_WARNING else EXIT_OK
 
 
-def _print_findings(reply: doctor_pb2.DoctorReply, everything: bool) -> None:
+def _print_findings(reply: doctor_pb2.DoctorReply, everything: bool, notes: bool) -> None:
     colours = output.colours(sys.stdout)
     shown = [
         finding
         for finding in reply.findings
-        if everything or finding.level != doctor_pb2.FINDING_LEVEL_INFO or finding.check == SECURITY
+        if everything or notes or finding.level != doctor_pb2.FINDING_LEVEL_INFO or finding.check == SECURITY
     ]
     for finding, places in _grouped(shown):
         word, colour = _LEVELS.get(finding.level, ("?", "dim"))

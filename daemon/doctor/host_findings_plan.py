@@ -45,6 +45,7 @@ CHECKS = (
     "published ports",
     "address pools",
     "saved firewall",
+    "other programs",
     "consensus",
     "leader",
 )
@@ -63,6 +64,7 @@ MACHINE_CHECKS = (
     "ports",
     "address pools",
     "saved firewall",
+    "other programs",
 )
 
 

@@ -6,7 +6,27 @@ from collections.abc import Sequence
 
 from daemon.doctor.finding_words import error, note, several, warning
 from daemon.doctor.neighbours import Neighbours
+from daemon.identity.network_settings import VXLAN_PORT
+from net.neighbours.programs import Program
 from proto.doctor_pb2 import Finding
+
+_VPN_ADVICE = (
+    "for a cluster over this VPN, give the host's address in it to `fairway init --address` or `join --advertise`"
+)
+# What a program means for Fairway, and what to consider before `init` or `join`.
+_PROGRAMS = {
+    Program.DOCKER: (
+        "Docker is on this host ({}); its containers keep running",
+        "to move its apps to Fairway: `fairway import compose` or `fairway import swarm`",
+    ),
+    Program.KUBERNETES: (
+        "Kubernetes runs on this host ({}); Fairway cannot see its service range, node ports or reservations",
+        "keep `fairway init --address-pool` and `--vip-pool` outside its service range, and publish none of its ports",
+    ),
+    Program.NAME_SERVER: ("another name server has port 53 ({}) and keeps it; tasks ask Fairway's own", ""),
+    Program.TAILSCALE: ("Tailscale is on this host ({})", _VPN_ADVICE),
+    Program.WIREGUARD: ("another program uses WireGuard on this host ({})", _VPN_ADVICE),
+}
 
 
 def _without_our_table(path: str) -> str:
@@ -15,7 +35,7 @@ def _without_our_table(path: str) -> str:
 
 def neighbour_findings(seen: Neighbours, firewalls: Sequence[str], *, member: bool) -> list[Finding]:
     """`firewalls`: chains of others that drop what the cluster sends."""
-    found = []
+    found = _programs(seen, member=member)
     if seen.ports_taken:
         found.append(
             error(
@@ -77,6 +97,23 @@ def neighbour_findings(seen: Neighbours, firewalls: Sequence[str], *, member: bo
                 "packet filters",
                 f"another program's firewall drops what it does not know: {several(firewalls)}",
                 "fairwayd adds rules there for what the cluster sends; open port 7445/tcp for hosts that are to join",
+            )
+        )
+    return found
+
+
+def _programs(seen: Neighbours, *, member: bool) -> list[Finding]:
+    found = []
+    for program, names in seen.programs.items():
+        message, advice = _PROGRAMS[program]
+        found.append(note("other programs", message.format(several(names)), "" if member else advice))
+    if seen.overlay_port_owner:
+        found.append(
+            warning(
+                "ports",
+                f"{seen.overlay_port_owner} has {VXLAN_PORT}/udp, the default port of the overlay; "
+                "only plain VXLAN devices, such as Docker Swarm's, can share it",
+                "if it is something else, the cluster needs another port: `fairway init --vxlan-port 4790`",
             )
         )
     return found

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from daemon.config import Config
 from daemon.host.listeners import THE_KERNEL, HostListeners
 from daemon.identity.address_pools import HOST_POOL, VIP_POOL, cut_off, network_text, partly_hidden
+from daemon.identity.network_settings import VXLAN_PORT
 from net.dns_ports import PORT_BEHIND_RULES
 from net.errors import KernelRefused
 from net.neighbours.firewalls import locked
 from net.neighbours.networks import host_networks
 from net.neighbours.port_owners import own_sockets
+from net.neighbours.programs import Program, other_programs
 from net.nftables.table import table_name
 from net.tasks.listeners import listening
 
@@ -37,6 +39,8 @@ class Neighbours:
     saved_firewalls: tuple[str, ...] = ()  # files that hold our table as nft cannot load it
     stale_firewalls: tuple[str, ...] = ()  # files that hold our table, on a host without a cluster
     locked_firewalls: tuple[str, ...] = ()  # tables that drop packets of tasks and that only their owner may change
+    programs: Mapping[Program, Sequence[str]] = field(default_factory=dict)  # with their interfaces or processes
+    overlay_port_owner: str = ""  # of the default port, on a host without a cluster
 
 
 def look(config: Config, pools: Collection[str]) -> Neighbours:
@@ -45,9 +49,11 @@ def look(config: Config, pools: Collection[str]) -> Neighbours:
         networks = host_networks(config.network.interface_prefix)
         taken = () if pools else own_ports_taken(config)
         locked_firewalls = locked(config.network.interface_prefix)
+        programs = other_programs(config.network.interface_prefix)
+        owner = "" if pools else udp_port_owner(config, VXLAN_PORT)
     except KernelRefused as error:
         logger.warning("look at the host's networks, ports and firewalls: %s", error)
-        networks, taken, locked_firewalls = [], (), []
+        networks, taken, locked_firewalls, programs, owner = [], (), [], {}, ""
     known = pools or (HOST_POOL, VIP_POOL)
     unloadable, loadable = saved_firewalls(table_name(config.network.interface_prefix))
     return Neighbours(
@@ -57,7 +63,16 @@ def look(config: Config, pools: Collection[str]) -> Neighbours:
         tuple(unloadable),
         () if pools else tuple(loadable),
         tuple(locked_firewalls),
+        programs,
+        owner,
     )
+
+
+def udp_port_owner(config: Config, port: int) -> str:
+    """The name of a program, THE_KERNEL for a tunnel, or empty where the port is free. Raises KernelRefused."""
+    found = [each for each in listening("udp") if each.port == port]
+    described = HostListeners(config.containerd.cgroup_parent).describe(found)
+    return next((each.program or THE_KERNEL for each in described), "")
 
 
 def own_ports_taken(config: Config) -> tuple[str, ...]:

@@ -15,12 +15,14 @@ from daemon.cluster_host import Parts
 from daemon.config import Config
 from daemon.doctor.consultation import Consultation, alone
 from daemon.doctor.examination import Examiner
-from daemon.doctor.neighbours import own_ports_taken
+from daemon.doctor.neighbours import own_ports_taken, udp_port_owner
 from daemon.errors import Kind, Refused
 from daemon.host.description import describe_host, fairway_version
+from daemon.host.listeners import THE_KERNEL
 from daemon.identity import tokens
 from daemon.identity.certificates import ca_fingerprint
 from daemon.identity.identity import Identity
+from daemon.identity.network_settings import VXLAN_PORT
 from daemon.joining.initialise import initialise
 from daemon.joining.join_client import join_cluster
 from daemon.local.disaster import LocalDisaster, set_aside
@@ -80,6 +82,7 @@ class LocalApi:
             await self._require_started("initialise")
             self._require_new("initialise")
             await self._require_free_ports("initialise")
+            await self._require_overlay_port(request.network.vxlan_port or VXLAN_PORT)
             description = await trio.to_thread.run_sync(_describe_newcomer, self._config)
             new = initialise(self._config, request, description, now_unix_ms(), tunnel_mac)
             # A try that failed half-way may have left a log that belongs to no cluster.
@@ -169,6 +172,18 @@ class LocalApi:
             raise Refused(
                 f"cannot {what}: other programs have ports that fairwayd needs: {', '.join(taken)}; stop them, or give "
                 "fairwayd others in [api], [raft] and [join] of its settings",
+                Kind.CONFLICT,
+            )
+
+    async def _require_overlay_port(self, port: int) -> None:
+        try:
+            owner = await trio.to_thread.run_sync(udp_port_owner, self._config, port)
+        except KernelRefused:
+            return
+        if owner not in ("", THE_KERNEL):  # VXLAN devices can share a port
+            raise Refused(
+                f"cannot initialise: {owner} has {port}/udp, the port of the overlay; stop it, or choose another "
+                "port with --vxlan-port",
                 Kind.CONFLICT,
             )
 

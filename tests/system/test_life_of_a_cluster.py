@@ -32,6 +32,13 @@ nft list ruleset; iptables -S; ip -o link | cut -d: -f2 | cut -d@ -f1; ip rule; 
 cat /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding; ctr -n fairway containers ls -q
 grep -c fairway/ /proc/self/mountinfo
 """
+UDP_PROGRAM = """
+import socket, sys
+with socket.socket(type=socket.SOCK_DGRAM) as server:
+    server.bind(("", int(sys.argv[1])))
+    print("listens", flush=True)
+    sys.stdin.read()
+"""
 WEB = """
 name: site
 services:
@@ -103,6 +110,7 @@ def test_a_cluster_that_was_off_for_months_comes_back_by_itself(life: Cluster) -
         )
 
     life.wait(back, "all hosts are back", BACK_SECONDS_MAX + started)
+    print(f"back {time.monotonic() - began:.1f} s after the first host was switched on")  # noqa: T201
     for host in hosts:
         log = life.lab.paths.log(host, "fairwayd").read_text()
         assert log.count("\n") - lines[host] < LOG_LINES_MAX, log[-3000:]
@@ -145,7 +153,11 @@ def check_before_init(cluster: Cluster, host: str) -> None:
         assert "7444/tcp" in findings["ports"]
         assert "10.112.7.0/24 (eth0)" in findings["address pools"]
         assert "7444/tcp" in cluster.refused("init", host=host)
-    cluster.fairway("init", host=host)
+    with own_program(cluster, host, 4789, UDP_PROGRAM):
+        assert "4789/udp, the port of the overlay" in cluster.refused("init", host=host)
+        cluster.fairway("init", "--vxlan-port", "4790", host=host)
+        link = ["ip", "-d", "link", "show", "fwx0", "up"]
+        cluster.wait(lambda: "dstport 4790" in cluster.lab.run_in(host, link).stdout, "the overlay is up")
     assert cluster.json("status", host=host)["cluster"]["network"]["host_pool"] == "10.176.0.0/13"
     found = cluster.json("check", host=host, codes=(0, 5, 6))["findings"]  # a lab has no name server outside
     assert not {"address pools", "ports"} & {each["check"] for each in found}

@@ -27,9 +27,9 @@ with socket.create_connection((sys.argv[1], int(sys.argv[2])), 2) as connection:
 
 
 @contextlib.contextmanager
-def own_program(cluster: Cluster, host: str, port: int) -> Iterator[None]:
+def own_program(cluster: Cluster, host: str, port: int, program: str = OWN_PROGRAM) -> Iterator[None]:
     """A program of the host that listens at all addresses, as sshd does."""
-    command = [sys.executable, "-c", OWN_PROGRAM, str(port)]
+    command = [sys.executable, "-c", program, str(port)]
     process = cluster.lab.popen(host, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     try:
         assert process.stdout and process.stdout.readline() == "listens\n"

@@ -9,6 +9,10 @@ import pytest
 
 from cli.commands.doctor import target_and_port
 from cli.failure import CommandFailed
+from daemon.doctor.neighbour_findings_plan import neighbour_findings
+from daemon.doctor.neighbours import Neighbours
+from net.neighbours.programs import Program
+from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer
@@ -110,3 +114,22 @@ def test_metrics_are_printed_as_they_come(server: ControlServer, fairway: Fairwa
     server.on("ReadMetrics", doctor.ReadMetricsReply(text="# TYPE x gauge\nx 1\n"))
     assert fairway("metrics", "host-2").out == "# TYPE x gauge\nx 1\n"
     assert server.asked("ReadMetrics")[0].node == "host-2"
+
+
+def test_check_names_other_programs_and_init_and_join_say_what_needs_care(
+    server: ControlServer, fairway: Fairway
+) -> None:
+    seen = Neighbours(programs={program: ["it"] for program in Program}, overlay_port_owner="the kernel")
+    server.on("CheckHost", doctor.DoctorReply(findings=neighbour_findings(seen, ["ufw"], member=False)))
+    server.on("Initialise", control.InitialiseReply())
+    server.on("Join", control.JoinClusterReply())
+    checked = fairway("check")
+    assert (checked.code, checked.out.count("other programs:")) == (5, len(Program))
+    for ended in (
+        fairway("init", "--no-context", "--vxlan-port", "4790"),
+        fairway("join", "192.0.2.1", "--token", "T"),
+    ):
+        assert ended.code == 0
+        assert "4789/udp" in ended.err and "open port 7445/tcp" in ended.err and "Tailscale" not in ended.err
+    assert server.asked("Initialise")[0].network.vxlan_port == 4790
+    assert fairway("init", "--vxlan-port=-1").code == 2

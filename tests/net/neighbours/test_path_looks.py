@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TypeVar
@@ -14,6 +16,7 @@ from net.conntrack.stale import ConnectionsSweep, nobodys
 from net.model import DesiredNetwork, LocalTask
 from net.neighbours.filters import other_filters
 from net.neighbours.networks import host_networks
+from net.neighbours.programs import Program, other_programs
 from net.netlink.namespaces import within_namespace
 from net.netlink.socket import PROTOCOL_ROUTE, Netlink
 from net.overlay.address_conflict import interface_of, who_else_has
@@ -155,3 +158,28 @@ def test_connections_to_nobody_are_forgotten_at_the_second_look(space: Space) ->
     assert space.look(lambda: sweep.sweep(DESIRED, 2)) == ["connections to 10.112.1.99, which no task has"]
     assert space.look(lambda: sweep.sweep(DESIRED, 2)) == []
     assert space.look(lambda: sweep.sweep(DESIRED, 2)) == []
+
+
+NEIGHBOUR = """
+import socket, sys
+open("/proc/self/comm", "w").write("k3s-server")
+kubelet, names = socket.create_server(("127.0.0.1", 10250)), socket.socket(type=socket.SOCK_DGRAM)
+names.bind(("127.0.0.1", 53))
+print(flush=True)
+sys.stdin.read()
+"""
+
+
+def test_other_programs_are_known_by_their_interfaces_and_sockets(space: Space) -> None:
+    assert space.look(lambda: other_programs("fw")) == {}
+    space.run("ip link add docker0 type bridge; for name in tailscale0 wg0 fww0; do ip tuntap add $name mode tun; done")
+    command = ["nsenter", f"--net={space.own}", sys.executable, "-c", NEIGHBOUR]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as neighbour:
+        assert neighbour.stdout and neighbour.stdout.readline()
+        assert space.look(lambda: other_programs("fw")) == {
+            Program.DOCKER: ["docker0"],
+            Program.KUBERNETES: ["k3s-server"],
+            Program.NAME_SERVER: ["k3s-server"],
+            Program.TAILSCALE: ["tailscale0"],
+            Program.WIREGUARD: ["wg0"],
+        }

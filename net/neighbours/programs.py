@@ -1,0 +1,53 @@
+"""Other programs that manage a part of this host's network, known by their interfaces and sockets."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from net.neighbours.port_owners import own_sockets, owners
+from net.netlink import links
+from net.netlink.socket import PROTOCOL_ROUTE, Netlink
+from net.tasks.listeners import listening
+
+_DNS_PORT, _KUBELET_PORT = 53, 10250
+_KUBELETS = ("kubelet", "kubelite", "k3s")  # beginnings of process names
+
+
+class Program(Enum):
+    DOCKER = auto()
+    KUBERNETES = auto()
+    NAME_SERVER = auto()
+    TAILSCALE = auto()
+    WIREGUARD = auto()
+
+
+def other_programs(interface_prefix: str) -> dict[Program, list[str]]:
+    """Each with the names of the interfaces or processes that show it. Raises KernelRefused."""
+    signs = [*_by_interfaces(interface_prefix), *_by_sockets()]
+    found = {program: sorted({name for shown, name in signs if shown is program}) for program in Program}
+    return {program: names for program, names in found.items() if names}
+
+
+def _by_interfaces(interface_prefix: str) -> list[tuple[Program, str]]:
+    with Netlink(PROTOCOL_ROUTE) as netlink:
+        answers = netlink.dump(links.list_links())
+    found = []
+    for link in map(links.read_link, answers):
+        wireguard = link.kind == "wireguard" or (link.kind == "tun" and link.name.startswith("wg"))
+        if link.name in ("docker0", "docker_gwbridge"):
+            found.append((Program.DOCKER, link.name))
+        elif link.name.startswith("tailscale"):
+            found.append((Program.TAILSCALE, link.name))
+        elif wireguard and not link.name.startswith(f"{interface_prefix}w"):
+            found.append((Program.WIREGUARD, link.name))
+    return found
+
+
+def _by_sockets() -> list[tuple[Program, str]]:
+    name_servers = {each.inode for each in listening("udp") if each.port == _DNS_PORT} - own_sockets()
+    kubelets = {each.inode for each in listening("tcp") if each.port == _KUBELET_PORT}
+    return [
+        (Program.NAME_SERVER if inode in name_servers else Program.KUBERNETES, owner.program)
+        for inode, owner in owners(name_servers | kubelets).items()
+        if inode in name_servers or owner.program.startswith(_KUBELETS)
+    ]
