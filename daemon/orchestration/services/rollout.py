@@ -1,4 +1,4 @@
-"""The first step of a rollout: tasks that are right already are taken over, and traffic stays where it is. Pure.
+"""A rollout from its first step, which takes over the tasks that are right already, to its end or its failure. Pure.
 
 A version may be what an earlier one was (a rollback, or an older file deployed again). Tasks of that earlier one which
 still run are then tasks of the new one: only their generation is written anew. So a rollback in the midst of an update
