@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from proto.doctor_pb2 import FINDING_LEVEL_INFO, Finding
 
 _VERSION = re.compile(r"(\d+)\.(\d+)\.(\d+)")
-_DEBIAN = re.compile(r"(\d+\.\d+\.\d+)\S*\+deb12u(\d+)")
+_DEBIAN = re.compile(r"(\d+\.\d+\.\d+)\S*\+deb\d+u(\d+)")
 
 
 @dataclass(frozen=True)
@@ -17,7 +17,7 @@ class _Hole:
     what: str
     names: str
     fixed: tuple[tuple[int, int, int], ...]  # the first release of each line that has the fix; later lines have it
-    debian: tuple[str, int] | None = None  # of Debian 12: the release that it keeps, and the update with the fix
+    debian: tuple[tuple[str, int], ...] = ()  # for each Debian: the release that it keeps, and the update with the fix
 
 
 _HOLES = (
@@ -27,13 +27,13 @@ _HOLES = (
         "CVE-2025-31133, CVE-2025-52565, CVE-2025-52881",
         ((1, 2, 8), (1, 3, 3), (1, 4, 0)),
     ),
-    _Hole("runc", "lets a container reach its host's files", "CVE-2024-21626", ((1, 1, 12),), ("1.1.5", 1)),
+    _Hole("runc", "lets a container reach its host's files", "CVE-2024-21626", ((1, 1, 12),), (("1.1.5", 1),)),
     _Hole(
         "containerd",
         "lets every user of the host read what its tasks were started with",
         "CVE-2024-25621",
         ((1, 7, 29), (2, 0, 7), (2, 1, 5), (2, 2, 0)),
-        ("1.6.20", 2),
+        (("1.6.20", 2), ("1.7.24", 1)),
     ),
 )
 
@@ -62,8 +62,7 @@ def known_holes(program: str, said: str) -> list[Finding]:
 
 
 def _fixed(hole: _Hole, version: tuple[int, int, int], said: str) -> bool:
-    if hole.debian is not None:
-        release, update = hole.debian
+    for release, update in hole.debian:
         if any(found[1] == release and int(found[2]) >= update for found in _DEBIAN.finditer(said)):
             return True
     of_line = next((fixed for fixed in hole.fixed if fixed[:2] == version[:2]), None)

@@ -29,6 +29,8 @@ DEBIAN_CONTAINERD = "containerd github.com/containerd/containerd 1.6.20~ds1 1.6.
         ("containerd", "containerd containerd.io 1.7.28 b98a3aa", ["CVE-2024-25621"]),
         ("containerd", "containerd github.com/containerd/containerd/v2 v2.1.5 fcd43222", []),
         ("containerd", "containerd github.com/containerd/containerd/v2 v2.3.0 fcd43222", []),
+        ("containerd", "containerd github.com/containerd/containerd 1.7.24~ds1 1.7.24~ds1-6+deb13u1", []),
+        ("containerd", "containerd github.com/containerd/containerd 1.7.24~ds1 1.7.24~ds1-6", ["CVE-2024-25621"]),
         ("runc", "", []),
         ("runc", "no version at all", []),
     ],
