@@ -129,6 +129,8 @@ def _start_neighbour(servers: Servers, host: str) -> None:
     servers.lab.run_in(host, command, input=layer, text=False)
     servers.shell(host, f"docker run -d --name neighbour -p {DOCKER_PORT}:8000 neighbour:1")
     servers.wait(lambda: "hello" in servers.fetch(host, DOCKER_PORT), "Docker's container answers")
+    # Until the kernel has checked them for duplicates, addresses and their routes are not what they will be.
+    servers.wait(lambda: not servers.shell(host, "ip -6 -o address show tentative"), "Docker's addresses are final")
 
 
 def _install(servers: Servers, host: str) -> None:
