@@ -17,8 +17,9 @@ from net.nftables.ruleset import FORWARD, INPUT
 ChainKey = tuple[int, str, str]  # family, table, chain
 FIREWALLD = "firewalld"  # its table; its zones refuse before its chains end
 _FAMILIES = {1: "inet", 2: "ip", 10: "ip6"}
-# Chains for rules of ufw's user, by the part of its name that tells where they count.
-_UFW = {INPUT: ("ufw-user-input", "ufw6-user-input"), FORWARD: ("ufw-user-forward", "ufw6-user-forward")}
+# Chains that ufw never deletes. A rule that we put back into ufw-user-input during a reload would keep ufw from
+# deleting that chain; it then takes itself for started, and the host is left without a firewall.
+_UFW = {INPUT: ("ufw-after-input", "ufw6-after-input"), FORWARD: ("ufw-after-forward", "ufw6-after-forward")}
 
 
 @dataclass(frozen=True)
@@ -98,10 +99,11 @@ def chain_text(chain: OtherChain) -> str:
 
 
 def _place(base: OtherChain, chains: dict[ChainKey, OtherChain]) -> OtherChain:
-    """Where rules of ours belong: ufw has chains for its user's rules, and logs what comes to the end."""
+    """Where rules of ours belong: ufw has chains that follow its user's rules, and logs what comes to the end."""
     family, table, _ = base.key
     for name in _UFW[base.hook]:
-        if (family, table, name) in chains:
+        enabled = (family, table, name.replace("after", "user")) in chains  # else nothing may lead to what ufw has left
+        if enabled and (family, table, name) in chains:
             return chains[family, table, name]
     return base
 

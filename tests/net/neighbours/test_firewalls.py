@@ -32,11 +32,12 @@ for t in iptables:ufw ip6tables:ufw6; do
   run=${t%:*}; u=${t#*:}
   for hook in INPUT FORWARD; do
     way=$(echo $hook | tr A-Z a-z)
-    $run -N $u-before-$way; $run -N $u-user-$way; $run -N $u-after-logging-$way
+    $run -N $u-before-$way; $run -N $u-user-$way; $run -N $u-after-$way; $run -N $u-after-logging-$way
     $run -A $u-before-$way -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
     $run -A $u-before-$way -m conntrack --ctstate INVALID -j DROP
     $run -A $u-before-$way -j $u-user-$way
     $run -A $hook -j $u-before-$way
+    $run -A $hook -j $u-after-$way
     $run -A $hook -j $u-after-logging-$way
     $run -P $hook DROP
   done
@@ -121,7 +122,7 @@ def host(tmp_path: Path) -> Iterator[HostProcess]:
 def test_a_firewall_has_what_is_needed_after_a_reload_and_loses_it_with_the_cluster(
     host: HostProcess, firewall: str
 ) -> None:
-    place = {DOCKER: "ip filter FORWARD", UFW: "ip filter ufw-user-forward", OWN: "inet filter forward"}[firewall]
+    place = {DOCKER: "ip filter FORWARD", UFW: "ip filter ufw-after-forward", OWN: "inet filter forward"}[firewall]
     host.shell(firewall)
     before = host.shell(RULES)
     host.start()
@@ -146,6 +147,16 @@ def test_a_firewall_has_what_is_needed_after_a_reload_and_loses_it_with_the_clus
     host.call("remove")
     assert host.shell(RULES) == before
     assert "fairway" not in host.shell("nft list ruleset")
+
+
+def test_ufw_can_delete_its_chains_though_a_check_comes_in_between(host: HostProcess) -> None:
+    """As `ufw reload` does. Where ufw-user-input is left, ufw takes itself for started and loads no rules."""
+    host.shell(UFW)
+    host.start()
+    host.call("apply", DESIRED)
+    host.shell("for part in before user after; do iptables -F ufw-$part-input; iptables -F ufw-$part-forward; done")
+    host.call("check")
+    host.shell("iptables -X ufw-user-input && iptables -X ufw-user-forward")
 
 
 def test_a_table_that_only_its_owner_may_change_does_not_keep_others_closed(host: HostProcess) -> None:
