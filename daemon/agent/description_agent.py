@@ -10,6 +10,7 @@ from daemon.config import Config
 from daemon.host.description import describe_host
 from daemon.host.listeners import HostListeners
 from net import features as network_features
+from net.firewall.host_ports import HostPorts
 from net.network import Network
 from net.tasks.listeners import Listener
 from proto import objects_pb2 as objects
@@ -66,5 +67,9 @@ class DescriptionAgent:
         config = self._config
         lacks = runtime_features.lacking(config.containerd.user_ids_first, config.storage.volumes_folder)
         desired, self._told = self._network.desired, self._network.listeners
-        listeners = self._listeners.describe(self._told, [desired.local.tunnel_address] if desired is not None else ())
+        first_look = HostPorts()
+        if not self._told:  # the network has not looked yet, and a script deploys right after `init`
+            first_look.look()
+        seen = self._told or first_look.listeners
+        listeners = self._listeners.describe(seen, [desired.local.tunnel_address] if desired is not None else ())
         return describe_host(config, self._runtime.version, missing, lacks, listeners=listeners)
