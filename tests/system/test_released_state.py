@@ -16,8 +16,9 @@ import pytest
 
 from lab.cluster import Lab
 from raft.features import FEATURE_LEVEL
-from tests.system.cluster import ROOT, Cluster, run_in_task
+from tests.system.cluster import ROOT, Cluster, run_in_task, steady_load
 from tests.system.conftest import keep_logs, unique_name
+from tests.system.test_mixed_versions import all_ready, let_lead
 
 DATABASE = "/var/lib/fairway/raft/cluster.sqlite"
 RELEASED = "7d1748f"  # 0.1.0, feature level 2
@@ -43,19 +44,29 @@ volumes: {data: {}}
 secrets: {password: {external: true}}
 configs: {settings: {external: true}}
 """
+WEB = """
+name: site
+services:
+  web:
+    image: static-web:1
+    init: true
+    ports: ["8080:8000"]
+    environment: {{LEADER: {leader}}}
+    deploy: {{mode: global, update_config: {{parallelism: 0}}}}
+"""
 TABLES = ("apps", "services", "volumes", "networks", "task_files", "tenants", "leases")
 
 
 @pytest.fixture
-def released(tmp_path: Path) -> Iterator[Cluster]:
-    """One host that runs the release."""
+def released(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    """Hosts that run the release: one, unless the test asks for more."""
     build = tmp_path / "released"
     build.mkdir()
     packed = subprocess.run(["git", "-C", ROOT, "archive", RELEASED], capture_output=True, check=False)
     if packed.returncode:
         pytest.skip(f"the history of this clone does not reach back to {RELEASED}")
     subprocess.run(["tar", "x", "-C", build], input=packed.stdout, check=True)
-    with Lab.make(unique_name(), 1, build=build) as lab:
+    with Lab.make(unique_name(), getattr(request, "param", 1), build=build) as lab:
         yield Cluster(lab, tmp_path)
         keep_logs(lab)
 
@@ -108,3 +119,30 @@ def test_state_of_the_release_before_opens_whole(released: Cluster, tmp_path: Pa
     assert len(json.loads(by_released_client(cluster, build, "ps", "web", "-o", "json"))) == 3
     assert "kept" in by_released_client(cluster, build, "exec", "site/web", "--", "cat", "/data/file")
     assert containers(cluster) > running
+
+
+@pytest.mark.parametrize("released", [3], indirect=True)
+def test_hosts_of_the_release_and_of_this_version_work_together_whoever_leads(released: Cluster) -> None:
+    cluster, old, new = released, "host-1", "host-2"
+    cluster.load_image("static-web")
+    cluster.deploy(WEB.format(leader="first"))
+    cluster.wait_served("web", 8000)
+    cluster.lab.client()
+
+    def upgraded() -> bool:
+        levels = [view["node"]["description"]["feature_level"] for view in cluster.json("node", "ls", host=new)]
+        return FEATURE_LEVEL in levels and all_ready(cluster)
+
+    with steady_load(cluster, f"http://{cluster.lab.address(new)}:8080/", rate=50) as finish:
+        cluster.lab.change_build(new, None)
+        cluster.wait(upgraded, "one host is upgraded")
+        for leader, asked in ((new, old), (old, new)):
+            # Refused until the restarted host is connected to the leader again.
+            cluster.wait(lambda leader=leader: cluster.leader() == leader or let_lead(cluster, leader), "it leads")
+            cluster.deploy(WEB.format(leader=leader), host=asked)
+            for name in {task["meta"]["name"] for task in cluster.tasks("web")}:
+                said = cluster.fairway("exec", name, "--", "sh", "-c", "echo $LEADER", host=asked)
+                assert said.stdout.strip() == leader
+            cluster.fairway("logs", "web", host=asked)
+        result = finish()
+    assert result["failed"] == 0, result["reasons"]
