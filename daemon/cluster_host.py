@@ -92,6 +92,7 @@ class Parts:
     identity: Identity
     runtime: Runtime
     agent: Agent
+    reports: Reports
     images: ImageAgent
     pulls: ImagePulls | None  # None on a host without a part in consensus
     connection: LeaderConnection
@@ -340,6 +341,7 @@ class ClusterHost:
             identity=identity,
             runtime=runtime,
             agent=agent,
+            reports=reports,
             images=images,
             pulls=ImagePulls(voter, runtime.images, images.changed) if voter is not None else None,
             connection=connection,

@@ -39,12 +39,14 @@ from daemon.doctor.raft_status import ControlRaft
 from daemon.errors import Kind, Refused
 from daemon.identity.identity import Identity
 from daemon.identity.tls import NodeTls
+from daemon.life import Life
 from daemon.local.api import LocalApi
 from daemon.only_daemon import only_daemon
 from daemon.rpc.access import Gate, Standing
 from daemon.rpc.caller import Caller
 from daemon.rpc.server import port_server, unix_server
 from daemon.rpc.service import Context, Method, Receive, Send, service_handler
+from daemon.stopping import say_goodbye
 from daemon.systemd import DescriptorStore
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
@@ -75,6 +77,7 @@ class Fairwayd:
     def __init__(self, config: Config) -> None:
         self.parts: Parts | None = None
         self.phase = "new"  # or "starting", "member", "removed"
+        self.life = Life(config.host)
         self._starting: trio.Event | None = None  # a part in a cluster that is on disk; set when that is over
         self._belongs = False  # to a cluster, by what is on disk
         self._config = config
@@ -88,6 +91,7 @@ class Fairwayd:
         """Raises Refused where the socket or a port cannot be had, IdentityBroken, MemberFault."""
         self._only = await trio.to_thread.run_sync(only_daemon, self._config.host.run_folder)
         await trio.to_thread.run_sync(keep_private, self._config.host.state_folder)
+        await trio.to_thread.run_sync(self.life.begin)
         identity = await trio.to_thread.run_sync(Identity.load, self._config.identity_folder)
         async with trio.open_nursery() as nursery:
             self._nursery, self._portal = nursery, Portal(nursery)
@@ -172,8 +176,14 @@ class Fairwayd:
             self._starting = None
             started.set()
 
+    def consensus_stalled_s(self) -> float:
+        """For the watchdog."""
+        return self.parts.voter.member.stalled_s() if self.parts is not None and self.parts.voter is not None else 0.0
+
     async def hand_over(self) -> None:
-        """Before a stop: another voter leads at once, instead of after an election; in bounded time."""
+        """Before a stop: the cluster is told, and another voter leads without an election; in bounded time."""
+        if self.parts is not None:
+            await say_goodbye(self.parts, self.life)
         if self.parts is not None and self.parts.voter is not None:
             with trio.move_on_after(HAND_OVER_S_MAX):
                 await self.parts.voter.leadership.hand_over()
@@ -201,6 +211,7 @@ class Fairwayd:
                     nursery.cancel_scope.cancel()
 
             parts: Parts = await nursery.start(run)
+            await nursery.start(self.life.report, parts.reports)
             handlers = [
                 service_handler(CONTROL, _Control(self), self._portal, self._redirect),
                 service_handler(HOST, HostApi(parts.host_services), self._portal),

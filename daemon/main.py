@@ -13,6 +13,7 @@ from pathlib import Path
 import trio
 
 from daemon import config as configuration
+from daemon import watchdog
 from daemon.cleaning import clean
 from daemon.config_file import load
 from daemon.errors import Refused
@@ -83,12 +84,14 @@ async def _run(config: configuration.Config) -> None:
             gc.collect()
             gc.freeze()
             notify("READY=1")
+            nursery.start_soon(watchdog.feed, daemon.consensus_stalled_s)
             async for _ in signals:
                 logging.getLogger(__name__).info("stopping; containers go on running")
                 notify("STOPPING=1")
                 await daemon.hand_over()
                 nursery.cancel_scope.cancel()
-                return
+                break
+    daemon.life.end()
 
 
 def _parser() -> argparse.ArgumentParser:

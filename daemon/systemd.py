@@ -8,10 +8,14 @@ import logging
 import os
 import socket
 from collections.abc import Collection
+from pathlib import Path
+
+import trio
 
 logger = logging.getLogger(__name__)
 
 SEND_S_MAX = 1.0
+ASK_S_MAX = 5.0
 _FIRST_DESCRIPTOR = 3  # sd_listen_fds(3)
 
 
@@ -30,6 +34,20 @@ def notify(state: str, *files: int) -> bool:
     except OSError as error:
         logger.warning("systemd was not told %s: %s", state.partition("\n")[0], error)
     return True
+
+
+def booted() -> bool:
+    """Whether systemd runs this host (sd_booted(3))."""
+    return Path("/run/systemd/system").is_dir()
+
+
+async def host_shuts_down() -> bool:
+    """False also where systemd does not say."""
+    if booted():
+        with trio.move_on_after(ASK_S_MAX), contextlib.suppress(OSError):
+            asked = await trio.run_process(["systemctl", "is-system-running"], capture_stdout=True, check=False)
+            return asked.stdout.strip() == b"stopping"
+    return False
 
 
 class DescriptorStore:

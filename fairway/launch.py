@@ -1,4 +1,4 @@
-"""The commands `fairway` and `fairwayd`, from the source tree and from an installed wheel.
+"""Fairway's commands, from the source tree and from an installed wheel.
 
 Modules import each other by the names of their folders (`from net import ...`). A wheel has these folders inside this
 package, where their names clash with no other distribution. So this package's own folder goes first on the search path.
@@ -19,6 +19,10 @@ def fairway() -> int:
 
 def fairwayd() -> int:
     return _run("daemon.main")
+
+
+def fairway_upgrade_host() -> int:
+    return _run("daemon.upgrade.main")
 
 
 def _run(module: str) -> int:

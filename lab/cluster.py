@@ -80,6 +80,7 @@ class Lab:
         debian: str = "",
         beside: Sequence[str] = (),
         bare: bool = False,
+        systemd: bool = False,
         keep_on_failure: bool = False,
         on_failure: Callable[[Lab], None] | None = None,
         progress: Progress = _silent,
@@ -92,6 +93,7 @@ class Lab:
         have addresses of both families, reach each other by IPv6. `debian`: the release that hosts run (a key of
         trees.RELEASES), the machine's own system by default. `beside`: other programs that each host runs (keys of
         neighbours.NEIGHBOURS). `bare`: hosts without Fairway, to install it there; no cluster is formed.
+        `systemd`: such hosts, booted by systemd.
         """
         checked_name(name, "lab name")
         if not 1 <= hosts <= HOST_COUNT_MAX:
@@ -100,6 +102,9 @@ class Lab:
         paths = lab_paths(name, state_folder)
         check_state_folder(paths.state)
         others = neighbours.checked(beside)
+        if systemd and others:
+            raise LabError("hosts that systemd boots run no other programs beside Fairway")
+        bare = bare or systemd
         if others or bare:
             debian = debian or trees.machine_release()
         tree = str(trees.tree(debian, progress)) if debian else ""
@@ -114,6 +119,7 @@ class Lab:
             tree=tree,
             beside=others,
             bare=bare,
+            systemd=systemd,
         )
         with records.locked(name):
             if paths.record.exists():

@@ -43,8 +43,10 @@ def program_folder() -> Path:
 def prepare_disk(record: LabRecord, paths: LabPaths, host: str) -> None:
     """Makes the folders that outlive a power cut, and the configuration in them."""
     state = paths.host_state(host)
-    for folder in ("fairway", "containerd", "docker", "log", "etc"):
+    for folder in ("fairway", "containerd", "docker", "log", "etc", "versions"):
         (state / folder).mkdir(parents=True, exist_ok=True)
+    with contextlib.suppress(FileExistsError):
+        (state / "versions/current").symlink_to(Path(_programs(record)).parent)
     (state / "etc/fairwayd.toml").write_text(
         f"# Written by the lab; all other settings have their defaults.\n"
         f"[host]\nname = {json.dumps(host)}\n\n"
@@ -122,6 +124,7 @@ def _setup(record: LabRecord, paths: LabPaths, host: str) -> HostSetup:
         containerd += ["--config", CONTAINERD_CONFIG]
         binds |= {
             "/var/lib/fairway": str(state / "fairway"),
+            "/var/lib/fairway-versions": str(state / "versions"),
             "/etc/fairway": str(state / "etc"),
             "/run/fairway": str(paths.host_run(host)),
         }
@@ -145,6 +148,7 @@ def _setup(record: LabRecord, paths: LabPaths, host: str) -> HostSetup:
         tree=record.tree,
         commands=neighbours.commands(record.beside),
         on_reboot=[sys.executable, "-m", "lab.main", "reboot", "--name", record.name, host],
+        systemd=record.systemd,
     )
 
 
@@ -152,12 +156,12 @@ def _daemon_command(record: LabRecord, host: str) -> list[str]:
     if record.daemon_command:
         return record.daemon_command
     if record.bare:  # as the unit of install.sh has it, once it is there
-        installed = f"/opt/fairway/bin/fairwayd --config {FAIRWAYD_CONFIG}"
+        installed = f"sh /opt/fairway/start.sh --config {FAIRWAYD_CONFIG}"
         return ["sh", "-c", f"test ! -e {STOPPED} && exec {installed}"]
     if build := record.hosts[host].build:  # before what is installed; -P: before the working folder, too
         python = f"{PROGRAMS}/python" if record.tree else sys.executable
         return ["env", f"PYTHONPATH={build}", python, "-P", "-m", "daemon.main", "--config", FAIRWAYD_CONFIG]
-    return [f"{_programs(record)}/fairwayd", "--config", FAIRWAYD_CONFIG]
+    return ["sh", str(SOURCE / "packaging/start.sh"), "--config", FAIRWAYD_CONFIG]
 
 
 def _programs(record: LabRecord) -> str:

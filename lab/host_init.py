@@ -23,7 +23,7 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from lab import cgroups, system_calls
+from lab import cgroups, system_calls, systemd_boot
 from lab.descriptor_store import DescriptorStore
 
 # Of control groups v2 beside v1: nobody in a lab uses them, and crun runs nothing where it sees any.
@@ -68,6 +68,7 @@ class HostSetup:
     tree: str = ""  # folder on the machine with the host's system; empty: the machine's own
     commands: list[list[str]] = field(default_factory=list)  # run at each start of the host, before its daemons
     on_reboot: list[str] = field(default_factory=list)  # run on the machine when the host asks for a reboot
+    systemd: bool = False  # of the tree takes over, and starts its units in place of `daemons`
 
     def to_json(self) -> str:
         return json.dumps(dataclasses.asdict(self), indent=2)
@@ -116,6 +117,8 @@ def main() -> None:
     os.close(stands)
     if not sys.stdin.readline():
         return  # whoever started us has gone: so do we, and with us the namespaces
+    if setup.systemd:
+        systemd_boot.boot(setup.cgroup_parent)
     _serve(setup)
 
 

@@ -50,6 +50,7 @@ class LabRecord:
     tree: str = ""  # folder with the hosts' system; empty: the machine's own
     beside: list[str] = field(default_factory=list)  # keys of neighbours.NEIGHBOURS
     bare: bool = False  # hosts have no Fairway until it is installed there
+    systemd: bool = False  # is the first process of bare hosts
 
 
 def boot_id() -> str:

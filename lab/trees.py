@@ -28,6 +28,7 @@ _PACKAGES = (
     *("tini", "util-linux", "wireguard-go"),  # so far what install.sh asks for
     *("busybox-static", "curl", "iptables", "procps"),
     *("dbus", "docker-cli", "docker.io", "firewalld", "openssh-client", "openssh-server", "ufw", "unbound"),
+    "systemd",
 )
 # Programs of packages run without a network: on the machine, nothing may change by their installation.
 _INSTALL = r"""
@@ -54,6 +55,7 @@ install=(chroot "$tree" apt-get -q install -y --no-install-recommends)
 "${install[@]}" --download-only "${packages[@]}"
 unshare --net "${install[@]}" --no-download "${packages[@]}"
 chroot "$tree" apt-get -q clean
+chroot "$tree" apt-get -q install -y --reinstall --download-only containerd # to replace it on a running host
 mkdir -p "$tree/opt/lab"
 """
 _ADD_PYTHON_PACKAGES = r"""
@@ -114,7 +116,7 @@ def _make(release: str, folder: Path) -> None:
         _run(log, _INSTALL, RELEASES[release], str(fresh), _mirror(), *_PACKAGES)
     minor = int(next(fresh.glob("usr/lib/python3.*")).name.partition(".")[2])
     for lock in _locks():
-        (fresh / "opt/lab" / lock.name).write_text(_for_python(lock.read_text(), minor))
+        (fresh / "opt/lab" / lock.name).write_text(for_python(lock.read_text(), minor))
     _run(log, _ADD_PYTHON_PACKAGES, str(fresh), sys.executable, f"3.{minor}")
     for name, module in (("fairway", "cli"), ("fairwayd", "daemon")):
         program = fresh / PROGRAMS.lstrip("/") / name
@@ -129,7 +131,7 @@ def _locks() -> list[Path]:
     return sorted((SOURCE / "packaging").glob("*.lock"))
 
 
-def _for_python(lock: str, minor: int) -> str:
+def for_python(lock: str, minor: int) -> str:
     """The requirements of Python 3.`minor`: the pip that downloads them would take those of its own Python."""
     kept = []
     for entry in re.split(r"\n(?=\w)", lock):

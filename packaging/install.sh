@@ -12,6 +12,8 @@ set -euo pipefail
 prefix=/opt/fairway
 unit=/etc/systemd/system/fairwayd.service
 config=/etc/fairway/fairwayd.toml
+versions=/var/lib/fairway-versions # `fairway upgrade` puts other builds there
+programs=(fairway fairwayd fairway-upgrade-host)
 docs=/usr/share/doc/fairway
 here=$(cd "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")" && pwd)
 declare -A completions=(
@@ -29,7 +31,7 @@ config_option=()
 [ ! -e "$config" ] || config_option=(--config "$config")
 
 install_fairway() {
-    local source=$1 locks package_folder
+    local source=$1 locks package_folder program
     [ -e "$source" ] || fail "$source does not exist: name a source folder or a wheel of Fairway"
     command -v apt-get >/dev/null || fail "this script is for Debian: there is no apt-get here"
     local missing=() package
@@ -60,14 +62,19 @@ install_fairway() {
     # Without --force-reinstall a source folder of the same version would count as installed already.
     "$prefix/bin/python" -m pip install --quiet --quiet --force-reinstall --no-deps --no-build-isolation "$source"
     package_folder=$("$prefix/bin/python" -I -c 'import fairway; print(fairway.__path__[0])')
-    ln -sfn "$prefix/bin/fairway" /usr/local/bin/fairway
-    ln -sfn "$prefix/bin/fairwayd" /usr/local/bin/fairwayd
+    install -d -m 0755 "$versions"
+    ln -sfn "$prefix" "$versions/current"
+    for program in "${programs[@]}"; do
+        ln -sfn "$versions/current/bin/$program" "/usr/local/bin/$program"
+    done
+    install -m 0755 "$package_folder/packaging/start.sh" "$prefix/start.sh"
     ln -sfn "$package_folder/packaging/install.sh" "$prefix/install.sh"
     install -d -m 0755 /etc/fairway "$(dirname "$docs")" "$(dirname "$unit")"
     rm -rf "$docs" "$prefix/share/doc" # Fairway 0.1.0 had a page there
     ln -s "$package_folder/docs" "$docs"
     [ -e "$config" ] || install -m 0644 "$package_folder/packaging/fairwayd.toml" "$config"
     install -m 0644 "$package_folder/packaging/fairwayd.service" "$unit"
+    sed -i "s|/usr/lib/fairway/|$prefix/|" "$unit"
     install_completions
     if has_systemd; then
         systemctl daemon-reload
@@ -114,23 +121,24 @@ install_completions() {
 }
 
 uninstall_fairway() {
-    local purge=${1:-}
+    local purge=${1:-} daemon=$versions/current/bin/fairwayd
+    [ -x "$daemon" ] || daemon=$prefix/bin/fairwayd
     if has_systemd && [ -e "$unit" ]; then
         systemctl disable --quiet --now fairwayd.service || true
     fi
-    if [ -x "$prefix/bin/fairwayd" ]; then
+    if [ -x "$daemon" ]; then
         say "ending this host's tasks and taking its network away"
         # The daemon itself knows what is its own: containers, rules, links, routes and settings of the kernel.
-        "$prefix/bin/fairwayd" --clean ${config_option[@]+"${config_option[@]}"} ||
+        "$daemon" --clean ${config_option[@]+"${config_option[@]}"} ||
             fail "something of Fairway is left on this host, and so is the program: mend what it says, then try again"
     fi
     if [ "$purge" = --purge ] && command -v ctr >/dev/null; then
         ctr -n fairway images ls -q 2>/dev/null | xargs -r ctr -n fairway images rm >/dev/null 2>&1 || true
         ctr namespaces rm fairway >/dev/null 2>&1 || true
     fi
-    rm -f "$unit" /usr/local/bin/fairway /usr/local/bin/fairwayd "${completions[@]}"
+    rm -f "$unit" "${programs[@]/#//usr/local/bin/}" "${completions[@]}"
     ! has_systemd || systemctl daemon-reload
-    rm -rf "$prefix" "$docs" /run/fairway
+    rm -rf "$prefix" "$versions" "$docs" /run/fairway /run/fairwayd.started
     if [ "$purge" = --purge ]; then
         rm -rf /etc/fairway /var/lib/fairway /var/log/fairway
         say "Fairway is gone, with configuration, state and logs"
@@ -141,6 +149,7 @@ uninstall_fairway() {
 }
 
 [ "$(id -u)" = 0 ] || fail "this needs root: sudo $0 $*"
+[ ! -e /usr/lib/fairway/build ] || fail "this host has Fairway as a Debian package: upgrade or remove it with apt"
 unpacked=$(mktemp -d)
 trap 'rm -rf "$unpacked"' EXIT
 case ${1:-} in

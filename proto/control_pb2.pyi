@@ -356,6 +356,25 @@ Global___LocalStatusRequest: _TypeAlias = LocalStatusRequest  # noqa: Y015
 class LocalStatusReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    class _Part:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _PartEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[LocalStatusReply._Part.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        PART_UNSPECIFIED: LocalStatusReply._Part.ValueType  # 0
+        PART_LEADER_SESSION: LocalStatusReply._Part.ValueType  # 1
+        PART_CONSENSUS: LocalStatusReply._Part.ValueType  # 2
+        PART_CONTAINERS: LocalStatusReply._Part.ValueType  # 3
+        PART_NETWORK: LocalStatusReply._Part.ValueType  # 4
+
+    class Part(_Part, metaclass=_PartEnumTypeWrapper): ...
+    PART_UNSPECIFIED: LocalStatusReply.Part.ValueType  # 0
+    PART_LEADER_SESSION: LocalStatusReply.Part.ValueType  # 1
+    PART_CONSENSUS: LocalStatusReply.Part.ValueType  # 2
+    PART_CONTAINERS: LocalStatusReply.Part.ValueType  # 3
+    PART_NETWORK: LocalStatusReply.Part.ValueType  # 4
+
     PHASE_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
@@ -370,6 +389,7 @@ class LocalStatusReply(_message.Message):
     UPTIME_MS_FIELD_NUMBER: _builtins.int
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     CLUSTER_FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    NOT_WORKING_FIELD_NUMBER: _builtins.int
     phase: _builtins.str
     """"new", "starting" (a member), "member", "removed" """
     cluster_id: _builtins.str
@@ -389,6 +409,10 @@ class LocalStatusReply(_message.Message):
     """the highest that this fairwayd knows"""
     cluster_feature_level: _builtins.int
     """in use, as far as this host knows; 0: it does not"""
+    @_builtins.property
+    def not_working(self) -> _containers.RepeatedScalarFieldContainer[Global___LocalStatusReply.Part.ValueType]:
+        """of a member; an upgrade judges the new daemon by it"""
+
     def __init__(
         self,
         *,
@@ -406,10 +430,11 @@ class LocalStatusReply(_message.Message):
         uptime_ms: _builtins.int = ...,
         feature_level: _builtins.int = ...,
         cluster_feature_level: _builtins.int = ...,
+        not_working: _abc.Iterable[Global___LocalStatusReply.Part.ValueType] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_feature_level", b"cluster_feature_level", "cluster_id", b"cluster_id", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "leader_id", b"leader_id", "message", b"message", "node_id", b"node_id", "node_name", b"node_name", "phase", b"phase", "quorum", b"quorum", "raft_role", b"raft_role", "revision", b"revision", "task_count", b"task_count", "uptime_ms", b"uptime_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_feature_level", b"cluster_feature_level", "cluster_id", b"cluster_id", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "leader_id", b"leader_id", "message", b"message", "node_id", b"node_id", "node_name", b"node_name", "not_working", b"not_working", "phase", b"phase", "quorum", b"quorum", "raft_role", b"raft_role", "revision", b"revision", "task_count", b"task_count", "uptime_ms", b"uptime_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -88,6 +88,7 @@ class HostReport(_message.Message):
     NETWORK_REVISION_FIELD_NUMBER: _builtins.int
     TASKS_FIELD_NUMBER: _builtins.int
     DESCRIPTION_FIELD_NUMBER: _builtins.int
+    LIFE_FIELD_NUMBER: _builtins.int
     IMAGES_FIELD_NUMBER: _builtins.int
     IMAGES_CHANGED_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
@@ -123,6 +124,10 @@ class HostReport(_message.Message):
         """in the first report, and when it changed"""
 
     @_builtins.property
+    def life(self) -> _nodes_pb2.DaemonLife:
+        """in the first report, and when it changes"""
+
+    @_builtins.property
     def images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """manifest digests held; in the first report, and when it changed"""
 
@@ -153,6 +158,7 @@ class HostReport(_message.Message):
         network_revision: _builtins.int = ...,
         tasks: _abc.Iterable[Global___TaskReport] | None = ...,
         description: _nodes_pb2.NodeDescription | None = ...,
+        life: _nodes_pb2.DaemonLife | None = ...,
         images: _abc.Iterable[_builtins.str] | None = ...,
         images_changed: _builtins.bool = ...,
         address: _builtins.str = ...,
@@ -166,9 +172,9 @@ class HostReport(_message.Message):
         volumes_unchanged_known: _builtins.bool = ...,
         volumes_discarded: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "encryption", b"encryption"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "encryption", b"encryption", "life", b"life"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "encryption", b"encryption", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "images", b"images", "images_changed", b"images_changed", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "tasks", b"tasks", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "encryption", b"encryption", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "tasks", b"tasks", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

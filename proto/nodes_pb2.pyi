@@ -432,6 +432,7 @@ class Node(_message.Message):
     CERTIFICATE_EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
     NETWORK_FIELD_NUMBER: _builtins.int
     DESCRIPTION_FIELD_NUMBER: _builtins.int
+    LIFE_FIELD_NUMBER: _builtins.int
     STATE_FIELD_NUMBER: _builtins.int
     STATE_SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
     STATE_MESSAGE_FIELD_NUMBER: _builtins.int
@@ -475,6 +476,8 @@ class Node(_message.Message):
         """reported by the host"""
 
     @_builtins.property
+    def life(self) -> Global___DaemonLife: ...
+    @_builtins.property
     def conditions(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeCondition]:
         """what is wrong there, as the host reports it; at most 32"""
 
@@ -495,6 +498,7 @@ class Node(_message.Message):
         certificate_expires_unix_ms: _builtins.int = ...,
         network: Global___NodeNetwork | None = ...,
         description: Global___NodeDescription | None = ...,
+        life: Global___DaemonLife | None = ...,
         state: Global___NodeState.ValueType = ...,
         state_since_unix_ms: _builtins.int = ...,
         state_message: _builtins.str = ...,
@@ -505,9 +509,9 @@ class Node(_message.Message):
         missed: _builtins.bool = ...,
         cordons: _abc.Iterable[Global___Cordon] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "meta", b"meta", "network", b"network"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "join_port", b"join_port", "meta", b"meta", "missed", b"missed", "network", b"network", "public_key_sha256", b"public_key_sha256", "raft_port", b"raft_port", "role", b"role", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_key_sha256", b"public_key_sha256", "raft_port", b"raft_port", "role", b"role", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -553,6 +557,81 @@ class Cordon(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Cordon: _TypeAlias = Cordon  # noqa: Y015
+
+@_typing.final
+class DaemonLife(_message.Message):
+    """starts and stops of a host's fairwayd, as it reports them"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _End:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _EndEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[DaemonLife._End.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        END_UNSPECIFIED: DaemonLife._End.ValueType  # 0
+        """it stopped cleanly, or there was none"""
+        END_CRASH: DaemonLife._End.ValueType  # 1
+        """it crashed or was killed"""
+        END_HOST_FAILURE: DaemonLife._End.ValueType  # 2
+        """the host crashed or lost power"""
+
+    class End(_End, metaclass=_EndEnumTypeWrapper): ...
+    END_UNSPECIFIED: DaemonLife.End.ValueType  # 0
+    """it stopped cleanly, or there was none"""
+    END_CRASH: DaemonLife.End.ValueType  # 1
+    """it crashed or was killed"""
+    END_HOST_FAILURE: DaemonLife.End.ValueType  # 2
+    """the host crashed or lost power"""
+
+    class _Stop:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _StopEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[DaemonLife._Stop.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        STOP_UNSPECIFIED: DaemonLife._Stop.ValueType  # 0
+        """it runs, or has ended without a word"""
+        STOP_DAEMON: DaemonLife._Stop.ValueType  # 1
+        """containers keep running"""
+        STOP_HOST: DaemonLife._Stop.ValueType  # 2
+        """the host shuts down"""
+        STOP_HOST_DRAINED: DaemonLife._Stop.ValueType  # 3
+        """the same, and it waits for its tasks to be moved first"""
+
+    class Stop(_Stop, metaclass=_StopEnumTypeWrapper): ...
+    STOP_UNSPECIFIED: DaemonLife.Stop.ValueType  # 0
+    """it runs, or has ended without a word"""
+    STOP_DAEMON: DaemonLife.Stop.ValueType  # 1
+    """containers keep running"""
+    STOP_HOST: DaemonLife.Stop.ValueType  # 2
+    """the host shuts down"""
+    STOP_HOST_DRAINED: DaemonLife.Stop.ValueType  # 3
+    """the same, and it waits for its tasks to be moved first"""
+
+    LAST_END_FIELD_NUMBER: _builtins.int
+    STOP_FIELD_NUMBER: _builtins.int
+    UPGRADING_FIELD_NUMBER: _builtins.int
+    last_end: Global___DaemonLife.End.ValueType
+    """of the fairwayd before this one"""
+    stop: Global___DaemonLife.Stop.ValueType
+    upgrading: _builtins.bool
+    """another build is on trial, and the host may still go back"""
+    def __init__(
+        self,
+        *,
+        last_end: Global___DaemonLife.End.ValueType = ...,
+        stop: Global___DaemonLife.Stop.ValueType = ...,
+        upgrading: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_end", b"last_end", "stop", b"stop", "upgrading", b"upgrading"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DaemonLife: _TypeAlias = DaemonLife  # noqa: Y015
 
 @_typing.final
 class NodeCondition(_message.Message):

@@ -84,6 +84,7 @@ from proto.nodes_pb2 import AVAILABILITY_UNSPECIFIED as AVAILABILITY_UNSPECIFIED
 from proto.nodes_pb2 import Availability as Availability
 from proto.nodes_pb2 import Cluster as Cluster
 from proto.nodes_pb2 import Cordon as Cordon
+from proto.nodes_pb2 import DaemonLife as DaemonLife
 from proto.nodes_pb2 import ENCRYPTION_NONE as ENCRYPTION_NONE
 from proto.nodes_pb2 import ENCRYPTION_UNSPECIFIED as ENCRYPTION_UNSPECIFIED
 from proto.nodes_pb2 import ENCRYPTION_WIREGUARD as ENCRYPTION_WIREGUARD

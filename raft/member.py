@@ -225,6 +225,12 @@ class Member:
             disk_full=seen.disk_full,
         )
 
+    def stalled_s(self) -> float:
+        """Since the last turn of consensus; 0 where none is due: after a fault, or without other voters."""
+        if self._worker is None or len((seen := self._worker.seen).voters) <= 1:
+            return 0.0
+        return time.monotonic() - seen.at
+
     def role_changes(self) -> AsyncIterator[RaftStatus]:
         """The status now and after every change of role, term, leader, quorum, voters or error.
 

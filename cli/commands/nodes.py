@@ -114,6 +114,7 @@ def show(options: argparse.Namespace) -> int:
         ("Memory", _used(words.size(view.memory_reserved_bytes), words.size(description.memory_bytes))),
         ("System", f"{system}, cgroup {description.cgroup_version}"),
         ("Software", software),
+        ("Last stop", _last_stop(node.life)),
         ("Labels", ", ".join(f"{key}={value}" for key, value in sorted(node.meta.labels.items()))),
         ("Certificate", f"good until {words.timestamp(node.certificate_expires_unix_ms)}"),
         ("Last heard", f"{words.duration(view.last_heard_ms)} ago"),
@@ -133,6 +134,14 @@ def show(options: argparse.Namespace) -> int:
         print()
         output.print_table(device_lines.HEADINGS, device_lines.rows(node, tasks))
     return EXIT_OK
+
+
+def _last_stop(life: objects_pb2.DaemonLife) -> str:
+    """Empty where it was a clean one."""
+    return {
+        life.END_CRASH: "fairwayd crashed or was killed",
+        life.END_HOST_FAILURE: "the host crashed or lost power",
+    }.get(life.last_end, "")
 
 
 def _used(reserved: str, total: str) -> str:

@@ -27,6 +27,7 @@ from daemon.agent.volume_agent import VolumeAgent
 from daemon.errors import Kind, Refused
 from daemon.host import view as host_view
 from daemon.host.view import HostView
+from daemon.watchdog import watched
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport, HostState
 from runtime.errors import NotFound, RuntimeFailure
@@ -164,7 +165,7 @@ class Agent:
         await runner.over.wait()
         return runner.status
 
-    # ---- what the garbage collector asks -------------------------------------------------------------
+    # ---- what garbage collector and status ask -------------------------------------------------------
 
     def busy_with(self, task_id: str) -> bool:
         """Whether this host is not done with a task."""
@@ -173,6 +174,10 @@ class Agent:
     def settled(self) -> bool:
         """Whether all of this host's tasks are known: from a leader, and from containerd."""
         return self.view.complete and self._containers_known
+
+    def network_applied(self) -> bool:
+        """Whether this daemon has set the network up, and its last pass succeeded."""
+        return self._reports.network_revision > 0 and not self._network.error
 
     # ---- the loops -----------------------------------------------------------------------------------
 
@@ -282,7 +287,8 @@ class Agent:
 
     async def _list_regularly(self) -> None:
         while True:
-            await self._list()
+            with watched("containers"):
+                await self._list()
             await trio.sleep(LOOK_INTERVAL_S if self._containers_known else RETRY_S)
 
     async def _list(self) -> None:

@@ -10,6 +10,7 @@ from daemon.agent.encryption import EncryptionAgent
 from daemon.agent.network_view import NetworkView
 from daemon.agent.reports import Reports
 from daemon.host.view import HostView
+from daemon.watchdog import watched
 from net.network import Network
 from proto import objects_pb2 as objects
 
@@ -52,7 +53,8 @@ class NetworkAgent:
         while True:
             self._wake = trio.Event()
             try:
-                await self._apply()
+                with watched("network"):
+                    await self._apply()
                 back_off_s = BACK_OFF_S_MIN
                 self.error = ""
             except Exception as error:

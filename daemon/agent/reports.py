@@ -26,6 +26,8 @@ class Reports:
         self._conditions_unsent = False
         self._encryption: EncryptionReport | None = None
         self._encryption_unsent = False
+        self._life = objects.DaemonLife()
+        self._life_unsent = False
         self._lacking = ""  # besides what the description says
         self._loads: list[TaskLoad] = []
         self._volumes_discarded: list[str] = []
@@ -69,6 +71,13 @@ class Reports:
         """Notes what the host is and has."""
         if description != self._description:
             self._description, self._description_unsent = description, True
+            self._news.set()
+
+    def life(self, life: objects.DaemonLife) -> None:
+        """Notes how the daemon started, or that it stops."""
+        if life != self._life:
+            self._life.CopyFrom(life)
+            self._life_unsent = True
             self._news.set()
 
     def devices(self, devices: list[objects.HostDevice]) -> None:
@@ -120,6 +129,7 @@ class Reports:
             images=self._images,
             images_changed=True,
             address=address,
+            life=self._life,
             conditions=self._all_conditions(),
             conditions_changed=bool(self._conditions),
             feature_level=FEATURE_LEVEL,
@@ -142,6 +152,7 @@ class Reports:
             conditions=self._all_conditions() if self._conditions_unsent else (),
             conditions_changed=self._conditions_unsent,
             loads=self._loads,
+            life=self._life if self._life_unsent else None,
             volumes_discarded=self._volumes_discarded if self._volumes_unsent else (),
             volumes_unchanged=(self._volumes_unchanged or ()) if self._unchanged_unsent else (),
             volumes_unchanged_known=self._unchanged_unsent,
@@ -169,5 +180,5 @@ class Reports:
     def _sent(self) -> None:
         self._unsent.clear()
         self._images_unsent = self._description_unsent = self._encryption_unsent = self._conditions_unsent = False
-        self._volumes_unsent = self._unchanged_unsent = False
+        self._volumes_unsent = self._unchanged_unsent = self._life_unsent = False
         self._news = trio.Event()

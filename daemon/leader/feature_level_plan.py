@@ -43,6 +43,8 @@ def next_level(store: Store, voters: Iterable[str], known: int) -> int:
     ):
         return present
     heard = [node for node in nodes.values() if host_is_up(node)]
+    if any(node.life.upgrading for node in heard):
+        return present  # it may still go back to the build before
     return max(present, min([known, *(known_level(node.description) for node in heard)]))
 
 

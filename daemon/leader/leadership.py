@@ -159,6 +159,7 @@ class Leadership:
         commit, loads = writer.carry_out, sessions.loads
         rebalancer = Rebalancer(writer, now_unix_ms)
         voters = Voters(self._member, writer, now_unix_ms, self._voter_replace_ms)
+        orchestrator = Orchestrator(writer, now_unix_ms)
         knocking = Knocking(clock)
         signs = Signs(sessions.last_heard_s, clock(), knocking.answered_s, sessions.too_old, first)
 
@@ -176,8 +177,8 @@ class Leadership:
         return [
             Loop("host reports", 0, sessions.commit_reports),
             Loop("host assignments", 0, sessions.distribute),
-            Loop("host liveness", 0.25, judge_hosts),
-            Loop("orchestrator", 30, Orchestrator(writer, now_unix_ms).work, wakes=relevant, share_max=SHARE_MAX),
+            Loop("host liveness", 0.25, judge_hosts, vital=True),
+            Loop("orchestrator", 30, orchestrator.work, wakes=relevant, share_max=SHARE_MAX, vital=True),
             Loop("voters", 1, voters.work, wakes=lambda _: True, settle_s=0.25),
             Loop("encryption", 0.25, encrypt),
             Loop("feature level", 1, partial(raise_feature_level, self._member, writer)),

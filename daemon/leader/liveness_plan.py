@@ -27,6 +27,13 @@ from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
 
+UPGRADE_S_MAX = 120.0  # for a build that hangs, and the way back from it (daemon/upgrade/trial.py)
+_STOPPED = {
+    objects.DaemonLife.STOP_DAEMON: "its fairwayd was stopped",
+    objects.DaemonLife.STOP_HOST: "it was shut down",
+    objects.DaemonLife.STOP_HOST_DRAINED: "it was shut down",
+}
+
 
 @dataclass(frozen=True)
 class Limits:
@@ -114,11 +121,15 @@ def _judged(node: objects.Node, signs: Signs, limits: Limits, now_s: float) -> t
     if node_id in signs.kept_out:
         return objects.NODE_STATE_DOWN, signs.kept_out[node_id]
     answered = now_s - signs.answered_s.get(node_id, float("-inf")) <= limits.down_s
+    said = "" if node.life.upgrading else _STOPPED.get(node.life.stop, "")
     if not answered or not host_is_up(node):
-        return objects.NODE_STATE_DOWN, f"not heard of for more than {limits.down_s:g} s"
+        return objects.NODE_STATE_DOWN, said or f"not heard of for more than {limits.down_s:g} s"
+    if node.life.upgrading and silent_s <= UPGRADE_S_MAX:
+        return objects.NODE_STATE_SILENT, "its fairwayd is being upgraded"
     if silent_s > limits.restart_s:
-        return objects.NODE_STATE_DOWN, f"the host answers, its fairwayd does not for more than {limits.restart_s:g} s"
-    return objects.NODE_STATE_SILENT, "the host answers, its fairwayd does not"
+        why = said or f"the host answers, its fairwayd does not for more than {limits.restart_s:g} s"
+        return objects.NODE_STATE_DOWN, why
+    return objects.NODE_STATE_SILENT, said or "the host answers, its fairwayd does not"
 
 
 def _awaited_until(node: objects.Node, signs: Signs, limits: Limits, now_unix_ms: int) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import traceback
 from collections.abc import Awaitable, Callable
@@ -11,6 +12,7 @@ from pathlib import Path
 import trio
 
 from daemon.errors import Refused
+from daemon.watchdog import watched
 from raft.errors import NotServed
 from raft.store import Store
 from raft.watch import ChangeBatch
@@ -33,6 +35,7 @@ class Loop:
     wakes: Callable[[ChangeBatch], bool] | None = None  # changes of the store that the next round is made for at once
     settle_s: float = 0.0  # from such a change to the round
     share_max: float = 1.0  # of the time, while much changes
+    vital: bool = False  # a round that does not end has the daemon restarted (daemon/watchdog.py)
 
 
 @dataclass(frozen=True)
@@ -68,7 +71,8 @@ class Loops:
             while True:
                 changed, began_s = trio.Event(), trio.current_time()
                 try:
-                    wait_s = await loop.work()
+                    with watched(loop.name) if loop.vital else contextlib.nullcontext():
+                        wait_s = await loop.work()
                 except Exception as error:
                     self._failed(loop.name, error)
                     await trio.sleep(back_off_s)

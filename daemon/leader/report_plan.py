@@ -38,7 +38,7 @@ def plan_some(
     for node_id, report in reports:
         if report.tasks:
             tasks.add(node_id, report.tasks)
-        if report.HasField("description") or report.address:
+        if report.HasField("description") or report.HasField("life") or report.address:
             _edit(store, nodes, node_id, partial(_describe, report=report, store=store))
         if report.conditions_changed:
             noted = partial(_note_conditions, report=report, store=store, now_unix_ms=now_unix_ms)
@@ -78,6 +78,8 @@ def _edit(store: Store, changed: dict[str, objects.Node], node_id: str, change: 
 def _describe(node: objects.Node, report: HostReport, store: Store) -> None:
     if report.HasField("description"):
         node.description.CopyFrom(report.description)
+    if (report.address or report.HasField("life")) and node.life != report.life:
+        node.life.CopyFrom(report.life)
     if report.address:  # the first of a session: the description may take a while, who runs what is known at once
         problem = address_problem(store, node, report.address)
         if problem:

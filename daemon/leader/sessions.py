@@ -254,4 +254,4 @@ def _says_something(report: HostReport) -> bool:
         return True
     if report.volumes_discarded or report.volumes_unchanged_known:
         return True
-    return report.HasField("description") or report.HasField("encryption")
+    return report.HasField("description") or report.HasField("encryption") or report.HasField("life")

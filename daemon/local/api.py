@@ -287,6 +287,13 @@ def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
         reply.message = status.error
     elif parts.connection.leader is not None and parts.connection.connected:
         reply.leader_id = parts.connection.leader.node_id
+    works = {
+        reply.PART_LEADER_SESSION: parts.connection.connected,
+        reply.PART_CONSENSUS: reply.quorum,
+        reply.PART_CONTAINERS: parts.agent.settled() and not parts.runtime.error,
+        reply.PART_NETWORK: parts.agent.network_applied(),
+    }
+    reply.not_working.extend(part for part, well in works.items() if not well)
     problems = [reply.message, parts.connection.error, parts.runtime.error, parts.renewal.problem]
     if parts.backups is not None:
         problems.append(parts.backups.problem)

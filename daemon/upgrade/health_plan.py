@@ -1,0 +1,29 @@
+"""Whether a daemon is healthy after an upgrade: all works that worked before it. Pure.
+
+What did not work before is not asked for, or a host could not be upgraded to mend it.
+"""
+
+from __future__ import annotations
+
+from proto.control_pb2 import LocalStatusReply as Status
+
+_WORDS = {
+    Status.PART_LEADER_SESSION: "it has no session with the leader",
+    Status.PART_CONSENSUS: "it takes no part in consensus",
+    Status.PART_CONTAINERS: "it has not taken over the containers",
+    Status.PART_NETWORK: "it has not set up the network",
+}
+
+
+def problem(before: Status | None, now: Status | None) -> str:
+    """In words; empty where it is healthy. None: the daemon does not answer."""
+    if now is None:
+        return "it does not answer"
+    if now.phase == "starting":
+        return "it is still starting"
+    if before is None:
+        return ""
+    if before.node_id and now.node_id != before.node_id:
+        return "it does not know its cluster"
+    lost = [part for part in now.not_working if part not in before.not_working]
+    return "; ".join(_WORDS.get(part, f"its part {part} does not work") for part in lost)

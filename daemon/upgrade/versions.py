@@ -1,0 +1,85 @@
+"""The builds of Fairway on this host, side by side, and the link that says which one runs.
+
+packaging/start.sh starts `current`, or `trial` while an upgrade holds the lock. So whatever ends an upgrade before its
+last step, a power cut included, leaves a host that starts the build which it had before.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import shutil
+import time
+from collections.abc import Collection, Iterator
+from pathlib import Path
+
+FOLDER = Path("/var/lib/fairway-versions")
+LOCK_S_MAX = 2.0  # who only looks at the lock has it for a moment
+_LOCK_LOOK_S = 0.02
+
+
+class NotUpgraded(Exception):
+    """The message says why, for people."""
+
+
+class Versions:
+    def __init__(self, folder: Path = FOLDER) -> None:
+        self.folder = folder
+        self._current, self._trial, self._lock = folder / "current", folder / "trial", folder / "lock"
+
+    def current(self) -> Path | None:
+        return self._current.resolve() if self._current.exists() else None
+
+    def on_trial(self) -> bool:
+        """Whether an upgrade is trying a build, or going back from one."""
+        try:
+            with self._lock.open() as lock:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return self._trial.is_symlink()
+        except OSError:
+            return False
+        return False
+
+    @contextlib.contextmanager
+    def locked(self) -> Iterator[None]:
+        """Raises NotUpgraded while another upgrade runs."""
+        self.folder.mkdir(exist_ok=True)
+        deadline_s = time.monotonic() + LOCK_S_MAX
+        with os.fdopen(os.open(self._lock, os.O_RDWR | os.O_CREAT, 0o600)) as lock:
+            while True:
+                try:
+                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    break
+                except BlockingIOError:
+                    if time.monotonic() > deadline_s:
+                        raise NotUpgraded("another upgrade is running on this host; wait for its end") from None
+                    time.sleep(_LOCK_LOOK_S)
+            self._trial.unlink(missing_ok=True)
+            try:
+                yield
+            finally:
+                self._trial.unlink(missing_ok=True)
+
+    def try_out(self, build: Path) -> None:
+        """The next fairwayd is of this build."""
+        self._trial.unlink(missing_ok=True)
+        self._trial.symlink_to(build)
+
+    def accept(self) -> None:
+        """The build on trial is the current one, also after a power cut."""
+        self._trial.replace(self._current)
+        folder = os.open(self.folder, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            os.fsync(folder)
+        finally:
+            os.close(folder)
+
+    def keep_only(self, builds: Collection[Path | None]) -> None:
+        """Removes all others but the current one."""
+        for entry in list(self.folder.iterdir()):
+            if entry.is_dir() and not entry.is_symlink() and entry.resolve() not in (*builds, self.current()):
+                # Half a build must not have the name of a whole one.
+                gone = entry if entry.name.startswith(".") else entry.rename(self.folder / f".{time.time_ns()}")
+                shutil.rmtree(gone, ignore_errors=True)
