@@ -65,6 +65,7 @@ from daemon.pulling.wanted_pulls import WantedPulls
 from daemon.rpc.peers import Peers
 from daemon.settings import raft_settings, runtime_settings
 from daemon.systemd import DescriptorStore
+from daemon.upgrade.fetching import PackageFetcher
 from daemon.webhooks import WebhookSender
 from net.addresses import tunnel_mac
 from net.network import Network
@@ -163,6 +164,7 @@ class ClusterHost:
                 nursery.start_soon(parts.host_services.debugging.run)
             if parts.host_services.maintenance is not None:
                 nursery.start_soon(parts.host_services.maintenance.run)
+                nursery.start_soon(parts.host_services.maintenance.packages.run)
             devices = DeviceAgent(runtime.cdi, config.resources.shared_devices, reports)
             await devices.look()  # before the host is described: it would be one without devices for a while
             nursery.start_soon(devices.run)
@@ -335,6 +337,7 @@ class ClusterHost:
             return project_file_access.votes(view.node(node_id))
 
         garbage = Collector(config, subject, volumes, images, reports, agent, doctor.metrics, now_unix_ms)
+        packages = PackageFetcher(images, runtime.images, config.host.state_folder)
         doctor.may_go = garbage.may_go
         return Parts(
             config=config,
@@ -362,7 +365,7 @@ class ClusterHost:
                 debugging=DebugContainers(runtime, images, view, task_folders(config)),
                 volume_imports=VolumeImports(volumes, view),
                 volumes=volumes,
-                maintenance=HostMaintenance(config, subject, reports),
+                maintenance=HostMaintenance(config, subject, reports, packages),
             ),
             backups=backups,
             file_archives=archives,

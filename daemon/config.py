@@ -21,6 +21,8 @@ class HostConfig:
     run_folder: Path = field(default=Path("/run/fairway"), metadata=check.absolute_path)
     # Underlay address that the other hosts reach this one by; empty: found out when it joins.
     advertise_address: str = field(default="", metadata=check.unicast_address_or_empty)
+    # When systemd shuts the host down, its tasks are moved away first, for so long at most; 0: they are not.
+    shutdown_drain_ms_max: int = field(default=0, metadata=check.between(0, 1_200_000))
 
 
 @dataclass(frozen=True)

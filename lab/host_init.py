@@ -111,7 +111,8 @@ def main() -> None:
         # From here on errors are read in the host's own log.
         _log_to(Path(setup.process_file).with_name("init.log"))
     _mount_all(setup)
-    _offer_reboot(reboot)
+    if not setup.systemd:
+        _offer_reboot(reboot)
     socket.sethostname(setup.hostname)
     os.write(stands, b".")
     os.close(stands)

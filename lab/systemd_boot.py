@@ -23,8 +23,9 @@ _MASKED = (
     *("systemd-sysctl.service", "systemd-binfmt.service", "proc-sys-fs-binfmt_misc.automount"),
     *("systemd-random-seed.service", "systemd-modules-load.service", "dev-hugepages.mount", "getty.target"),
     *("timers.target", "e2scrub_reap.service", "systemd-firstboot.service"),
+    *("systemd-remount-fs.service", "systemd-repart.service", "systemd-pstore.service"),
     *("docker.service", "docker.socket", "firewalld.service", "ufw.service", "ssh.service", "unbound.service"),
-    "unbound-resolvconf.service",
+    *("unbound-resolvconf.service", "sys-fs-fuse-connections.mount"),
 )
 _MOUNTS = """
 umount --lazy /sys

@@ -164,7 +164,8 @@ def _add_programs(root: Path, build: Path, version: str) -> None:
         (root / place).mkdir(exist_ok=True)
         (root / place / program).symlink_to(FOLDER / "current/bin" / program)
     (build / "bin/python").symlink_to("/usr/bin/python3")
-    level = _run(build / "bin/python", "-IBc", "from fairway.raft import features; print(features.FEATURE_LEVEL)")
+    code = "import sys, fairway; sys.path += fairway.__path__; from raft import features; print(features.FEATURE_LEVEL)"
+    level = _run(build / "bin/python", "-IBc", code)
     _write(build / "build.json", json.dumps({"name": name, "feature_level": int(level)}) + "\n")
 
 

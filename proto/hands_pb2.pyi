@@ -13,6 +13,7 @@ from proto import files_pb2 as _files_pb2
 from proto import maintenance_pb2 as _maintenance_pb2
 from proto import nodes_pb2 as _nodes_pb2
 from proto import objects_pb2 as _objects_pb2
+from proto import packages_pb2 as _packages_pb2
 from proto import policies_pb2 as _policies_pb2
 from proto import registries_pb2 as _registries_pb2
 from proto import webhooks_pb2 as _webhooks_pb2
@@ -222,6 +223,7 @@ class InspectReply(_message.Message):
     WEBHOOKS_FIELD_NUMBER: _builtins.int
     MAINTENANCES_FIELD_NUMBER: _builtins.int
     SCHEDULES_FIELD_NUMBER: _builtins.int
+    SIGNERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def apps(self) -> _containers.RepeatedCompositeFieldContainer[_objects_pb2.App]: ...
     @_builtins.property
@@ -250,6 +252,8 @@ class InspectReply(_message.Message):
     def maintenances(self) -> _containers.RepeatedCompositeFieldContainer[_maintenance_pb2.Maintenance]: ...
     @_builtins.property
     def schedules(self) -> _containers.RepeatedCompositeFieldContainer[_maintenance_pb2.MaintenanceSchedule]: ...
+    @_builtins.property
+    def signers(self) -> _containers.RepeatedCompositeFieldContainer[_packages_pb2.Signer]: ...
     def __init__(
         self,
         *,
@@ -267,10 +271,11 @@ class InspectReply(_message.Message):
         webhooks: _abc.Iterable[_webhooks_pb2.Webhook] | None = ...,
         maintenances: _abc.Iterable[_maintenance_pb2.Maintenance] | None = ...,
         schedules: _abc.Iterable[_maintenance_pb2.MaintenanceSchedule] | None = ...,
+        signers: _abc.Iterable[_packages_pb2.Signer] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["apps", b"apps", "clusters", b"clusters", "files", b"files", "images", b"images", "maintenances", b"maintenances", "networks", b"networks", "nodes", b"nodes", "policies", b"policies", "registries", b"registries", "schedules", b"schedules", "services", b"services", "tasks", b"tasks", "volumes", b"volumes", "webhooks", b"webhooks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["apps", b"apps", "clusters", b"clusters", "files", b"files", "images", b"images", "maintenances", b"maintenances", "networks", b"networks", "nodes", b"nodes", "policies", b"policies", "registries", b"registries", "schedules", b"schedules", "services", b"services", "signers", b"signers", "tasks", b"tasks", "volumes", b"volumes", "webhooks", b"webhooks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,6 +11,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from proto import nodes_pb2 as _nodes_pb2
+from proto import packages_pb2 as _packages_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -137,6 +138,7 @@ class MaintenanceSpec(_message.Message):
     PAUSE_BETWEEN_MS_FIELD_NUMBER: _builtins.int
     ON_BLOCKED_FIELD_NUMBER: _builtins.int
     DEADLINE_MS_FIELD_NUMBER: _builtins.int
+    PACKAGE_FIELD_NUMBER: _builtins.int
     only_if: Global___OnlyIf.ValueType
     command: _builtins.str
     script_name: _builtins.str
@@ -156,6 +158,10 @@ class MaintenanceSpec(_message.Message):
     """0: an hour"""
     @_builtins.property
     def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def package(self) -> _packages_pb2.FairwayPackage:
+        """to upgrade to, in place of a command or script"""
+
     def __init__(
         self,
         *,
@@ -173,10 +179,11 @@ class MaintenanceSpec(_message.Message):
         pause_between_ms: _builtins.int = ...,
         on_blocked: Global___OnBlocked.ValueType = ...,
         deadline_ms: _builtins.int = ...,
+        package: _packages_pb2.FairwayPackage | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_canary", b"_canary", "canary", b"canary"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_canary", b"_canary", "canary", b"canary", "package", b"package"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_canary", b"_canary", "allow_downtime", b"allow_downtime", "canary", b"canary", "check", b"check", "command", b"command", "deadline_ms", b"deadline_ms", "hosts", b"hosts", "no_drain", b"no_drain", "on_blocked", b"on_blocked", "only_if", b"only_if", "pause_between_ms", b"pause_between_ms", "reboot", b"reboot", "reboot_if_needed", b"reboot_if_needed", "script_name", b"script_name", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_canary", b"_canary", "allow_downtime", b"allow_downtime", "canary", b"canary", "check", b"check", "command", b"command", "deadline_ms", b"deadline_ms", "hosts", b"hosts", "no_drain", b"no_drain", "on_blocked", b"on_blocked", "only_if", b"only_if", "package", b"package", "pause_between_ms", b"pause_between_ms", "reboot", b"reboot", "reboot_if_needed", b"reboot_if_needed", "script_name", b"script_name", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__canary: _TypeAlias = _typing.Literal["canary"]  # noqa: Y015
     _WhichOneofArgType__canary: _TypeAlias = _typing.Literal["_canary", b"_canary"]  # noqa: Y015
@@ -742,6 +749,7 @@ class RunProgramRequest(_message.Message):
     COMMAND_FIELD_NUMBER: _builtins.int
     SCRIPT_FIELD_NUMBER: _builtins.int
     REBOOT_FIELD_NUMBER: _builtins.int
+    PACKAGE_FIELD_NUMBER: _builtins.int
     run_id: _builtins.str
     run_name: _builtins.str
     number: _builtins.int
@@ -751,6 +759,8 @@ class RunProgramRequest(_message.Message):
     command: _builtins.str
     script: _builtins.bytes
     reboot: _builtins.bool
+    @_builtins.property
+    def package(self) -> _packages_pb2.FairwayPackage: ...
     def __init__(
         self,
         *,
@@ -762,12 +772,13 @@ class RunProgramRequest(_message.Message):
         command: _builtins.str = ...,
         script: _builtins.bytes = ...,
         reboot: _builtins.bool = ...,
+        package: _packages_pb2.FairwayPackage | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "program", b"program", "reboot", b"reboot", "script", b"script"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "package", b"package", "program", b"program", "reboot", b"reboot", "script", b"script"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "number", b"number", "program", b"program", "reboot", b"reboot", "run_id", b"run_id", "run_name", b"run_name", "script", b"script", "status_only", b"status_only", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "number", b"number", "package", b"package", "program", b"program", "reboot", b"reboot", "run_id", b"run_id", "run_name", b"run_name", "script", b"script", "status_only", b"status_only", "timeout_ms", b"timeout_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_program: _TypeAlias = _typing.Literal["command", "script", "reboot"]  # noqa: Y015
+    _WhichOneofReturnType_program: _TypeAlias = _typing.Literal["command", "script", "reboot", "package"]  # noqa: Y015
     _WhichOneofArgType_program: _TypeAlias = _typing.Literal["program", b"program"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_program) -> _WhichOneofReturnType_program | None: ...
 

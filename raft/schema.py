@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
+from proto.packages_pb2 import Signer
 from proto.webhooks_pb2 import Webhook
 from raft.features import COMPOSE_LEVEL, WORKLOADS_LEVEL
 
@@ -161,6 +162,7 @@ KINDS: tuple[Kind, ...] = (
         secret=("sealed_password",),
         told=(CREATED, UPDATED, REMOVED),
     ),
+    Kind(Signer, "signers", unique={"name": _name}, level=COMPOSE_LEVEL, told=(CREATED, REMOVED)),
     Kind(
         Webhook,
         "webhooks",

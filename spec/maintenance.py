@@ -70,6 +70,7 @@ RUN = Table(
     ),
     Field("deadline", "deadline_ms", Duration(1_000, _WEEK_MS), "time limit for each host (default 1h)", "DURATION"),
 )
+UPGRADE = Table(*(each for each in RUN.fields if each.key in ("hosts", "check", "max-unavailable", "pause-between")))
 
 CALENDAR = Table(
     Field(
@@ -108,6 +109,8 @@ def run_problems(spec: MaintenanceSpec, script: bytes) -> list[str]:
 
 def schedule_problems(schedule: MaintenanceSchedule) -> list[str]:
     """The same of a schedule whose script is not sealed yet."""
+    if schedule.spec.HasField("package"):
+        return ["a schedule cannot upgrade Fairway"]
     return [*map(str, SCHEDULE.problems(schedule)), *_conflicts(schedule.spec, schedule.sealed_script)]
 
 
@@ -115,6 +118,7 @@ def _conflicts(spec: MaintenanceSpec, script: bytes) -> list[str]:
     rules = (
         (not action_text(spec) and not may_reboot(spec), "say what to do: --reboot, --command or --script"),
         (spec.command and spec.script_name, "use either --command or --script"),
+        (spec.HasField("package") and (spec.command or spec.script_name), "an upgrade runs no --command or --script"),
         (spec.reboot and spec.reboot_if_needed, "use either --reboot or --reboot-if-needed"),
         (spec.no_drain and may_reboot(spec), "a reboot stops the tasks of a host: leave out --no-drain"),
         (spec.script_name and not script.strip(), "the script is empty"),
@@ -132,6 +136,8 @@ def may_reboot(spec: MaintenanceSpec) -> bool:
 
 def action_text(spec: MaintenanceSpec) -> str:
     """What runs on each host before any reboot; empty: nothing."""
+    if spec.HasField("package"):
+        return f"upgrade to {spec.package.name}"
     return spec.command or (f"script {spec.script_name}" if spec.script_name else "")
 
 

@@ -49,6 +49,13 @@ STORED = (
     ),
     Stored("maintenance", "maintenances"),
     Stored("schedule", "schedules", "maintenance schedule ls"),
+    Stored(
+        "signer",
+        "signers",
+        form="spec.signers:SIGNER",
+        about="manage the keys that packages of Fairway must be signed with",
+        example='release --key="$(cat public.pem)"',
+    ),
     Stored("cluster", "clusters", "status"),
 )
 WORDS = {each.word: each for each in STORED}

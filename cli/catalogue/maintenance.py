@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cli.catalogue.command import DETACH, NODE, OUTPUT, QUIET, Command, Option, flag, option, repeated
+from cli.catalogue.upgrade import SHA256, UPGRADE, UPGRADE_FAIRWAY
 
 _WHICH = "name of the run (default: the open one, or else the last)"
 _RUN = option("run_name", metavar="MAINTENANCE", nargs="?", default="", help=_WHICH)
@@ -21,6 +22,7 @@ def _command(verb: str, about: str, examples: tuple[str, ...], *options: Option,
 
 
 MAINTENANCE: tuple[Command, ...] = (
+    UPGRADE,
     _command(
         "run",
         "Patch or reboot hosts one after the other. Each is drained first and verified afterwards.",
@@ -29,6 +31,8 @@ MAINTENANCE: tuple[Command, ...] = (
             "--command 'apt-get -y upgrade' --reboot-if-needed",
             "--hosts zone=a --script patch.sh --reboot --check 'systemctl is-active ssh'",
         ),
+        UPGRADE_FAIRWAY,
+        SHA256,
         flag("--dry-run", help="only show what would happen to each host and its tasks"),
         DETACH,
         OUTPUT,

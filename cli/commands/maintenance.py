@@ -16,6 +16,7 @@ from cli.connection import CALL_SECONDS_MAX, Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_PAUSED, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.progress import maintenance as progress
+from cli.shipping.package import add_package
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, SteerMaintenanceRequest
 from spec import maintenance as rules
@@ -27,13 +28,14 @@ from spec.windows import Calendar
 
 def run(options: argparse.Namespace) -> int:
     request = maintenance.StartMaintenanceRequest()
-    _read(rules.RUN, options, request.spec)
+    read_options(rules.RUN, options, request.spec)
     request.script = _script(request.spec)
     return start(connect(options), request, options)
 
 
 def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, options: argparse.Namespace) -> int:
     """Starts a run and follows it, as the options dry_run, detach and output say."""
+    add_package(cluster, request, options)
     _refuse(rules.run_problems(request.spec, request.script))
     request.dry_run, request.request_id = options.dry_run, uuid.uuid4().hex
     reply = cluster.call(
@@ -168,7 +170,7 @@ def abort(options: argparse.Namespace) -> int:
 
 def schedule_set(options: argparse.Namespace) -> int:
     request = maintenance.SetScheduleRequest()
-    _read(rules.SCHEDULE, options, request.schedule)
+    read_options(rules.SCHEDULE, options, request.schedule)
     request.schedule.sealed_script = _script(request.schedule.spec)
     _refuse(rules.schedule_problems(request.schedule))
     reply = connect(options).call(
@@ -210,7 +212,7 @@ def _next(schedule: maintenance.MaintenanceSchedule) -> str:
     return calendar.text(schedule.next_start_unix_ms) if schedule.next_end_unix_ms else "never"
 
 
-def _read(table: Table, options: argparse.Namespace, message: Message) -> None:
+def read_options(table: Table, options: argparse.Namespace, message: Message) -> None:
     given = {field.key: getattr(options, field.key.replace("-", "_")) for field in table.fields}
     findings = Findings()
     table.read({key: value for key, value in given.items() if value}, message, At(findings))

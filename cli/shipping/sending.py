@@ -57,6 +57,12 @@ def ship(
         return settled.lines, [*settled.warnings, *_warnings(reply), *_left_out(settled)]
 
 
+def send_if_missing(cluster: Cluster, asked: str, packed: Packed) -> None:
+    """Files that belong to no app. Raises CommandFailed."""
+    if _check(cluster, asked, shipped_pb2.CheckShippedRequest(digests=[packed.digest])).missing:
+        _send(cluster, asked, packed)
+
+
 def _check(cluster: Cluster, asked: str, request: shipped_pb2.CheckShippedRequest) -> shipped_pb2.CheckShippedReply:
     return cluster.call(asked, lambda control: control.CheckShipped(request, timeout=CALL_SECONDS_MAX), repeatable=True)
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from daemon.orchestration.state.images import shipped_digests
+from daemon.orchestration.state.images import packages_in_use, shipped_digests
 from daemon.orchestration.state.tasks import gone
 from proto import objects_pb2 as objects
 from proto.shipped_files import is_project_files
@@ -20,7 +20,7 @@ def votes(node: objects.Node | None) -> bool:
 
 def may_read(store: Store, node_id: str, manifest_digest: str) -> bool:
     """Whether a host may have these files, as a voter knows it."""
-    if votes(store.get(objects.Node, node_id)):
+    if votes(store.get(objects.Node, node_id)) or manifest_digest in packages_in_use(store):
         return True
     tasks = store.table(objects.Task).by("node", node_id)
     return any(manifest_digest in shipped_digests(task.spec.container) for task in tasks if not gone(task))

@@ -27,6 +27,7 @@ from daemon.leader.load_weights_plan import plan_weights
 from daemon.leader.loops import Failure, Loop, Loops
 from daemon.leader.rebalancer import Rebalancer
 from daemon.leader.sessions import Sessions
+from daemon.leader.shutdown_plan import plan_shutdowns
 from daemon.leader.voters import Voters
 from daemon.leader.voters_plan import wanted_count
 from daemon.leader.writer import Writer
@@ -170,6 +171,9 @@ class Leadership:
         async def encrypt() -> None:
             await commit(lambda store, now: plan_encryption(store, sessions.cluster_network_revision(), now))
 
+        async def drain_for_shutdowns() -> None:
+            await commit(plan_shutdowns)
+
         async def weigh() -> None:
             if loads.fresh():
                 await commit(lambda store, _: plan_weights(store, loads.fresh()))
@@ -180,6 +184,7 @@ class Leadership:
             Loop("host liveness", 0.25, judge_hosts, vital=True),
             Loop("orchestrator", 30, orchestrator.work, wakes=relevant, share_max=SHARE_MAX, vital=True),
             Loop("voters", 1, voters.work, wakes=lambda _: True, settle_s=0.25),
+            Loop("shutdowns", 1, drain_for_shutdowns),
             Loop("encryption", 0.25, encrypt),
             Loop("feature level", 1, partial(raise_feature_level, self._member, writer)),
             Loop("load balancing", 3, weigh),

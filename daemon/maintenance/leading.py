@@ -124,6 +124,8 @@ class Maintainer:
             request.reboot = True
         elif step_of(host) == steps.CHECK:
             request.command = run.spec.check
+        elif run.spec.HasField("package"):
+            request.package.CopyFrom(run.spec.package)
         elif run.spec.script_name:
             request.script = opened_field(self._context.identity, run, "sealed_script")
         else:

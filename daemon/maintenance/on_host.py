@@ -16,6 +16,7 @@ from daemon.host.conditions import REBOOT_NEEDED, SECURITY_UPDATES
 from daemon.maintenance import updates
 from daemon.maintenance.programs import Programs
 from daemon.rpc.asking import ask_each
+from daemon.upgrade.fetching import PackageFetcher
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
 from spec.words import names_text
@@ -30,7 +31,8 @@ PROBED_HOSTS_MAX = 8
 class HostMaintenance:
     """`run` it."""
 
-    def __init__(self, config: Config, subject: Subject, reports: Reports) -> None:
+    def __init__(self, config: Config, subject: Subject, reports: Reports, packages: PackageFetcher) -> None:
+        self.packages = packages
         self._programs = Programs(config.host.state_folder, config.host.run_folder)
         self._subject = subject
         self._reports = reports
@@ -54,6 +56,8 @@ class HostMaintenance:
             await trio.sleep(LOOK_S)
 
     async def run_program(self, request: maintenance.RunProgramRequest) -> maintenance.ProgramStatus:
+        if request.HasField("package") and not await trio.to_thread.run_sync(self._programs.was_started, request):
+            request.command = self.packages.command(request.package)
         node = self._subject.view.node(self._subject.identity.node_id)
         return await trio.to_thread.run_sync(self._programs.run, request, node.meta.name if node is not None else "")
 

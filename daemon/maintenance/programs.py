@@ -52,6 +52,9 @@ class Programs:
         except (OSError, subprocess.SubprocessError) as error:
             raise Refused(f"it cannot be started: {error}", Kind.NOT_POSSIBLE) from error
 
+    def was_started(self, request: RunProgramRequest) -> bool:
+        return (self._folder(request.run_id) / f"{request.number}{STARTED}").exists()
+
     def read_output(self, run_id: str, offset_bytes: int) -> bytes:
         try:
             with (self._folder(run_id) / OUTPUT).open("rb") as file:

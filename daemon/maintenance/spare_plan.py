@@ -50,6 +50,8 @@ def host_obstacles(
         yield Obstacle(f"{names_text(unready, 'hosts')} {'is' if len(unready) == 1 else 'are'} not ready")
     if node.meta.id not in consensus.voters:
         return
+    if spec.HasField("package") and not consensus.voters.isdisjoint(in_maintenance):
+        yield Obstacle("voters are upgraded one at a time")
     if len(consensus.voters) > 1:
         if not consensus.keeps_majority_without({node.meta.id, *in_maintenance}):
             yield Obstacle(f"without {node.meta.name} the voters would have no majority")

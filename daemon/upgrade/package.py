@@ -97,7 +97,7 @@ def _place(unpacked: Path, versions: Versions) -> Build:
 
 def check(build: Build, daemon_arguments: list[str]) -> None:
     """That the build loads on this host and takes its settings."""
-    command = (build.folder / "bin/fairwayd", *daemon_arguments, "--check")
+    command = (str(build.folder / "bin/fairwayd"), *daemon_arguments, "--check")
     run("the new build does not run on this host", *command, seconds_max=CHECK_S_MAX)
 
 

@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.matrix import short, walk
+from tests.matrix import booted, short, walk
 
 
 @dataclass(frozen=True)
@@ -32,6 +32,10 @@ ROWS = {
     for runtime in ("runc", "crun")
 } | {
     f"{release}-server": Row("install to uninstall beside Docker, ufw, unbound, sshd", partial(walk.run, release))
+    for release in ("12", "13")
+}
+ROWS |= {
+    f"{release}-package": Row("the .deb under systemd: upgrades, watchdog, shutdown", partial(booted.run, release))
     for release in ("12", "13")
 }
 _COLUMNS = ("row", "containerd", "runtime", "python", "result", "seconds", "what")

@@ -17,6 +17,7 @@ from daemon.maintenance.schedules_plan import remove_schedule, set_schedule
 from daemon.maintenance.spare_plan import host_obstacles
 from daemon.orchestration.state.draft import Draft
 from daemon.rpc.caller import Caller
+from daemon.upgrade.admission_plan import admit_package
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
 from raft.schema import without_secrets
@@ -36,6 +37,8 @@ class ControlMaintenance:
         if problems := run_problems(request.spec, request.script):
             raise Refused("; ".join(problems))
         nodes = chosen_nodes(await self._context.current_store(), request.spec)
+        if request.spec.HasField("package"):
+            admit_package(self._context.store, request.spec.package, dry_run=request.dry_run)
         reply = maintenance.StartMaintenanceReply(hosts=await self._forecasts(nodes, request.spec))
         run_id = id_of(request.request_id) if request.request_id else new_id()
 

@@ -6,9 +6,11 @@ from collections.abc import Iterator
 
 from daemon.orchestration.state.tasks import gone
 from proto import objects_pb2 as objects
+from proto.maintenance_pb2 import Maintenance
 from raft.store import Store
 from runtime.errors import InvalidRequest
 from runtime.images.names import normalise_reference
+from spec.maintenance import has_ended
 
 
 def find_image(store: Store, reference: str) -> objects.Image | None:
@@ -75,7 +77,7 @@ def replaced_image(reference: str) -> str:
 
 def unneeded(store: Store) -> list[objects.Image]:
     """What no service, revision or task is made of, and no service names."""
-    used = digests_in_use(store)
+    used = digests_in_use(store) | packages_in_use(store)
     named = {
         name
         for service in store.table(objects.Service)
@@ -86,6 +88,11 @@ def unneeded(store: Store) -> list[objects.Image]:
     wanted = {image.meta.id for image in (find_image(store, name) for name in named) if image is not None}
     images = store.table(objects.Image)
     return [image for image in images if image.manifest_digest not in used and image.meta.id not in wanted]
+
+
+def packages_in_use(store: Store) -> set[str]:
+    """Manifest digests of the packages of Fairway that open maintenance runs install."""
+    return {run.spec.package.files_digest for run in store.table(Maintenance) if not has_ended(run)} - {""}
 
 
 def digests_in_use(store: Store) -> set[str]:

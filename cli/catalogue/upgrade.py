@@ -1,0 +1,29 @@
+"""The command that upgrades Fairway itself: a maintenance run with fewer options."""
+
+from __future__ import annotations
+
+from cli.catalogue.command import DETACH, OUTPUT, Command, flag, option
+
+SHA256 = option("--sha256", metavar="DIGEST", help="the digest that the package must have (default: from FILE.sha256)")
+UPGRADE_FAIRWAY = option(
+    "--upgrade-fairway",
+    dest="package",
+    metavar="FILE",
+    help="install this package, as 'fairway upgrade' does; hosts are drained only with a reboot",
+)
+
+UPGRADE = Command(
+    "upgrade",
+    "cli.commands.upgrade:upgrade",
+    "Upgrade Fairway on one host after the other. Containers keep running, and a host that fails goes back.",
+    ("fairway upgrade fairway_0.2.0_amd64.deb", "fairway upgrade fairway_0.2.0_amd64.deb --hosts zone=a"),
+    (
+        option("package", metavar="FILE", help="a Debian package of Fairway; its signature is read from FILE.sig"),
+        SHA256,
+        flag("--dry-run", help="only check digest, signature and hosts"),
+        DETACH,
+        OUTPUT,
+    ),
+    "hosts",
+    "spec.maintenance:UPGRADE",
+)

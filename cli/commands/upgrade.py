@@ -1,0 +1,16 @@
+"""`upgrade`: a maintenance run that installs a package of Fairway."""
+
+from __future__ import annotations
+
+import argparse
+
+from cli.commands.maintenance import read_options, start
+from cli.connection import connect
+from proto.maintenance_pb2 import StartMaintenanceRequest
+from spec.maintenance import UPGRADE
+
+
+def upgrade(options: argparse.Namespace) -> int:
+    request = StartMaintenanceRequest()
+    read_options(UPGRADE, options, request.spec)
+    return start(connect(options), request, options)

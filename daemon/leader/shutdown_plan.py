@@ -1,0 +1,34 @@
+"""Drains a host that says it shuts down and waits for that, and takes the cordon away when it is back. Pure."""
+
+from __future__ import annotations
+
+from daemon.orchestration.state.cordons import remove_cordon, set_cordon
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+HOLDER = "shutdown"
+
+
+def plan_shutdowns(store: Store, now_unix_ms: int) -> TransactionBuilder:
+    builder = TransactionBuilder()
+    for node in store.table(objects.Node):
+        asks = node.life.stop == objects.DaemonLife.STOP_HOST_DRAINED
+        if asks == any(each.holder == HOLDER for each in node.cordons):
+            continue
+        after = objects.Node()
+        after.CopyFrom(node)
+        if asks:
+            cordon = objects.Cordon(
+                holder=HOLDER,
+                owner=node.meta.name,
+                reason="it shuts down",
+                availability=objects.AVAILABILITY_DRAINING,
+                since_unix_ms=now_unix_ms,
+                temporary=True,
+            )
+            set_cordon(after, cordon)
+        else:
+            remove_cordon(after, HOLDER)
+        builder.update(after)
+    return builder
