@@ -86,7 +86,7 @@ def _start(
     while True:
         problem = health_plan.problem(before, service.status(socket))
         if not process.alive():
-            raise NotUpgraded(f"fairwayd {build.name} crashed")
+            raise NotUpgraded(f"fairwayd {build.name} crashed or was killed")
         if problem:
             unhealthy_s = time.monotonic()
             if unhealthy_s > deadline_s:

@@ -236,4 +236,4 @@ def purge(hosts: Booted) -> None:
     print("  remove keeps the host's place in the cluster; purge leaves no file, container or rule")
 
 
-STEPS = (install, restart, go_back, upgrade, raise_level, crash, reboot, shut_down, purge)
+STEPS = (install, restart, go_back, upgrade, raise_level, shut_down, crash, reboot, purge)
