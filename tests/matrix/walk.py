@@ -37,7 +37,7 @@ TRACES = {
     "sysctls": "sysctl -a 2>/dev/null | grep ^net",
     "packages": "dpkg-query -W",
     # Root's key to the cluster is a user's file, as on a machine from which somebody operates it.
-    "files": "find / -xdev -name '*fairway*' -not -path '/root/.config/*'",
+    "files": "find / -xdev -name '*fairway*' -not -path '/root/.config/*' -not -path '/opt/lab/*'",
     "containers": "ctr -n fairway containers ls -q; ctr -n moby containers ls -q",
     "mounts": "cut -d' ' -f5 /proc/self/mountinfo",
 }
