@@ -50,12 +50,12 @@ def switch(versions: Versions, build: package.Build, running: service.Process) -
                 signal.signal(number, signal.SIG_IGN)
         versions.accept()
     except (NotUpgraded, OSError) as error:
-        say(f"going back to {running.build.name}: {error}")
+        say(f"going back to {running.build}: {error}")
         try:
             _start(versions, running.build, socket, before, FAILED_STOP_S_MAX, 0.0)
         except (NotUpgraded, OSError) as second:
             raise NotBack(f"{error}. After going back: {second}; see `journalctl -u fairwayd`") from second
-        raise NotUpgraded(f"{error}; {running.build.name} runs again") from error
+        raise NotUpgraded(f"{error}; the old build runs again") from error
 
 
 def _settled(socket: Path) -> LocalStatusReply | None:
