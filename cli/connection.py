@@ -236,6 +236,8 @@ def explain(asked: str, error: grpc.RpcError) -> CommandFailed:
                 f"cluster ({details.rsplit('last error: ', 1)[-1]})"
             )
         return CommandFailed(asked, details or "the cluster does not answer", EXIT_UNREACHABLE)
+    if code == grpc.StatusCode.CANCELLED:  # by a daemon that stops, as in an upgrade
+        return CommandFailed(asked, "the call was cancelled; fairwayd may be restarting", EXIT_UNREACHABLE)
     if code == grpc.StatusCode.DEADLINE_EXCEEDED:
         return CommandFailed(asked, "no answer in time; see 'fairway status'", EXIT_TIMED_OUT)
     if code == grpc.StatusCode.UNIMPLEMENTED:
