@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.matrix import booted, short, walk
+from tests.matrix import booted, neighbours, short, walk
 
 
 @dataclass(frozen=True)
@@ -37,6 +37,12 @@ ROWS = {
 ROWS |= {
     f"{release}-package": Row("the .deb under systemd: upgrades, watchdog, shutdown", partial(booted.run, release))
     for release in ("12", "13")
+}
+ROWS |= {
+    f"{release}-{firewall}": Row(
+        "port 22, names and traffic beside Docker, unbound, sshd", partial(neighbours.run, release, firewall)
+    )
+    for release, firewall in (("12", "ufw"), ("13", "firewalld"))
 }
 _COLUMNS = ("row", "containerd", "runtime", "python", "result", "seconds", "what")
 
