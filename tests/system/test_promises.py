@@ -19,7 +19,7 @@ import pytest
 
 from lab.cluster import Lab
 from tests.disorder.holders import Watch
-from tests.system.cluster import Cluster, run_in_task
+from tests.system.cluster import Cluster, run_in_task, steady_load
 
 HOLDER = """
 [ -e /data/lock ] && echo ANOTHER ONE HAS THE DATA OPEN
@@ -209,7 +209,7 @@ def test_a_log_ends_while_more_is_written_and_has_whole_lines(app: App) -> None:
 
 
 def test_whatever_fails_each_deploy_says_what_runs(app: App) -> None:
-    """A migration that fails now and then, tasks that are killed, daemons that start again."""
+    """A migration that fails now and then, tasks that are killed, daemons that start again; all under load."""
     cluster, seed = app.cluster, int(os.environ.get("FAIRWAY_TEST_SEED", "13"))
     choose, migrated, good = random.Random(seed), set[str](), ""
     watch = Watch(Lab.open(cluster.lab.name))  # of the containers themselves
@@ -227,7 +227,8 @@ def test_whatever_fails_each_deploy_says_what_runs(app: App) -> None:
         elif what != "nothing":
             cluster.fairway("signal", "-s", "KILL", f"{app.name}/{what}", ok=False)
 
-    for number in range(1, int(os.environ.get("FAIRWAY_TEST_UPDATES", "4")) + 1):
+    def update(number: int) -> None:
+        nonlocal good, migrated
         version, fails = {"V": str(number)}, number > 1 and choose.random() < 0.4
         completed = {"migrate": {"condition": "service_completed_successfully"}}
         path = app.write(
@@ -247,12 +248,24 @@ def test_whatever_fails_each_deploy_says_what_runs(app: App) -> None:
             said = b" ".join(deploy.communicate(timeout=120)).decode()
         migrated |= {version_of(task) for task in of("migrate", "-a") if task["status"]["state"] == "exited"}
         assert {version_of(task) for task in of("web", "-a") if task["node_id"]} <= migrated
+        if str(number) not in migrated:  # a daemon that is killed as the migration starts or ends loses its result
+            fails |= any(task["status"]["end_unseen"] for task in of("migrate") if version_of(task) == str(number))
         assert deploy.returncode == (7 if fails else 0), (seed, number, said)
         good = good if fails else str(number)
         cluster.wait(
-            lambda good=good: [version_of(task) for task in of("web") if task["status"]["ready"]] == [good] * 2,
+            lambda: [version_of(task) for task in of("web") if task["status"]["ready"]] == [good] * 2,
             f"web runs version {good}",
         )
-    watch.stop()
+
+    try:
+        update(1)
+        with steady_load(cluster, f"http://{cluster.vip(f'{app.name}/web')}:8000/", rate=50, seconds=3600) as finish:
+            for number in range(2, int(os.environ.get("FAIRWAY_TEST_UPDATES", "4")) + 1):
+                update(number)
+            load = finish()
+    finally:
+        watch.stop()
+    print(f"{len(migrated)} migrations succeeded; {load['ok']} requests answered, {load['failed']} failed")  # noqa: T201
+    assert load["ok"], "requests fail while all tasks of web are killed, but not all the time"
     assert watch.most == 1, "it saw who holds the data"
     assert not watch.found
