@@ -11,6 +11,7 @@ from cli.connection import CALL_SECONDS_MAX, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from proto import control_pb2
+from spec.registries import check_update
 
 FILE_BYTES_MAX = 256 << 10
 LOGIN_SECONDS_MAX = 120.0  # the registry is asked
@@ -75,6 +76,10 @@ def _text(asked: str, path: str) -> str:
 
 
 def _update(options: argparse.Namespace, asked: str, request: control_pb2.UpdateRegistryRequest, done: str) -> int:
+    try:
+        check_update(request)
+    except ValueError as error:
+        raise CommandFailed(asked, str(error)) from error
     reply = connect(options).call(asked, lambda control: control.UpdateRegistry(request, timeout=LOGIN_SECONDS_MAX))
     if options.output == "json":
         output.print_json(output.plain(reply.registry))

@@ -10,14 +10,10 @@ from proto import objects_pb2 as objects
 from raft.schema import without_secrets
 from raft.store import Store
 from raft.transaction import TransactionBuilder
-from runtime.errors import InvalidRequest
-from runtime.registry.address import Endpoint, ImageName, Source, parse_mirror, registry_name
+from runtime.registry.address import Endpoint, ImageName, Source
+from spec.registries import check_update, parse_mirror, registry_name
 
 REGISTRIES_MAX = 200
-MIRRORS_MAX = 8
-CA_CHARACTERS_MAX = 256 << 10
-USER_CHARACTERS_MAX = 256
-PASSWORD_BYTES_MAX = 16 << 10
 
 OpenPassword = Callable[[objects.Registry], str]
 
@@ -26,7 +22,7 @@ def checked_name(text: str) -> str:
     """host[:port]; raises Refused."""
     try:
         return registry_name(text)
-    except InvalidRequest as error:
+    except ValueError as error:
         raise Refused(str(error)) from error
 
 
@@ -36,6 +32,10 @@ def find_registry(store: Store, name: str) -> objects.Registry | None:
 
 def updated(known: objects.Registry | None, request: control.UpdateRegistryRequest, sealed: bytes) -> objects.Registry:
     """The registry as it is after the request; `sealed` is the password of its login. Raises Refused."""
+    try:
+        check_update(request)
+    except ValueError as error:
+        raise Refused(str(error)) from error
     after = objects.Registry()
     if known is not None:
         after.CopyFrom(known)
@@ -43,19 +43,14 @@ def updated(known: objects.Registry | None, request: control.UpdateRegistryReque
     if request.HasField("insecure"):
         after.insecure = request.insecure
     if request.HasField("ca_pem"):
-        if len(request.ca_pem) > CA_CHARACTERS_MAX or (request.ca_pem and "BEGIN CERTIFICATE" not in request.ca_pem):
-            raise Refused(f"the CA for registry {after.meta.name} is not a PEM certificate")
         after.ca_pem = request.ca_pem
     if request.HasField("mirrors"):
-        after.mirrors[:] = [_checked_mirror(mirror) for mirror in request.mirrors.mirrors]
-        if len(after.mirrors) > MIRRORS_MAX:
-            raise Refused(f"registry {after.meta.name}: at most {MIRRORS_MAX} mirrors are possible")
+        after.mirrors[:] = ["/".join(filter(None, parse_mirror(mirror))) for mirror in request.mirrors.mirrors]
     if request.logout:
         if not after.user:
             raise Refused(f"there are no credentials for registry {after.meta.name}", Kind.NOT_POSSIBLE)
         after.user, after.sealed_password = "", b""
     if request.HasField("login"):
-        _check_login(request.login)
         after.user, after.sealed_password = request.login.user, sealed
     return after
 
@@ -108,18 +103,3 @@ def sources(store: Store, image: ImageName, open_password: OpenPassword) -> list
         found.append(Source(endpoint(host, find_registry(store, host), open_password), repository))
     found.append(Source(endpoint(image.registry, own, open_password), image.repository))
     return found
-
-
-def _checked_mirror(text: str) -> str:
-    try:
-        host, path = parse_mirror(text)
-    except InvalidRequest as error:
-        raise Refused(str(error)) from error
-    return f"{host}/{path}" if path else host
-
-
-def _check_login(login: control.Login) -> None:
-    if not login.user or ":" in login.user or len(login.user) > USER_CHARACTERS_MAX or not login.user.isprintable():
-        raise Refused("a user's name is needed, without ':' (RFC 7617)")
-    if not login.password or len(login.password) > PASSWORD_BYTES_MAX:
-        raise Refused(f"a password is needed, of at most {PASSWORD_BYTES_MAX} bytes")

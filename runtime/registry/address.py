@@ -2,17 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, field
 
-from runtime.errors import InvalidRequest
 from runtime.images.names import DEFAULT_REGISTRY, DEFAULT_TAG, normalise_reference
-
-# What Docker Hub's API is called; every other registry is where its name says.
-DOCKER_HUB_HOST = "registry-1.docker.io"
-_HOST = r"(?:[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\])(?::[0-9]{1,5})?"
-_REGISTRY = re.compile(_HOST)
-_MIRROR = re.compile(rf"({_HOST})(/[a-z0-9._-]+)*/?")
+from spec.registries import DOCKER_HUB_HOST
 
 
 @dataclass(frozen=True)
@@ -63,23 +56,3 @@ def parse_name(text: str) -> ImageName:
     registry, _, path = rest.partition("/")
     repository, _, tag = path.partition(":")
     return ImageName(registry, repository, digest or tag or DEFAULT_TAG)
-
-
-def registry_name(text: str) -> str:
-    """host[:port] of a registry, also where it is written as a URL; raises InvalidRequest."""
-    name = text.strip().removeprefix("https://").removeprefix("http://").rstrip("/")
-    if name in ("index.docker.io/v1", "index.docker.io", DOCKER_HUB_HOST):
-        return DEFAULT_REGISTRY
-    if not _REGISTRY.fullmatch(name):
-        raise InvalidRequest(f"{text!r} is no name of a registry: write HOST or HOST:PORT")
-    return name
-
-
-def parse_mirror(text: str) -> tuple[str, str]:
-    """The registry and the path before repositories of a mirror HOST[:PORT][/PATH]; raises InvalidRequest."""
-    plain = text.strip().removeprefix("https://").removeprefix("http://")
-    match = _MIRROR.fullmatch(plain)
-    if match is None:
-        raise InvalidRequest(f"{text!r} is no mirror: write HOST[:PORT][/PATH]")
-    host = match[1]
-    return host, plain[len(host) :].strip("/")

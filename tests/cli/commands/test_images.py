@@ -148,6 +148,8 @@ def test_what_is_not_named_stays_as_it_is(server: ControlServer, fairway: Run, t
     assert list(mirrors.mirrors.mirrors) == ["a.example", "b.example/hub"]
     assert no_mirrors.HasField("mirrors") and not no_mirrors.mirrors.mirrors
     assert fairway("registry", "set", "r.example", "--insecure", "--secure").code == EXIT_USAGE
+    assert fairway("registry", "set", "r.example", "--mirror", "a b").code != EXIT_OK
+    assert len(server.asked("UpdateRegistry")) == 5
 
 
 def test_inspect_shows_what_an_image_says_of_itself(server: ControlServer, fairway: Run) -> None:

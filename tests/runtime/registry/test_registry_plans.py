@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from runtime.errors import InvalidRequest
 from runtime.registry import retry_plan
-from runtime.registry.address import parse_mirror, registry_name
 from runtime.registry.challenge import Challenge, find, parse_challenges
 from runtime.registry.retry_plan import ASKED_WAIT_S_MAX, TRIES_MAX, WAIT_S_MAX, repeat_after_s
+from spec.registries import parse_mirror, registry_name
 
 
 @pytest.mark.parametrize(
@@ -88,8 +87,8 @@ def test_names_of_registries_and_mirrors() -> None:
     assert parse_mirror("https://mirror.example:5000/hub/cache/") == ("mirror.example:5000", "hub/cache")
     assert parse_mirror("mirror.example") == ("mirror.example", "")
     for wrong in ("", "a b", "registry.example/path", "-x"):
-        with pytest.raises(InvalidRequest):
+        with pytest.raises(ValueError, match="write HOST"):
             registry_name(wrong)
     for wrong in ("", "a b", "mirror.example/UPPER", "mirror.example/../x y"):
-        with pytest.raises(InvalidRequest):
+        with pytest.raises(ValueError, match="write HOST"):
             parse_mirror(wrong)

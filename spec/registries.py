@@ -1,0 +1,55 @@
+"""Names and settings of registries (`fairway registry`), as client and daemon check them."""
+
+from __future__ import annotations
+
+import re
+
+from proto.registries_pb2 import UpdateRegistryRequest
+from spec.references import DEFAULT_REGISTRY
+
+MIRRORS_MAX = 8
+CA_CHARACTERS_MAX = 256 << 10
+USER_CHARACTERS_MAX = 256
+PASSWORD_BYTES_MAX = 16 << 10
+# What Docker Hub's API is called; every other registry is where its name says.
+DOCKER_HUB_HOST = "registry-1.docker.io"
+_HOST = r"(?:[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\])(?::[0-9]{1,5})?"
+_REGISTRY = re.compile(_HOST)
+_MIRROR = re.compile(rf"({_HOST})(/[a-z0-9._-]+)*/?")
+
+
+def registry_name(text: str) -> str:
+    """host[:port] of a registry, also where it is written as a URL; raises ValueError."""
+    name = text.strip().removeprefix("https://").removeprefix("http://").rstrip("/")
+    if name in ("index.docker.io/v1", "index.docker.io", DOCKER_HUB_HOST):
+        return DEFAULT_REGISTRY
+    if not _REGISTRY.fullmatch(name):
+        raise ValueError(f"{text!r} is no name of a registry: write HOST or HOST:PORT")
+    return name
+
+
+def parse_mirror(text: str) -> tuple[str, str]:
+    """The registry and the path before repositories of a mirror HOST[:PORT][/PATH]; raises ValueError."""
+    plain = text.strip().removeprefix("https://").removeprefix("http://")
+    match = _MIRROR.fullmatch(plain)
+    if match is None:
+        raise ValueError(f"{text!r} is no mirror: write HOST[:PORT][/PATH]")
+    host = match[1]
+    return host, plain[len(host) :].strip("/")
+
+
+def check_update(request: UpdateRegistryRequest) -> None:
+    """Raises ValueError for what is wrong whatever the cluster has stored."""
+    name, login = registry_name(request.registry), request.login
+    if len(request.ca_pem) > CA_CHARACTERS_MAX or (request.ca_pem and "BEGIN CERTIFICATE" not in request.ca_pem):
+        raise ValueError(f"the CA for registry {name} is not a PEM certificate")
+    if len(request.mirrors.mirrors) > MIRRORS_MAX:
+        raise ValueError(f"registry {name}: at most {MIRRORS_MAX} mirrors are possible")
+    for mirror in request.mirrors.mirrors:
+        parse_mirror(mirror)
+    if not request.HasField("login"):
+        return
+    if not login.user or ":" in login.user or len(login.user) > USER_CHARACTERS_MAX or not login.user.isprintable():
+        raise ValueError("a user's name is needed, without ':' (RFC 7617)")
+    if not login.password or len(login.password) > PASSWORD_BYTES_MAX:
+        raise ValueError(f"a password is needed, of at most {PASSWORD_BYTES_MAX} bytes")
