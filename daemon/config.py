@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TypeVar
 
 from daemon import config_checks as check
 
 DEFAULT_PATH = Path("/etc/fairway/fairwayd.toml")
+ABOUT = "about"  # key of the description in a field's metadata
+
+T = TypeVar("T")
+
+
+def _setting(default: T, rule: Mapping[str, object], about: str) -> T:
+    """The manual and the sample file follow from these: python -m daemon.config_reference."""
+    return field(default=default, metadata={**rule, ABOUT: about})
 
 
 class ConfigError(ValueError):
@@ -16,129 +26,193 @@ class ConfigError(ValueError):
 
 @dataclass(frozen=True)
 class HostConfig:
-    name: str = field(default="", metadata=check.node_name_or_empty)  # empty: the machine's host name
-    state_folder: Path = field(default=Path("/var/lib/fairway"), metadata=check.absolute_path)
-    run_folder: Path = field(default=Path("/run/fairway"), metadata=check.absolute_path)
-    # Underlay address that the other hosts reach this one by; empty: found out when it joins.
-    advertise_address: str = field(default="", metadata=check.unicast_address_or_empty)
-    # When systemd shuts the host down, its tasks are moved away first, for so long at most; 0: they are not.
-    shutdown_drain_ms_max: int = field(default=0, metadata=check.between(0, 1_200_000))
+    name: str = _setting("", check.node_name_or_empty, "name of the node; empty: the host name")
+    state_folder: Path = _setting(Path("/var/lib/fairway"), check.absolute_path, "identity, state and volumes")
+    run_folder: Path = _setting(Path("/run/fairway"), check.absolute_path, "sockets and namespaces; lost at reboot")
+    advertise_address: str = _setting(
+        "", check.unicast_address_or_empty, "address at which other hosts reach this one; empty: detected"
+    )
+    shutdown_drain_ms_max: int = _setting(
+        0,
+        check.between(0, 1_200_000),
+        "how long a shutdown waits for tasks to [move to other hosts](install.md#shutdown), up to 20 minutes; 0: no "
+        "drain",
+    )
 
 
 @dataclass(frozen=True)
 class ApiConfig:
-    listen_address: str = field(default="::", metadata=check.address)  # every host serves it, on IPv4 and IPv6
-    port: int = field(default=7443, metadata=check.port)
+    listen_address: str = _setting("::", check.address, "address for the gRPC API for operators and hosts")
+    port: int = _setting(7443, check.port, "port for the gRPC API for operators and hosts")
 
 
 @dataclass(frozen=True)
 class RaftConfig:
-    listen_address: str = field(default="::", metadata=check.address)
-    port: int = field(default=7444, metadata=check.port)
+    listen_address: str = _setting("::", check.address, "address for consensus between voters")
+    port: int = _setting(7444, check.port, "port for consensus between voters")
 
 
 @dataclass(frozen=True)
 class JoinConfig:
-    listen_address: str = field(default="::", metadata=check.address)
-    port: int = field(default=7445, metadata=check.port)
+    listen_address: str = _setting("::", check.address, "address for hosts that join")
+    port: int = _setting(7445, check.port, "port for hosts that join")
 
 
 @dataclass(frozen=True)
 class ContainerdConfig:
-    socket: Path = field(default=Path("/run/containerd/containerd.sock"), metadata=check.socket_path)
-    namespace: str = field(default="fairway", metadata=check.containerd_name)
-    runc_root: Path = field(default=Path("/run/fairway-runc"), metadata=check.absolute_path)
-    cgroup_parent: str = field(default="/fairway", metadata=check.cgroup_parent)
-    snapshotter: str = field(default="overlayfs", metadata=check.containerd_name)
-    parallel_starts_max: int = field(default=8, metadata=check.between(1, 64))
-    # Besides runc, what tasks may ask for by name: programs in runc's place, and shims as io.containerd.kata.v2.
-    runtimes: tuple[str, ...] = field(default=("crun",), metadata=check.runtimes)
-    # What users 0 to 65,535 of tasks with a user namespace are on the host: this and the numbers after it; 0: none.
-    user_ids_first: int = field(default=1_900_019_712, metadata=check.between(0, 4_294_901_759))
+    socket: Path = _setting(Path("/run/containerd/containerd.sock"), check.socket_path, "socket of containerd")
+    namespace: str = _setting("fairway", check.containerd_name, "containerd namespace")
+    runc_root: Path = _setting(Path("/run/fairway-runc"), check.absolute_path, "state of runc")
+    cgroup_parent: str = _setting("/fairway", check.cgroup_parent, "control group of all tasks")
+    snapshotter: str = _setting("overlayfs", check.containerd_name, "snapshotter")
+    parallel_starts_max: int = _setting(
+        8, check.between(1, 64), "containers created, started or removed at the same time"
+    )
+    runtimes: tuple[str, ...] = _setting(
+        ("crun",),
+        check.runtimes,
+        "runtimes that services may use besides runc: names of programs, or full names of containerd shims such as "
+        "`io.containerd.kata.v2`. Missing ones are ignored",
+    )
+    user_ids_first: int = _setting(
+        1_900_019_712,
+        check.between(0, 4_294_901_759),
+        "first of 65,536 host UIDs and GIDs for [user namespaces](compose.md#user-namespaces). Nothing else may use "
+        "this range. `0`: no user namespaces on this host",
+    )
 
 
 @dataclass(frozen=True)
 class NetworkConfig:
-    dns_upstreams: tuple[str, ...] = field(default=(), metadata=check.dns_upstreams)  # empty: the host's
-    interface_prefix: str = field(default="fw", metadata=check.interface_prefix)
-    # Whether tasks may share this host's network.
-    host_network_allowed: bool = field(default=False, metadata=check.either)
-    # Whether tasks reach the metadata service of the cloud, which hands out the host's own credentials.
-    metadata_service_allowed: bool = field(default=False, metadata=check.either)
+    dns_upstreams: tuple[str, ...] = _setting(
+        (), check.dns_upstreams, "DNS servers for external names; empty: those in `/etc/resolv.conf`"
+    )
+    interface_prefix: str = _setting("fw", check.interface_prefix, "prefix of Fairway's network interfaces")
+    host_network_allowed: bool = _setting(
+        False, check.either, "allow `network_mode: host` on this host, like [`fairway allow`](permissions.md)"
+    )
+    metadata_service_allowed: bool = _setting(
+        False, check.either, "allow tasks to use the [cloud metadata service](networking.md#cloud-metadata-service)"
+    )
 
 
 @dataclass(frozen=True)
 class StorageConfig:
-    # Where it is not set: STATE_FOLDER/volumes.
-    volumes_folder: Path = field(default=Path("/var/lib/fairway/volumes"), metadata=check.absolute_path)
-    # Paths of the host that tasks may bind; a path stands for all below it.
-    allowed_bind_mounts: tuple[str, ...] = field(default=(), metadata=check.absolute_paths)
+    volumes_folder: Path = _setting(
+        Path("/var/lib/fairway/volumes"),
+        check.absolute_path,
+        "folder of named volumes; if not set, `volumes` in `host.state_folder`",
+    )
+    allowed_bind_mounts: tuple[str, ...] = _setting(
+        (), check.absolute_paths, "host folders that tasks may mount, in addition to [permissions](permissions.md)"
+    )
 
 
 @dataclass(frozen=True)
 class ImagesConfig:
-    # Of images that other hosts fetch from this one, all together; 0: as fast as it goes.
-    send_bytes_per_second_max: int = field(default=0, metadata=check.between(0, 1 << 40))
+    send_bytes_per_second_max: int = _setting(
+        0, check.between(0, 1 << 40), "bandwidth for sending images to other hosts; 0: unlimited"
+    )
 
 
 @dataclass(frozen=True)
 class LogsConfig:
-    folder: Path = field(default=Path("/var/log/fairway/tasks"), metadata=check.absolute_path)
-    size_bytes_max: int = field(default=10 << 20, metadata=check.between(64 << 10, 1 << 40))  # one file
-    files_max: int = field(default=3, metadata=check.between(1, 100))  # a task
+    folder: Path = _setting(Path("/var/log/fairway/tasks"), check.absolute_path, "[logs](logs.md) of tasks")
+    size_bytes_max: int = _setting(10 << 20, check.between(64 << 10, 1 << 40), "size of a log file")
+    files_max: int = _setting(3, check.between(1, 100), "log files for each task")
 
 
 @dataclass(frozen=True)
 class ResourcesConfig:
-    cpu_millis: int = field(default=0, metadata=check.between(0, 10_000_000))  # 0: the host's
-    memory_bytes: int = field(default=0, metadata=check.between(0, 1 << 50))  # 0: the host's
-    # Of these, what tasks may reserve: above 100 more than there is, below it something stays for others.
-    cpu_percent: int = field(default=100, metadata=check.between(1, 1000))
-    memory_percent: int = field(default=100, metadata=check.between(1, 1000))
-    # Devices of the host that tasks may have; a folder stands for all in it.
-    allowed_devices: tuple[str, ...] = field(default=(), metadata=check.absolute_paths)
-    # Where specifications of CDI devices are; a device of a later folder replaces that of an earlier one.
-    cdi_folders: tuple[str, ...] = field(default=("/etc/cdi", "/var/run/cdi"), metadata=check.absolute_paths)
-    # CDI devices or kinds of them that tasks may have at the same time, where their specification does not say.
-    shared_devices: tuple[str, ...] = field(default=(), metadata=check.device_names)
+    cpu_millis: int = _setting(0, check.between(0, 10_000_000), "CPU that tasks can reserve; 0: all of the host")
+    memory_bytes: int = _setting(0, check.between(0, 1 << 50), "memory that tasks can reserve; 0: all of the host")
+    cpu_percent: int = _setting(
+        100,
+        check.between(1, 1000),
+        "share of that CPU, from 1 to 1000. Above 100 allows overcommitment; below 100 keeps a reserve for other "
+        "programs",
+    )
+    memory_percent: int = _setting(100, check.between(1, 1000), "the same for memory")
+    allowed_devices: tuple[str, ...] = _setting(
+        (),
+        check.absolute_paths,
+        "devices that tasks may use, such as `/dev/fuse`, or folders of devices, in addition to "
+        "[permissions](permissions.md)",
+    )
+    cdi_folders: tuple[str, ...] = _setting(
+        ("/etc/cdi", "/var/run/cdi"),
+        check.absolute_paths,
+        "[CDI specifications](devices.md); later folders override earlier ones",
+    )
+    shared_devices: tuple[str, ...] = _setting(
+        (),
+        check.device_names,
+        "CDI devices (`vendor.com/class=name`) or kinds (`vendor.com/class`) that several tasks may use at once, if "
+        "their specification does not decide",
+    )
 
 
 @dataclass(frozen=True)
 class TimingConfig:
-    heartbeat_ms: int = field(default=1000, metadata=check.between(100, 60_000))
-    host_down_ms: int = field(default=3000, metadata=check.between(500, 600_000))
-    # The same where the host's kernel answers: time for fairwayd to start again.
-    host_restart_ms: int = field(default=10_000, metadata=check.between(500, 3_600_000))
-    # After a stop of the whole cluster: how long tasks wait for their hosts before others take them over.
-    host_return_s: int = field(default=60, metadata=check.between(0, 3600))
-    # Longer than a host may be silent: hosts that are up confirm within milliseconds.
-    withdraw_wait_ms_max: int = field(default=12_000, metadata=check.between(0, 60_000))
-    raft_heartbeat_ms: int = field(default=100, metadata=check.between(10, 10_000))
-    raft_election_ms_min: int = field(default=1000, metadata=check.between(50, 60_000))
-    raft_election_ms_max: int = field(default=2000, metadata=check.between(100, 120_000))
-    # A voter that is down for so long loses its vote to another host of role voter, where there is one.
-    voter_replace_ms: int = field(default=300_000, metadata=check.between(5_000, 7 * 86_400_000))
+    heartbeat_ms: int = _setting(
+        1000, check.between(100, 60_000), "maximum interval between reports of a host to the leader"
+    )
+    host_down_ms: int = _setting(
+        3000, check.between(500, 600_000), "silence after which a host is down and its tasks are replaced"
+    )
+    host_restart_ms: int = _setting(
+        10_000,
+        check.between(500, 3_600_000),
+        "the same if the host still answers but its daemon does not. Meanwhile it is `silent`, keeps its tasks and "
+        "gets no new ones",
+    )
+    host_return_s: int = _setting(
+        60,
+        check.between(0, 3600),
+        "after a power failure of all hosts: how long tasks wait for their hosts to return before they start elsewhere",
+    )
+    withdraw_wait_ms_max: int = _setting(
+        12_000,
+        check.between(0, 60_000),
+        "how long a stopping task waits for all hosts to remove it from load balancing; longer than a host may be "
+        "silent",
+    )
+    raft_heartbeat_ms: int = _setting(100, check.between(10, 10_000), "interval of the leader's heartbeat to voters")
+    raft_election_ms_min: int = _setting(
+        1000, check.between(50, 60_000), "shortest silence of the leader before an election"
+    )
+    raft_election_ms_max: int = _setting(
+        2000, check.between(100, 120_000), "longest silence of the leader before an election"
+    )
+    voter_replace_ms: int = _setting(
+        300_000, check.between(5_000, 7 * 86_400_000), "downtime after which a voter loses its vote to another host"
+    )
 
 
 @dataclass(frozen=True)
 class BackupConfig:
-    # On a voter: backups go here by themselves; empty: none are made.
-    folder: str = field(default="", metadata=check.absolute_path_or_empty)
-    every_ms: int = field(default=86_400_000, metadata=check.between(10_000, 31 * 86_400_000))
-    keep: int = field(default=7, metadata=check.between(1, 10_000))  # files of this cluster in the folder
-    # Its first line seals the cluster key in the backups; only root may be able to read it.
-    passphrase_file: str = field(default="", metadata=check.absolute_path_or_empty)
+    folder: str = _setting("", check.absolute_path_or_empty, "folder for scheduled backups on a voter; empty: none")
+    every_ms: int = _setting(86_400_000, check.between(10_000, 31 * 86_400_000), "interval between backups")
+    keep: int = _setting(7, check.between(1, 10_000), "number of backups to keep")
+    passphrase_file: str = _setting(
+        "", check.absolute_path_or_empty, "file whose first line is the passphrase; readable only by root"
+    )
 
 
 @dataclass(frozen=True)
 class GarbageConfig:
-    # Used of a file system: from the first on, what nobody needs goes until the second.
-    high_percent: int = field(default=85, metadata=check.between(1, 100))
-    low_percent: int = field(default=75, metadata=check.between(0, 99))
-    # Logs of tasks that have ended; 0: as long as the cluster remembers the task.
-    log_keep_days: int = field(default=30, metadata=check.between(0, 36_500))
-    # On a voter: pulled images that nothing has used for so long leave the cluster; 0: never.
-    image_keep_days: int = field(default=30, metadata=check.between(0, 36_500))
+    high_percent: int = _setting(85, check.between(1, 100), "disk usage at which clean-up starts; 100: hardly ever")
+    low_percent: int = _setting(75, check.between(0, 99), "disk usage at which it stops")
+    log_keep_days: int = _setting(
+        30,
+        check.between(0, 36_500),
+        "how long logs of finished tasks are kept; 0: as long as the cluster remembers the task",
+    )
+    image_keep_days: int = _setting(
+        30,
+        check.between(0, 36_500),
+        "how long unused pulled images stay in the cluster; 0: forever. Use the same value on all voters",
+    )
 
 
 @dataclass(frozen=True)

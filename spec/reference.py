@@ -27,8 +27,9 @@ from spec.single_task import SINGLE_TASK
 from spec.stored import STORED
 from spec.table import Field, Table
 
+MODULE = "spec.reference"
 SCHEMA = DOCS / "compose.schema.json"
-_BEGIN, _END = "<!-- {}: made by python -m spec.reference -->", "<!-- end of {} -->"
+_BEGIN, _END = "<!-- {}: made by python -m {} -->", "<!-- end of {} -->"
 _SAME = "As in Docker"
 # Keys that belong to none of them are in the first section.
 _SECTIONS: dict[str, tuple[Field, ...]] = {
@@ -89,12 +90,12 @@ def _rows(fields: Iterable[Field], before: str) -> Iterator[tuple[str, str]]:
         yield ", ".join(dict.fromkeys(keys)), about
 
 
-def pages() -> dict[Path, str]:
+def pages(generated: dict[str, list[str]], module: str) -> dict[Path, str]:
     """The pages that have generated parts, with these as they are now."""
     found: dict[Path, str] = {}
     texts = {path: path.read_text() for path in sorted(DOCS.glob("*.md"))}
-    for name, lines in parts().items():
-        begin, end = _BEGIN.format(name), _END.format(name)
+    for name, lines in generated.items():
+        begin, end = _BEGIN.format(name, module), _END.format(name)
         path = next((path for path, text in texts.items() if begin in text and end in text), None)
         if path is None:
             raise SystemExit(f"no page in {DOCS.name}/ has a part between {begin!r} and {end!r}")
@@ -104,13 +105,13 @@ def pages() -> dict[Path, str]:
     return found
 
 
-def main() -> int:
-    fresh = {**pages(), SCHEMA: text()}
+def write(fresh: dict[Path, str], module: str) -> int:
+    """Writes the files that differ, or with --check names them. Returns the exit status of `module`."""
     stale = [path for path, text in fresh.items() if not path.exists() or path.read_text() != text]
     if "--check" in sys.argv[1:]:
         if stale:
             names = ", ".join(path.name for path in stale)
-            sys.stderr.write(f"docs are not up to date: {names}; run: python -m spec.reference\n")
+            sys.stderr.write(f"docs are not up to date: {names}; run: python -m {module}\n")
         return 1 if stale else 0
     for path in stale:
         path.write_text(fresh[path])
@@ -118,4 +119,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(write({**pages(parts(), MODULE), SCHEMA: text()}, MODULE))

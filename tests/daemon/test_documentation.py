@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from daemon.config import Config
+from daemon.config_file import load
+from daemon.config_reference import sample
 
 PAGE = (Path(__file__).parents[2] / "docs" / "configuration.md").read_text()
 KEYS = [
@@ -20,3 +22,8 @@ KEYS = [
 @pytest.mark.parametrize("key", KEYS)
 def test_every_setting_is_documented(key: str) -> None:
     assert f"`{key}`" in PAGE
+
+
+def test_every_line_of_the_sample_file_can_be_switched_on(tmp_path: Path) -> None:
+    (path := tmp_path / "fairwayd.toml").write_text(sample().replace("\n# ", "\n"))
+    assert load(path) == Config()
