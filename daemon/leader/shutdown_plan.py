@@ -21,8 +21,8 @@ def plan_shutdowns(store: Store, now_unix_ms: int) -> TransactionBuilder:
         if asks:
             cordon = objects.Cordon(
                 holder=HOLDER,
-                owner=node.meta.name,
-                reason="it shuts down",
+                owner=HOLDER,
+                reason="until the host is back",
                 availability=objects.AVAILABILITY_DRAINING,
                 since_unix_ms=now_unix_ms,
                 temporary=True,
