@@ -21,6 +21,7 @@ from pathlib import Path
 from net.errors import NetworkError
 from net.overlay import wireguard_uapi as uapi
 from net.overlay.wireguard_plan import Observed, Peer
+from net.processes import start_time
 
 # Gives sockets of another process larger buffers: wireguard-go takes the kernel's default, which a burst overflows.
 
@@ -75,7 +76,6 @@ ANSWER_SECONDS_MAX = 5.0
 SOCKETS_SECONDS_MAX = 0.5
 _POLL_SECONDS = 0.005
 _ANSWER_BYTES_MAX = 16 << 20  # some 300 a peer
-_STARTED_FIELD = 19  # of /proc/PID/stat after the name: start time in ticks since boot (proc(5))
 
 
 class UserSpace:
@@ -112,7 +112,7 @@ class UserSpace:
             env={"PATH": os.environ.get("PATH", os.defpath), "LOG_LEVEL": "silent"},
         )
         self._children[name] = process
-        started = _started(process.pid)
+        started = start_time(process.pid)
         with contextlib.suppress(OSError):  # then it is found by its socket all the same, and ended by it
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._record(name).write_text(json.dumps({"pid": process.pid, "started": started}) + "\n")
@@ -197,21 +197,11 @@ class UserSpace:
             pid, started = int(record["pid"]), int(record["started"])
         except (OSError, ValueError, KeyError, TypeError):
             return None
-        return pid if started and _started(pid) == started else None
-
-
-def _started(pid: int) -> int:
-    """When a process was started, in ticks since boot: with its id it names one process for good. 0: there is none,
-    or one that has ended and that nobody has waited for yet."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        return 0 if fields[0] in ("Z", "X") else int(fields[_STARTED_FIELD])
-    except (OSError, ValueError, IndexError):
-        return 0
+        return pid if started and start_time(pid) == started else None
 
 
 def _end(pid: int, child: subprocess.Popen[bytes] | None) -> None:
-    started = _started(pid)
+    started = start_time(pid)
     for number in (signal.SIGTERM, signal.SIGKILL):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)
@@ -219,6 +209,6 @@ def _end(pid: int, child: subprocess.Popen[bytes] | None) -> None:
         while time.monotonic() < deadline:
             if child is not None and child.pid == pid:
                 child.poll()
-            if _started(pid) != started:
+            if start_time(pid) != started:
                 return
             time.sleep(_POLL_SECONDS)
