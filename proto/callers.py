@@ -53,7 +53,7 @@ METHODS: dict[str, dict[str, Rule]] = {
             GetCluster ListNodes ListTokens PlanApp CheckShipped ListApps ListServices ListTasks Why WatchTasks Logs
             Inspect ReadUsage ListProcesses ListImages InspectImage ReadSpace ListRegistries ListEvents RaftStatus
             Doctor TracePath ReadMetrics GetEncryption ListPolicies TestPolicy ListFiles ListQuotas ListPermissions
-            CopyFrom CreateBackup ReadMaintenanceLog
+            CopyFrom CreateBackup ReadMaintenanceLog ListRoutes ReadTraffic
             """,
             changes=False,
         ),
@@ -71,12 +71,12 @@ METHODS: dict[str, dict[str, Rule]] = {
     },
     "fairway.v1.Host": {
         **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster"),
-        **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles", changes=False),
+        **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets", changes=False),
         **_each(
             VOTERS,
             """
             ReadRaft Examine ObservePath ReadPolicyCounts ReadMetrics ReadSpace ReadLog ReadUsage ListProcesses CopyFrom
-            CompareVolume ReadMaintenanceLog VerifyHost
+            CompareVolume ReadMaintenanceLog VerifyHost ReadTraffic
             """,
             changes=False,
         ),

@@ -11,6 +11,7 @@ from proto import files_pb2 as proto_dot_files__pb2
 from proto import garbage_pb2 as proto_dot_garbage__pb2
 from proto import hands_pb2 as proto_dot_hands__pb2
 from proto import host_pb2 as proto_dot_host__pb2
+from proto import http_pb2 as proto_dot_http__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
 from proto import maintenance_pb2 as proto_dot_maintenance__pb2
 from proto import objects_pb2 as proto_dot_objects__pb2
@@ -852,6 +853,16 @@ class ControlStub:
                 request_serializer=proto_dot_policy__api__pb2.TestPolicyRequest.SerializeToString,
                 response_deserializer=proto_dot_policy__api__pb2.TestPolicyReply.FromString,
                 _registered_method=True)
+        self.ListRoutes = channel.unary_unary(
+                '/fairway.v1.Control/ListRoutes',
+                request_serializer=proto_dot_http__pb2.ListRoutesRequest.SerializeToString,
+                response_deserializer=proto_dot_http__pb2.ListRoutesReply.FromString,
+                _registered_method=True)
+        self.ReadTraffic = channel.unary_unary(
+                '/fairway.v1.Control/ReadTraffic',
+                request_serializer=proto_dot_http__pb2.ReadTrafficRequest.SerializeToString,
+                response_deserializer=proto_dot_http__pb2.ReadTrafficReply.FromString,
+                _registered_method=True)
         self.CreateFile = channel.unary_unary(
                 '/fairway.v1.Control/CreateFile',
                 request_serializer=proto_dot_files__pb2.CreateFileRequest.SerializeToString,
@@ -1320,6 +1331,19 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListRoutes(self, request, context):
+        """HTTP routes, and the requests that all proxies have handled.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadTraffic(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CreateFile(self, request, context):
         """Secrets and configs. What is in a secret is never told.
         """
@@ -1733,6 +1757,16 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.TestPolicy,
                     request_deserializer=proto_dot_policy__api__pb2.TestPolicyRequest.FromString,
                     response_serializer=proto_dot_policy__api__pb2.TestPolicyReply.SerializeToString,
+            ),
+            'ListRoutes': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRoutes,
+                    request_deserializer=proto_dot_http__pb2.ListRoutesRequest.FromString,
+                    response_serializer=proto_dot_http__pb2.ListRoutesReply.SerializeToString,
+            ),
+            'ReadTraffic': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadTraffic,
+                    request_deserializer=proto_dot_http__pb2.ReadTrafficRequest.FromString,
+                    response_serializer=proto_dot_http__pb2.ReadTrafficReply.SerializeToString,
             ),
             'CreateFile': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateFile,
@@ -3396,6 +3430,60 @@ class Control:
             '/fairway.v1.Control/TestPolicy',
             proto_dot_policy__api__pb2.TestPolicyRequest.SerializeToString,
             proto_dot_policy__api__pb2.TestPolicyReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListRoutes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ListRoutes',
+            proto_dot_http__pb2.ListRoutesRequest.SerializeToString,
+            proto_dot_http__pb2.ListRoutesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadTraffic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ReadTraffic',
+            proto_dot_http__pb2.ReadTrafficRequest.SerializeToString,
+            proto_dot_http__pb2.ReadTrafficReply.FromString,
             options,
             channel_credentials,
             insecure,

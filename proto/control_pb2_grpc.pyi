@@ -15,6 +15,7 @@ from proto import files_pb2 as _files_pb2
 from proto import garbage_pb2 as _garbage_pb2
 from proto import hands_pb2 as _hands_pb2
 from proto import host_pb2 as _host_pb2
+from proto import http_pb2 as _http_pb2
 from proto import leaving_pb2 as _leaving_pb2
 from proto import maintenance_pb2 as _maintenance_pb2
 from proto import objects_pb2 as _objects_pb2
@@ -389,6 +390,9 @@ class ControlStub:
     RemovePolicy: _grpc.UnaryUnaryMultiCallable[_policy_api_pb2.RemovePolicyRequest, _policy_api_pb2.RemovePolicyReply]
     TestPolicy: _grpc.UnaryUnaryMultiCallable[_policy_api_pb2.TestPolicyRequest, _policy_api_pb2.TestPolicyReply]
     """Who may reach whom, by the policies as they are now; sends nothing."""
+    ListRoutes: _grpc.UnaryUnaryMultiCallable[_http_pb2.ListRoutesRequest, _http_pb2.ListRoutesReply]
+    """HTTP routes, and the requests that all proxies have handled."""
+    ReadTraffic: _grpc.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]
     CreateFile: _grpc.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]
     """Secrets and configs. What is in a secret is never told."""
     ListFiles: _grpc.UnaryUnaryMultiCallable[_files_pb2.ListFilesRequest, _files_pb2.ListFilesReply]
@@ -498,6 +502,9 @@ class ControlAsyncStub(ControlStub):
     RemovePolicy: _aio.UnaryUnaryMultiCallable[_policy_api_pb2.RemovePolicyRequest, _policy_api_pb2.RemovePolicyReply]  # type: ignore[assignment]
     TestPolicy: _aio.UnaryUnaryMultiCallable[_policy_api_pb2.TestPolicyRequest, _policy_api_pb2.TestPolicyReply]  # type: ignore[assignment]
     """Who may reach whom, by the policies as they are now; sends nothing."""
+    ListRoutes: _aio.UnaryUnaryMultiCallable[_http_pb2.ListRoutesRequest, _http_pb2.ListRoutesReply]  # type: ignore[assignment]
+    """HTTP routes, and the requests that all proxies have handled."""
+    ReadTraffic: _aio.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]  # type: ignore[assignment]
     CreateFile: _aio.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]  # type: ignore[assignment]
     """Secrets and configs. What is in a secret is never told."""
     ListFiles: _aio.UnaryUnaryMultiCallable[_files_pb2.ListFilesRequest, _files_pb2.ListFilesReply]  # type: ignore[assignment]
@@ -952,6 +959,21 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_policy_api_pb2.TestPolicyReply, _abc.Awaitable[_policy_api_pb2.TestPolicyReply]]:
         """Who may reach whom, by the policies as they are now; sends nothing."""
+
+    @_abc_1.abstractmethod
+    def ListRoutes(
+        self,
+        request: _http_pb2.ListRoutesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_http_pb2.ListRoutesReply, _abc.Awaitable[_http_pb2.ListRoutesReply]]:
+        """HTTP routes, and the requests that all proxies have handled."""
+
+    @_abc_1.abstractmethod
+    def ReadTraffic(
+        self,
+        request: _http_pb2.ReadTrafficRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_http_pb2.ReadTrafficReply, _abc.Awaitable[_http_pb2.ReadTrafficReply]]: ...
 
     @_abc_1.abstractmethod
     def CreateFile(

@@ -10,6 +10,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from proto import files_pb2 as _files_pb2
+from proto import http_pb2 as _http_pb2
 from proto import maintenance_pb2 as _maintenance_pb2
 from proto import nodes_pb2 as _nodes_pb2
 from proto import objects_pb2 as _objects_pb2
@@ -224,6 +225,9 @@ class InspectReply(_message.Message):
     MAINTENANCES_FIELD_NUMBER: _builtins.int
     SCHEDULES_FIELD_NUMBER: _builtins.int
     SIGNERS_FIELD_NUMBER: _builtins.int
+    ISSUERS_FIELD_NUMBER: _builtins.int
+    CERTIFICATES_FIELD_NUMBER: _builtins.int
+    FAULTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def apps(self) -> _containers.RepeatedCompositeFieldContainer[_objects_pb2.App]: ...
     @_builtins.property
@@ -254,6 +258,12 @@ class InspectReply(_message.Message):
     def schedules(self) -> _containers.RepeatedCompositeFieldContainer[_maintenance_pb2.MaintenanceSchedule]: ...
     @_builtins.property
     def signers(self) -> _containers.RepeatedCompositeFieldContainer[_packages_pb2.Signer]: ...
+    @_builtins.property
+    def issuers(self) -> _containers.RepeatedCompositeFieldContainer[_http_pb2.Issuer]: ...
+    @_builtins.property
+    def certificates(self) -> _containers.RepeatedCompositeFieldContainer[_http_pb2.Certificate]: ...
+    @_builtins.property
+    def faults(self) -> _containers.RepeatedCompositeFieldContainer[_http_pb2.Fault]: ...
     def __init__(
         self,
         *,
@@ -272,10 +282,13 @@ class InspectReply(_message.Message):
         maintenances: _abc.Iterable[_maintenance_pb2.Maintenance] | None = ...,
         schedules: _abc.Iterable[_maintenance_pb2.MaintenanceSchedule] | None = ...,
         signers: _abc.Iterable[_packages_pb2.Signer] | None = ...,
+        issuers: _abc.Iterable[_http_pb2.Issuer] | None = ...,
+        certificates: _abc.Iterable[_http_pb2.Certificate] | None = ...,
+        faults: _abc.Iterable[_http_pb2.Fault] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["apps", b"apps", "clusters", b"clusters", "files", b"files", "images", b"images", "maintenances", b"maintenances", "networks", b"networks", "nodes", b"nodes", "policies", b"policies", "registries", b"registries", "schedules", b"schedules", "services", b"services", "signers", b"signers", "tasks", b"tasks", "volumes", b"volumes", "webhooks", b"webhooks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["apps", b"apps", "certificates", b"certificates", "clusters", b"clusters", "faults", b"faults", "files", b"files", "images", b"images", "issuers", b"issuers", "maintenances", b"maintenances", "networks", b"networks", "nodes", b"nodes", "policies", b"policies", "registries", b"registries", "schedules", b"schedules", "services", b"services", "signers", b"signers", "tasks", b"tasks", "volumes", b"volumes", "webhooks", b"webhooks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

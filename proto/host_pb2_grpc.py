@@ -7,6 +7,7 @@ from proto import doctor_pb2 as proto_dot_doctor__pb2
 from proto import garbage_pb2 as proto_dot_garbage__pb2
 from proto import hands_pb2 as proto_dot_hands__pb2
 from proto import host_pb2 as proto_dot_host__pb2
+from proto import http_pb2 as proto_dot_http__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
 from proto import maintenance_pb2 as proto_dot_maintenance__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
@@ -165,6 +166,16 @@ class HostStub:
                 '/fairway.v1.Host/ReadTaskFiles',
                 request_serializer=proto_dot_host__pb2.ReadTaskFilesRequest.SerializeToString,
                 response_deserializer=proto_dot_host__pb2.ReadTaskFilesReply.FromString,
+                _registered_method=True)
+        self.ReadProxySecrets = channel.unary_unary(
+                '/fairway.v1.Host/ReadProxySecrets',
+                request_serializer=proto_dot_http__pb2.ReadProxySecretsRequest.SerializeToString,
+                response_deserializer=proto_dot_http__pb2.ReadProxySecretsReply.FromString,
+                _registered_method=True)
+        self.ReadTraffic = channel.unary_unary(
+                '/fairway.v1.Host/ReadTraffic',
+                request_serializer=proto_dot_http__pb2.ReadTrafficRequest.SerializeToString,
+                response_deserializer=proto_dot_http__pb2.ReadTrafficReply.FromString,
                 _registered_method=True)
         self.CompareVolume = channel.unary_unary(
                 '/fairway.v1.Host/CompareVolume',
@@ -360,6 +371,20 @@ class HostServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadProxySecrets(self, request, context):
+        """Keys and files that the caller's proxy needs, in the clear. Answered by voters.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadTraffic(self, request, context):
+        """Requests that the callee's proxy has handled.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CompareVolume(self, request, context):
         """What newer files of its project would do to a volume on the callee.
         """
@@ -513,6 +538,16 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.ReadTaskFiles,
                     request_deserializer=proto_dot_host__pb2.ReadTaskFilesRequest.FromString,
                     response_serializer=proto_dot_host__pb2.ReadTaskFilesReply.SerializeToString,
+            ),
+            'ReadProxySecrets': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadProxySecrets,
+                    request_deserializer=proto_dot_http__pb2.ReadProxySecretsRequest.FromString,
+                    response_serializer=proto_dot_http__pb2.ReadProxySecretsReply.SerializeToString,
+            ),
+            'ReadTraffic': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadTraffic,
+                    request_deserializer=proto_dot_http__pb2.ReadTrafficRequest.FromString,
+                    response_serializer=proto_dot_http__pb2.ReadTrafficReply.SerializeToString,
             ),
             'CompareVolume': grpc.unary_unary_rpc_method_handler(
                     servicer.CompareVolume,
@@ -1210,6 +1245,60 @@ class Host:
             '/fairway.v1.Host/ReadTaskFiles',
             proto_dot_host__pb2.ReadTaskFilesRequest.SerializeToString,
             proto_dot_host__pb2.ReadTaskFilesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadProxySecrets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/ReadProxySecrets',
+            proto_dot_http__pb2.ReadProxySecretsRequest.SerializeToString,
+            proto_dot_http__pb2.ReadProxySecretsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadTraffic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/ReadTraffic',
+            proto_dot_http__pb2.ReadTrafficRequest.SerializeToString,
+            proto_dot_http__pb2.ReadTrafficReply.FromString,
             options,
             channel_credentials,
             insecure,

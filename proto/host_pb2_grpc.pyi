@@ -11,6 +11,7 @@ from proto import doctor_pb2 as _doctor_pb2
 from proto import garbage_pb2 as _garbage_pb2
 from proto import hands_pb2 as _hands_pb2
 from proto import host_pb2 as _host_pb2
+from proto import http_pb2 as _http_pb2
 from proto import leaving_pb2 as _leaving_pb2
 from proto import maintenance_pb2 as _maintenance_pb2
 from proto import shipped_pb2 as _shipped_pb2
@@ -124,6 +125,10 @@ class HostStub:
     """The callee's metrics."""
     ReadTaskFiles: _grpc.UnaryUnaryMultiCallable[_host_pb2.ReadTaskFilesRequest, _host_pb2.ReadTaskFilesReply]
     """Secrets and configs of a task of the caller's own, in the clear. Answered by voters."""
+    ReadProxySecrets: _grpc.UnaryUnaryMultiCallable[_http_pb2.ReadProxySecretsRequest, _http_pb2.ReadProxySecretsReply]
+    """Keys and files that the caller's proxy needs, in the clear. Answered by voters."""
+    ReadTraffic: _grpc.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]
+    """Requests that the callee's proxy has handled."""
     CompareVolume: _grpc.UnaryUnaryMultiCallable[_shipped_pb2.CompareVolumeRequest, _shipped_pb2.VolumeDifferences]
     """What newer files of its project would do to a volume on the callee."""
     RunProgram: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.RunProgramRequest, _maintenance_pb2.ProgramStatus]
@@ -179,6 +184,10 @@ class HostAsyncStub(HostStub):
     """The callee's metrics."""
     ReadTaskFiles: _aio.UnaryUnaryMultiCallable[_host_pb2.ReadTaskFilesRequest, _host_pb2.ReadTaskFilesReply]  # type: ignore[assignment]
     """Secrets and configs of a task of the caller's own, in the clear. Answered by voters."""
+    ReadProxySecrets: _aio.UnaryUnaryMultiCallable[_http_pb2.ReadProxySecretsRequest, _http_pb2.ReadProxySecretsReply]  # type: ignore[assignment]
+    """Keys and files that the caller's proxy needs, in the clear. Answered by voters."""
+    ReadTraffic: _aio.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]  # type: ignore[assignment]
+    """Requests that the callee's proxy has handled."""
     CompareVolume: _aio.UnaryUnaryMultiCallable[_shipped_pb2.CompareVolumeRequest, _shipped_pb2.VolumeDifferences]  # type: ignore[assignment]
     """What newer files of its project would do to a volume on the callee."""
     RunProgram: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.RunProgramRequest, _maintenance_pb2.ProgramStatus]  # type: ignore[assignment]
@@ -381,6 +390,22 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_host_pb2.ReadTaskFilesReply, _abc.Awaitable[_host_pb2.ReadTaskFilesReply]]:
         """Secrets and configs of a task of the caller's own, in the clear. Answered by voters."""
+
+    @_abc_1.abstractmethod
+    def ReadProxySecrets(
+        self,
+        request: _http_pb2.ReadProxySecretsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_http_pb2.ReadProxySecretsReply, _abc.Awaitable[_http_pb2.ReadProxySecretsReply]]:
+        """Keys and files that the caller's proxy needs, in the clear. Answered by voters."""
+
+    @_abc_1.abstractmethod
+    def ReadTraffic(
+        self,
+        request: _http_pb2.ReadTrafficRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_http_pb2.ReadTrafficReply, _abc.Awaitable[_http_pb2.ReadTrafficReply]]:
+        """Requests that the callee's proxy has handled."""
 
     @_abc_1.abstractmethod
     def CompareVolume(

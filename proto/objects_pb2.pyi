@@ -19,6 +19,7 @@ from proto import containers_pb2 as _containers_pb2
 from proto import devices_pb2 as _devices_pb2
 from proto import files_pb2 as _files_pb2
 from proto import health_pb2 as _health_pb2
+from proto import http_pb2 as _http_pb2
 from proto import nodes_pb2 as _nodes_pb2
 from proto import policies_pb2 as _policies_pb2
 from proto import precedence_pb2 as _precedence_pb2
@@ -1500,6 +1501,7 @@ class ServiceSpec(_message.Message):
     CONTAINER_NAME_FIELD_NUMBER: _builtins.int
     LINKS_FIELD_NUMBER: _builtins.int
     FIXED_ADDRESSES_FIELD_NUMBER: _builtins.int
+    HTTP_FIELD_NUMBER: _builtins.int
     replicas: _builtins.int
     endpoint_mode: Global___EndpointMode.ValueType
     kind: Global___ServiceKind.ValueType
@@ -1586,6 +1588,10 @@ class ServiceSpec(_message.Message):
     def fixed_addresses(self) -> _containers.MessageMap[_builtins.str, _containers_pb2.StringList]:
         """network name -> addresses that lead to its one task from that network"""
 
+    @_builtins.property
+    def http(self) -> _http_pb2.Http:
+        """in tasks: only its port"""
+
     def __init__(
         self,
         *,
@@ -1619,10 +1625,11 @@ class ServiceSpec(_message.Message):
         container_name: _builtins.str = ...,
         links: _abc.Iterable[Global___Link] | None = ...,
         fixed_addresses: _abc.Mapping[_builtins.str, _containers_pb2.StringList] | None = ...,
+        http: _http_pb2.Http | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "container", b"container", "disruption_budget", b"disruption_budget", "job", b"job", "placement", b"placement", "policy", b"policy", "precedence", b"precedence", "resources", b"resources", "restart", b"restart", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "container", b"container", "disruption_budget", b"disruption_budget", "http", b"http", "job", b"job", "placement", b"placement", "policy", b"policy", "precedence", b"precedence", "resources", b"resources", "restart", b"restart", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "constraints", b"constraints", "container", b"container", "container_name", b"container_name", "depends_on", b"depends_on", "disruption_budget", b"disruption_budget", "endpoint_mode", b"endpoint_mode", "external_networks", b"external_networks", "external_volumes", b"external_volumes", "fixed_addresses", b"fixed_addresses", "floating_addresses", b"floating_addresses", "job", b"job", "kind", b"kind", "links", b"links", "network_aliases", b"network_aliases", "networks", b"networks", "placement", b"placement", "policy", b"policy", "ports", b"ports", "precedence", b"precedence", "replicas", b"replicas", "resources", b"resources", "restart", b"restart", "restarted", b"restarted", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "constraints", b"constraints", "container", b"container", "container_name", b"container_name", "depends_on", b"depends_on", "disruption_budget", b"disruption_budget", "endpoint_mode", b"endpoint_mode", "external_networks", b"external_networks", "external_volumes", b"external_volumes", "fixed_addresses", b"fixed_addresses", "floating_addresses", b"floating_addresses", "http", b"http", "job", b"job", "kind", b"kind", "links", b"links", "network_aliases", b"network_aliases", "networks", b"networks", "placement", b"placement", "policy", b"policy", "ports", b"ports", "precedence", b"precedence", "replicas", b"replicas", "resources", b"resources", "restart", b"restart", "restarted", b"restarted", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2107,6 +2114,8 @@ class Endpoint(_message.Message):
     NETWORKS_FIELD_NUMBER: _builtins.int
     WEIGHT_FIELD_NUMBER: _builtins.int
     ZONE_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    HTTP_PORT_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     task_name: _builtins.str
     service_id: _builtins.str
@@ -2118,6 +2127,10 @@ class Endpoint(_message.Message):
     """its share where the policy weighs; 0: as 1"""
     zone: _builtins.str
     """of its host"""
+    generation: _builtins.int
+    """of its task"""
+    http_port: _builtins.int
+    """of its task, which may differ from the service's during a rollout"""
     @_builtins.property
     def networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """ids"""
@@ -2134,10 +2147,12 @@ class Endpoint(_message.Message):
         networks: _abc.Iterable[_builtins.str] | None = ...,
         weight: _builtins.int = ...,
         zone: _builtins.str = ...,
+        generation: _builtins.int = ...,
+        http_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "networks", b"networks", "node_id", b"node_id", "ready", b"ready", "service_id", b"service_id", "task_id", b"task_id", "task_name", b"task_name", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "generation", b"generation", "http_port", b"http_port", "networks", b"networks", "node_id", b"node_id", "ready", b"ready", "service_id", b"service_id", "task_id", b"task_id", "task_name", b"task_name", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2225,6 +2240,8 @@ class Frontend(_message.Message):
     AUTOSCALE_FIELD_NUMBER: _builtins.int
     SCRAPED_FIELD_NUMBER: _builtins.int
     FIXED_ADDRESSES_FIELD_NUMBER: _builtins.int
+    HTTP_FIELD_NUMBER: _builtins.int
+    CANARY_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service: _builtins.str
     app: _builtins.str
@@ -2258,6 +2275,12 @@ class Frontend(_message.Message):
     def fixed_addresses(self) -> _containers.MessageMap[_builtins.str, _containers_pb2.StringList]:
         """network id -> addresses, see ServiceSpec"""
 
+    @_builtins.property
+    def http(self) -> _http_pb2.Http: ...
+    @_builtins.property
+    def canary(self) -> _http_pb2.Canary:
+        """of a service with `http`, during the steps of a canary"""
+
     def __init__(
         self,
         *,
@@ -2275,10 +2298,12 @@ class Frontend(_message.Message):
         autoscale: _autoscale_pb2.Autoscale | None = ...,
         scraped: _abc.Iterable[_autoscale_pb2.ScrapedMetric] | None = ...,
         fixed_addresses: _abc.Mapping[_builtins.str, _containers_pb2.StringList] | None = ...,
+        http: _http_pb2.Http | None = ...,
+        canary: _http_pb2.Canary | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "policy", b"policy"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "http", b"http", "policy", b"policy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "autoscale", b"autoscale", "balance", b"balance", "fixed_addresses", b"fixed_addresses", "labels", b"labels", "network_aliases", b"network_aliases", "networks", b"networks", "policy", b"policy", "ports", b"ports", "scraped", b"scraped", "service", b"service", "service_id", b"service_id", "tenant", b"tenant", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "fixed_addresses", b"fixed_addresses", "http", b"http", "labels", b"labels", "network_aliases", b"network_aliases", "networks", b"networks", "policy", b"policy", "ports", b"ports", "scraped", b"scraped", "service", b"service", "service_id", b"service_id", "tenant", b"tenant", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

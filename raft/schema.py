@@ -15,6 +15,7 @@ from typing import Any, TypeVar, cast
 from google.protobuf.message import Message
 
 from proto import objects_pb2 as objects
+from proto.http_pb2 import Certificate, Fault, Issuer
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
 from proto.packages_pb2 import Signer
 from proto.webhooks_pb2 import Webhook
@@ -162,6 +163,23 @@ KINDS: tuple[Kind, ...] = (
         secret=("sealed_password",),
         told=(CREATED, UPDATED, REMOVED),
     ),
+    Kind(
+        Issuer,
+        "issuers",
+        unique={"name": _name},
+        level=COMPOSE_LEVEL,
+        secret=("sealed_account_key",),
+        told=(CREATED, REMOVED),
+    ),
+    Kind(
+        Certificate,
+        "certificates",
+        unique={"name": _name},
+        level=COMPOSE_LEVEL,
+        secret=("sealed_key",),
+        for_hosts="certificate",
+    ),
+    Kind(Fault, "faults", unique={"name": _name}, level=COMPOSE_LEVEL, told=(CREATED, REMOVED), for_hosts="fault"),
     Kind(Signer, "signers", unique={"name": _name}, level=COMPOSE_LEVEL, told=(CREATED, REMOVED)),
     Kind(
         Webhook,

@@ -9,6 +9,7 @@ from typing import Any
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from spec.files import settle_files
+from spec.http.service import check_routes_together
 from spec.kinds import Choice, Flag, Own, Pairs, Text, entries, ignored, text_of, word_of
 from spec.network import DEFAULT_NETWORK, clash
 from spec.problems import At, Findings, Path, Problem
@@ -219,6 +220,7 @@ def check_app(app: control.AppSpec) -> list[Problem]:
             f"have {size >> 10} KiB of settings together; the limit is {APP_BYTES_MAX >> 10} KiB: {_TO_A_CONFIG}"
         )
     _check_ports(app, top["services"])
+    check_routes_together(app, top["services"])
     _check_cycles(app, top["services"])
     return findings.problems
 

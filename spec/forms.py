@@ -27,13 +27,18 @@ class Sealed(Text):
 
 
 class Form(Table):
-    """`needs`: keys that must be given. `settle` sets what follows from the other fields, on the leader."""
+    """`needs`: keys that must be given. `rule` checks the fields together. `settle` sets what follows from the other
+    fields, on the leader."""
 
     def __init__(
-        self, *fields: Field, needs: tuple[str, ...] = (), settle: Callable[[Any], None] | None = None
+        self,
+        *fields: Field,
+        needs: tuple[str, ...] = (),
+        rule: Callable[[Any, At], None] | None = None,
+        settle: Callable[[Any], None] | None = None,
     ) -> None:
         super().__init__(Field("name", "meta.name", NAME, "Unique in the cluster"), *fields)
-        self.needs, self._settle = ("name", *needs), settle
+        self.needs, self._rule, self._settle = ("name", *needs), rule, settle
 
     def problems(self, message: Any) -> list[Problem]:
         """Everything that is wrong with one, as client and daemon see it."""
@@ -44,6 +49,8 @@ class Form(Table):
             if field.key in self.needs and value_of(holder, name) is None:
                 at[field.key].refuse("is missing")
         self.check(message, at)
+        if self._rule is not None:
+            self._rule(message, at)
         return findings.problems
 
     def settle(self, message: Any) -> None:

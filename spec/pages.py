@@ -13,7 +13,9 @@ _DEBIAN = Path("/usr/share/doc/fairway")  # packaging/install.sh links it to the
 class Page(enum.Enum):
     """In a message it is the path: f"see {Page.UPGRADE}"."""
 
+    CERTIFICATES = "certificates"
     DEVICES = "devices"
+    INGRESS = "ingress"
     MAINTENANCE = "maintenance"
     OPERATIONS = "operations"
     TROUBLESHOOTING = "troubleshooting"

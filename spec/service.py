@@ -14,6 +14,7 @@ from spec.balance import BALANCE
 from spec.container import KERNEL, MICROSECONDS, RIGHTS, RUNNING
 from spec.devices import DEVICES
 from spec.health import HEALTH
+from spec.http.service import HTTP
 from spec.jobs import KIND, settle_job
 from spec.kinds import Flag, Own, Pairs, entries, text_of, word_of
 from spec.lifecycle import LIFECYCLE
@@ -64,6 +65,7 @@ SERVICE = Table(
     *ROLLOUT,
     *SCALING,
     *BALANCE,
+    HTTP,
     Field(
         "x-fairway.mounts",
         "",

@@ -56,6 +56,21 @@ STORED = (
         about="manage the keys that packages of Fairway must be signed with",
         example='release --key="$(cat public.pem)"',
     ),
+    Stored(
+        "issuer",
+        "issuers",
+        form="spec.http.issuers:ISSUER",
+        about="manage the ACME servers that routes get certificates from",
+        example="letsencrypt --email ops@example.com",
+    ),
+    Stored("certificate", "certificates", "route ls"),
+    Stored(
+        "fault",
+        "faults",
+        form="spec.http.faults:FAULT",
+        about="delay, fail or slow down HTTP requests for a while",
+        example="slow --service shop/api --delay 2s --for 5m",
+    ),
     Stored("cluster", "clusters", "status"),
 )
 WORDS = {each.word: each for each in STORED}

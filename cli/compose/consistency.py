@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from cli.compose.findings import Findings
 from cli.compose.tree import Node, Path
@@ -139,9 +139,20 @@ def used_parts(root: Node) -> Node:
         secrets = service.at("build", "secrets")
         for each in secrets.value if secrets is not None else ():
             used["secrets"].add(str(each.value["source"].value) if "source" in each.value else "")
+        if (http := service.at("x-fairway", "http")) is not None:
+            for kind in ("configs", "secrets"):
+                used[kind].update(_texts(http))  # spec/ knows which of them are names, and reads no other file
     found = root.without(*used, "models")
     for kind, names in used.items():
         parts = {name: each for name, each in root.entries(kind).items() if name in names}
         if parts:
             found = found.with_entries({kind: Node(parts, root.value[kind].place)})
     return found
+
+
+def _texts(node: Node) -> Iterator[str]:
+    if node.is_scalar:
+        yield str(node.value)
+        return
+    for each in node.value.values() if node.is_mapping else node.value:
+        yield from _texts(each)

@@ -1,0 +1,1 @@
+"""What users write for ingress and mesh: routes, issuers of certificates, faults."""

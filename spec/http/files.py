@@ -1,0 +1,135 @@
+"""The secrets and configs that routes name, and what must be in them. No message repeats their content."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
+from google.protobuf.message import DecodeError
+
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Http, Route
+from spec.encodings import decoded
+from spec.problems import At
+
+PAGE_BYTES_MAX = 64 << 10
+ContentOf = Callable[[objects.FileMount], bytes | None]  # None: not known here
+_PEM = re.compile(r"-----BEGIN ([A-Z ]+)-----[^-]+-----END \1-----")
+
+
+def files_of_route(route: Route) -> list[objects.FileMount]:
+    """Without its certificate, which belongs to the host name."""
+    files = [route.basic_auth, route.jwt_auth.keys, route.respond.page, route.transcode.descriptors]
+    return [each for each in (*files, *(page.page for page in route.error_pages)) if each.name]
+
+
+def proxy_files(http: Http) -> Iterator[objects.FileMount]:
+    for route in http.routes:
+        yield from files_of_route(route)
+        yield from (each for each in (route.tls.certificate, route.tls.key) if each.name)
+
+
+def all_files(spec: objects.ServiceSpec) -> list[objects.FileMount]:
+    """Those of its tasks and those of its routes."""
+    return [*spec.container.files, *proxy_files(spec.http)]
+
+
+def text_in(content: bytes) -> str:
+    """Raises ValueError."""
+    return decoded(content, len(content)).replace("\r\n", "\n")
+
+
+def chain_and_key(*contents: bytes) -> tuple[str, str]:
+    """In PEM, from files that have them in any order."""
+    blocks = [found for content in contents for found in _PEM.finditer(text_in(content))]
+    chain = dict.fromkeys(f"{each[0]}\n" for each in blocks if each[1] == "CERTIFICATE")
+    return "".join(chain), next((f"{each[0]}\n" for each in blocks if each[1].endswith("PRIVATE KEY")), "")
+
+
+def htpasswd(content: bytes) -> str:
+    """As Envoy takes users. Raises ValueError."""
+    users: dict[str, str] = {}
+    for number, line in enumerate(text_in(content).split("\n"), start=1):
+        if not line.strip() or line.startswith("#"):
+            continue
+        user, _, password = line.partition(":")
+        if not user or not password or user in users:
+            raise ValueError(f"line {number} is not USER:PASSWORD of a new user")
+        if re.match(r"\$[0-9a-z]{1,8}\$|\{(?!SHA\}[A-Za-z0-9+/]{27}=$)[A-Z0-9]+\}", password):
+            raise ValueError(f"line {number} has a hash that the proxy cannot check; use the password or `htpasswd -s`")
+        digest = base64.b64encode(hashlib.sha1(password.encode()).digest()).decode()  # noqa: S324 - Envoy has no other
+        users[user] = password if password.startswith("{SHA}") else "{SHA}" + digest
+    if not users:
+        raise ValueError("has no users")
+    return "\n".join(f"{user}:{password}" for user, password in users.items())
+
+
+def check_contents(route: Route, content_of: ContentOf, at: At) -> None:
+    """Of the files whose content is known."""
+    checks: list[tuple[At, Callable[..., object], list[objects.FileMount]]] = [
+        (at["tls"], partial(_check_certificate, list(route.hosts)), [route.tls.certificate, route.tls.key]),
+        (at["auth"]["basic"], htpasswd, [route.basic_auth]),
+        (at["auth"]["jwt"], _check_keys, [route.jwt_auth.keys]),
+        (at["transcode"], partial(_check_descriptors, list(route.transcode.services)), [route.transcode.descriptors]),
+        (at["respond"], _check_page, [route.respond.page]),
+        *((at["error_pages"][index], _check_page, [each.page]) for index, each in enumerate(route.error_pages)),
+    ]
+    for place, check, files in checks:
+        contents = [content_of(each) for each in files if each.name]
+        if contents and all(contents):
+            try:
+                check(*contents)
+            except ValueError as error:
+                place.refuse(f"{files[0].name}: {error}")
+
+
+def _check_page(content: bytes) -> None:
+    if len(text_in(content).encode()) > PAGE_BYTES_MAX:
+        raise ValueError(f"is larger than {PAGE_BYTES_MAX >> 10} KiB")
+
+
+def _check_keys(content: bytes) -> None:
+    try:
+        kinds = [key["kty"] for key in json.loads(text_in(content))["keys"]]
+    except (json.JSONDecodeError, KeyError, TypeError, RecursionError):
+        kinds = []
+    if not kinds:
+        raise ValueError('is not a JSON Web Key Set: {"keys": [...]}')
+
+
+def _check_descriptors(services: list[str], content: bytes) -> None:
+    try:
+        files = FileDescriptorSet.FromString(content).file
+    except DecodeError:
+        raise ValueError("is not the output of `protoc --include_imports --descriptor_set_out`") from None
+    known = {f"{file.package}.{each.name}".lstrip(".") for file in files for each in file.service}
+    if missing := [name for name in services if name not in known]:
+        raise ValueError(f"has no service {missing[0]}")
+
+
+def _check_certificate(hosts: list[str], *contents: bytes) -> None:
+    from cryptography import x509  # slow to load, and most commands need none
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+    chain, key = chain_and_key(*contents)
+    try:
+        leaf = x509.load_pem_x509_certificates(chain.encode())[0]
+        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (ValueError, x509.ExtensionNotFound):
+        raise ValueError("has no certificate in PEM with subject alternative names") from None
+    try:
+        fits = load_pem_private_key(key.encode(), None).public_key() == leaf.public_key()
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        raise ValueError("needs a private key in PEM, without a passphrase") from None
+    if not fits:
+        raise ValueError("the key does not belong to the first certificate")
+    covered = {name.lower() for name in names.get_values_for_type(x509.DNSName)}
+    for host in hosts:
+        if not covered & {host, f"*.{host.partition('.')[2]}"}:
+            raise ValueError(f"is not valid for {host}")

@@ -1,0 +1,49 @@
+"""Issuers: ACME servers that routes get their certificates from (`fairway issuer`)."""
+
+from __future__ import annotations
+
+from proto import http_pb2 as http
+from spec.forms import Form
+from spec.http.routes import CLUSTER_ISSUER
+from spec.kinds import Choice, Text
+from spec.problems import At
+from spec.table import Field
+
+LETS_ENCRYPT_DIRECTORY = "https://acme-v02.api.letsencrypt.org/directory"
+CHALLENGES = Choice(
+    {
+        "http-01": http.CHALLENGE_KIND_HTTP,
+        "tls-alpn-01": http.CHALLENGE_KIND_TLS_ALPN,
+        "dns-01": http.CHALLENGE_KIND_DNS,
+    }
+)
+
+
+def _check(issuer: http.Issuer, at: At) -> None:
+    if issuer.meta.name == CLUSTER_ISSUER:
+        at["name"].refuse("is that of the cluster's own CA")
+    if issuer.challenge == http.CHALLENGE_KIND_DNS and not issuer.dns_hook:
+        at["challenge"].refuse("needs dns-hook")
+
+
+def _ca_problem(text: str) -> str:
+    public = "BEGIN CERTIFICATE" in text and "PRIVATE KEY" not in text
+    return "" if public else "must be certificates in PEM, without a key"
+
+
+def _settle(issuer: http.Issuer) -> None:
+    issuer.directory = issuer.directory or LETS_ENCRYPT_DIRECTORY
+
+
+ISSUER = Form(
+    Field(
+        "directory", "directory", Text(r"https://\S+", what="an HTTPS URL"), "ACME directory (default: Let's Encrypt)"
+    ),
+    Field("email", "email", Text(r"[^@\s,]+@[^@\s,]+", what="an email address"), "contact of the account"),
+    Field("challenge", "challenge", CHALLENGES, "http-01 (default), tls-alpn-01 or dns-01"),
+    Field("dns-hook", "dns_hook", Text(r"/.+", what="an absolute path"), "program on the voters that sets TXT records"),
+    Field("profile", "profile", Text(r"[\w-]{1,64}", what="a name"), "certificate profile, such as shortlived"),
+    Field("ca", "ca_pem", Text(rule=_ca_problem, characters_max=65_536), "CA of a private ACME server, as text in PEM"),
+    rule=_check,
+    settle=_settle,
+)

@@ -1,0 +1,68 @@
+"""Which route a request takes: the rules that the proxy is configured by, for `fairway route test`. Pure."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from urllib.parse import unquote
+
+from proto.http_pb2 import Route
+from spec.http.service import ANY_HOST
+
+# Servers disagree on what these mean, so they could lead past a route that guards a path.
+AMBIGUOUS_PATH = r"(?i)[^?]*(%2f|%5c|;).*"
+
+
+@dataclass(frozen=True)
+class Request:
+    method: str
+    path: str
+    headers: Mapping[str, str]  # names in lower case
+    query: Mapping[str, str]
+
+
+def names_covering(host: str) -> list[str]:
+    """What routes may have in `hosts` to take a host name, the most specific first."""
+    labels = host.split(".")
+    return [host, *(".".join(["*", *labels[cut:]]) for cut in range(1, len(labels))), ANY_HOST]
+
+
+def refuses_ambiguous_paths(routes: Sequence[Route]) -> bool:
+    """Of all routes of a host name: whether one of several keeps requests from its path."""
+    return len(routes) > 1 and any(
+        each.allow_from
+        or each.basic_auth.name
+        or each.jwt_auth.keys.name
+        or each.external_auth.service
+        or each.respond.status >= 400
+        for each in routes
+    )
+
+
+def normal_path(path: str) -> str:
+    """RFC 3986, section 6.2.2, and without repeated slashes."""
+    path = re.sub(r"(?i)%(?:2[de]|3[0-9]|[46][1-9a-f]|[57][0-9a]|5f|7e)", lambda found: unquote(found[0]), path)
+    clean = posixpath.normpath(f"/{path.lstrip('/')}")
+    return f"{clean.rstrip('/')}/" if path.endswith(("/", "/.", "/..")) else clean
+
+
+def mismatch(route: Route, request: Request) -> str:
+    """Why the request does not take the route; empty where it does."""
+    path = normal_path(request.path).partition(";")[0]
+    if route.exact_path and path != route.exact_path:
+        return f"the path is not {route.exact_path}"
+    if route.path_pattern and not re.fullmatch(route.path_pattern, path):
+        return f"the path does not match {route.path_pattern}"
+    if not f"{path}/".startswith(f"{route.path.rstrip('/')}/"):
+        return f"the path is not below {route.path}"
+    if route.methods and request.method not in route.methods:
+        return f"the method is not {' or '.join(route.methods)}"
+    for name, value in sorted(route.headers.items()):
+        if request.headers.get(name.lower()) != value:
+            return f"header {name} is not {value!r}"
+    for name, value in sorted(route.query.items()):
+        if request.query.get(name) != value:
+            return f"query parameter {name} is not {value!r}"
+    return ""

@@ -1,0 +1,365 @@
+"""The fields of one HTTP route: which requests it takes, and what happens to them."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import warnings
+from collections.abc import Callable
+from typing import Any
+
+from proto import objects_pb2 as objects
+from spec import words
+from spec.kinds import Choice, Duration, Flag, Integer, Kind, Pairs, Scaled, Size, Text, Texts, one_of, read_by, text_of
+from spec.problems import At
+from spec.rollout import MILLION, share_millionths
+from spec.table import Field, Part, Parts, Table, value_of
+
+CLUSTER_ISSUER, LETS_ENCRYPT = "cluster", "letsencrypt"
+PATTERN_CHARACTERS_MAX = 512
+DAY_MS = 86_400_000
+TOKEN = r"[A-Za-z0-9!#$&'*+.^_`|~-]+"  # noqa: S105 - RFC 9110, section 5.6.2, without %
+_LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
+_NAME = rf"{_LABEL}(?:\.{_LABEL})*"
+_NOT_IN_RE2 = re.compile(r"(?<!\\)(?:\(\?<?[=!]|\(\?P=|\\[1-9])")
+
+
+class Checked(Table):
+    """`needs`: keys that must be given. `apart`: groups of keys that exclude each other. `rule`: (message, place)."""
+
+    def __init__(
+        self,
+        *fields: Field,
+        needs: tuple[str, ...] = (),
+        apart: tuple[tuple[str, ...], ...] = (),
+        rule: Callable[[Any, At], None] | None = None,
+    ) -> None:
+        super().__init__(*fields)
+        self._needs, self._apart, self._rule = needs, apart, rule
+        self._by_key = {field.key: field for field in fields}
+
+    def given(self, message: Any, keys: tuple[str, ...]) -> list[str]:
+        return [key for key in keys if value_of(message, self._by_key[key].target) is not None]
+
+    def check(self, message: Any, at: At, whole: Any = None) -> None:
+        if missing := [key for key in self._needs if not self.given(message, (key,))]:
+            at.refuse(f"needs {' and '.join(missing)}")
+        for group in self._apart:
+            if len(given := self.given(message, group)) > 1:
+                at.below(given[1].split(".")).refuse(f"cannot be combined with {given[0]}")
+        if self._rule is not None:
+            self._rule(message, at)
+        super().check(message, at, whole)
+
+
+class FileName(Kind):
+    """The name of a secret or config of the file. The proxy reads it; no task does."""
+
+    def __init__(self, kind: objects.FileKind.ValueType) -> None:
+        super().__init__()
+        self._kind = kind
+
+    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+        file = getattr(message, name)
+        file.name, file.kind = text_of(value), self._kind
+        at.findings.files.append((at.path, file))
+
+    def check(self, value: Any, at: At) -> None:
+        if value.kind != self._kind or not value.name:  # or a page could show a secret
+            at.refuse(f"must name a {'secret' if self._kind == objects.FILE_KIND_SECRET else 'config'}")
+
+
+class _HostName(Text):
+    def parse(self, value: Any) -> str:
+        return text_of(value).strip().lower().removesuffix(".")
+
+
+class _Method(Text):
+    def parse(self, value: Any) -> str:
+        return text_of(value).strip().upper()
+
+
+def _not_empty(text: str) -> str:
+    return "" if text else "is empty"
+
+
+def _host_problem(name: str) -> str:
+    """Hosts know each other by certificates for these names."""
+    return "names below .fairway are reserved" if name.rpartition(".")[2] == "fairway" else _not_empty(name)
+
+
+def _pattern_problem(pattern: str) -> str:
+    if _NOT_IN_RE2.search(pattern):
+        return "uses lookaround or a backreference, which RE2 does not have"
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            re.compile(pattern)
+    except (re.error, OverflowError, RecursionError) as error:
+        return f"is not a regular expression: {error}"
+    return ""
+
+
+def _path_problem(path: str) -> str:
+    unclean = "//" in path or {".", ".."} & set(path.split("/"))
+    return "contains //, /. or /.., which the proxy removes from requests" if unclean else _not_empty(path)
+
+
+def _header_problem(name: str) -> str:
+    if not re.fullmatch(TOKEN, name):
+        return f"{name!r} is not the name of a header"
+    if name.lower() == "host":
+        return "cannot be Host; use hosts or rewrite.host"
+    return "headers that begin with X-Fairway- are reserved" if name.lower().startswith("x-fairway-") else ""
+
+
+def _value_problem(value: str) -> str:
+    if len(value) > 8192:
+        return f"has {len(value)} characters; the limit is 8192"
+    return "contains a control character" if re.search(r"[\x00-\x08\x0a-\x1f\x7f]", value) else ""
+
+
+SECRET, CONFIG = FileName(objects.FILE_KIND_SECRET), FileName(objects.FILE_KIND_CONFIG)
+PORT = Integer(1, 65_535)
+SHARE = Scaled(share_millionths, words.share_text, MILLION, low=1)
+TIME = Duration(1, 7 * DAY_MS)
+HEADER = Text(rule=_header_problem, characters_max=256)
+METHODS = Texts(_Method(r"[A-Z-]{1,32}", "GET", what="a method", rule=_not_empty), count_max=32)
+PATH = Text(r"/[A-Za-z0-9/._~!$&'()+,=:@%-]*", "/api", what="a path", characters_max=1024, rule=_path_problem)
+_HEADERS = Pairs(rule=_header_problem, value_rule=_value_problem, count_max=64, value_required=True)
+_STATUSES = Texts(Integer(400, 599), count_max=200)
+_SERVICE = (
+    Field("service", "service", Text(), "Service of the same app"),
+    Field("port", "port", PORT, "Its port; default: its `http.port`"),
+)
+_CHANGES = Part(
+    Table(
+        Field("set", "set", _HEADERS),
+        Field("add", "add", _HEADERS),
+        Field("remove", "remove", Texts(HEADER, count_max=64)),
+    )
+)
+_URL = (
+    Field("host", "host", _HostName(_NAME, "example.com", what="a host name", characters_max=253), "New host name"),
+    Field("path", "path", PATH, "New path"),
+    Field("prefix", "prefix", PATH, "Replaces the part that `path` of the route matched"),
+)
+
+
+def _check_tls(tls: Any, at: At) -> None:
+    if not tls.issuer and not tls.HasField("certificate"):
+        at.refuse("needs issuer or certificate")
+    if tls.issuer in ("true", "false"):
+        at.refuse(f"must name an issuer, such as {LETS_ENCRYPT} or {CLUSTER_ISSUER}")
+
+
+def _check_cors(cors: Any, at: At) -> None:
+    if cors.credentials and "*" in cors.origins:
+        at["credentials"].refuse("would let every site act for your users; list the origins instead of *")
+
+
+def _check_rate(limit: Any, at: At) -> None:
+    if 0 < limit.burst < limit.requests:
+        at["burst"].refuse("must be at least as large as requests")
+
+
+_TLS = Checked(
+    Field("issuer", "issuer", Text(_LABEL, what="a name"), "`letsencrypt`, `cluster`, or the name of an issuer"),
+    Field("certificate", "certificate", SECRET, "Secret with the chain in PEM"),
+    Field("key", "key", SECRET, "Secret with the key, unless it is in `certificate`"),
+    apart=(("issuer", "certificate"), ("issuer", "key")),
+    rule=_check_tls,
+)
+_BACKEND = Checked(
+    *_SERVICE,
+    Field("weight", "weight", Integer(0, MILLION), "Relative share of the requests; default: 1"),
+    Field("request_headers", "request_headers", _CHANGES, "Header changes for this backend"),
+    needs=("service",),
+)
+_MIRROR = Checked(*_SERVICE, Field("share", "share_millionths", SHARE, "Default: 100%"), needs=("service",))
+_REDIRECT = Checked(
+    Field("scheme", "scheme", Choice({"http": "http", "https": "https"}), "`http` or `https`"),
+    *_URL,
+    Field("port", "port", PORT, "New port"),
+    Field("status", "status", Choice({str(each): each for each in (301, 302, 303, 307, 308)}), "Default: 302"),
+    apart=(("path", "prefix"),),
+)
+_RESPOND = Checked(
+    Field("status", "status", Integer(200, 599), "Status code"),
+    Field("text", "text", Text(), "Plain text"),
+    Field("page", "page", CONFIG, "Config with an HTML page"),
+    needs=("status",),
+    apart=(("text", "page"),),
+)
+_RETRIES = Table(
+    Field("attempts", "attempts", Integer(0, 10), "Tries after the first; default: 2"),
+    Field("statuses", "statuses", _STATUSES, "Default: 502, 503, 504. Broken connections always count"),
+    Field("methods", "methods", METHODS, "Default: GET, HEAD, OPTIONS, PUT, DELETE. Others are never repeated"),
+    Field("timeout", "timeout_ms", TIME, "For each try"),
+    Field("back_off", "back_off_ms", TIME, "Base of the random, growing wait between tries; default: 25ms"),
+)
+_RATE = Checked(
+    Field("requests", "requests", Integer(1, 10**9), "Requests in each period"),
+    Field("per", "per_ms", Duration(1000, DAY_MS), "The period; default: 1s"),
+    Field("burst", "burst", Integer(1, 10**9), "Requests at once after a pause; default: `requests`"),
+    Field(
+        "by",
+        "by",
+        Text(rf"client|header:{TOKEN}", "client or header:X-Api-Key", what="something to count by"),
+        "`client` or `header:NAME`; default: all requests together",
+    ),
+    Field("scope", "cluster_wide", Choice({"host": False, "cluster": True}), "`host` (default) or `cluster`"),
+    needs=("requests",),
+    rule=_check_rate,
+)
+_JWT = Checked(
+    Field("keys", "keys", SECRET, "Secret with a JSON Web Key Set"),
+    Field("issuer", "issuer", Text(), "Required `iss`"),
+    Field("audiences", "audiences", Texts(count_max=32), "Accepted `aud`"),
+    Field("claims", "claims", _HEADERS, "`HEADER: CLAIM` to pass to the service"),
+    needs=("keys",),
+)
+_EXTERNAL = Checked(
+    *_SERVICE,
+    Field("path", "path", PATH, "Path to ask; default: that of the request"),
+    Field("headers", "headers", Texts(HEADER, count_max=64), "Headers of its answer to pass to the service"),
+    needs=("service",),
+)
+_ORIGIN = Text(
+    rf"\*|https?://(?:\*\.)?{_NAME}(?::[0-9]{{1,5}})?", "https://example.com", what="an origin", rule=_not_empty
+)
+_CORS = Checked(
+    Field("origins", "origins", Texts(_ORIGIN, count_max=64), "Such as `https://*.example.com`, or `*`"),
+    Field("methods", "methods", METHODS, "Allowed methods"),
+    Field("headers", "headers", Texts(HEADER, count_max=64), "Allowed request headers"),
+    Field("expose", "expose", Texts(HEADER, count_max=64), "Response headers that scripts may read"),
+    Field("credentials", "credentials", Flag(), "Allow cookies"),
+    Field("max_age", "max_age_ms", TIME, "How long browsers remember the answer"),
+    needs=("origins",),
+    rule=_check_cors,
+)
+_ERROR_PAGE = Checked(
+    Field("statuses", "statuses", _STATUSES, "Status codes, of the proxy or the service"),
+    Field("page", "page", CONFIG, "Config with an HTML page"),
+    needs=("statuses", "page"),
+)
+_TRANSCODE = Checked(
+    Field("descriptors", "descriptors", CONFIG, "Config from `protoc --include_imports --descriptor_set_out`"),
+    Field("services", "services", Texts(count_max=64), "Full names of gRPC services"),
+    needs=("descriptors", "services"),
+)
+# These apply to calls in the mesh too.
+CALLS = (
+    Field("timeout", "timeout_ms", TIME, "From the end of the request to the end of the response; default: none"),
+    Field("idle_timeout", "idle_timeout_ms", TIME, "Longest time without data; default: 1h"),
+    Field(
+        "retries",
+        "retries",
+        Part(_RETRIES, short="attempts", prepare=lambda retries: setattr(retries, "attempts", 2)),
+        "Repeat failed requests. Default: only those that reached no task",
+    ),
+    Field("max_body_size", "body_bytes_max", Size(1), "Larger requests get 413; default: no limit"),
+    Field("rate_limit", "rate_limit", Part(_RATE, short="requests"), "Further requests get 429"),
+    Field("min_success_rate", "success_millionths_min", SHARE, "Below it, a growing share of requests gets 503"),
+    Field("adaptive_concurrency", "adaptive_concurrency", Flag(), "Answer 503 when more requests only add latency"),
+    Field("access_log", "access_log", Flag(), "Log requests for `fairway route logs`"),
+)
+_OF_FORWARDING = (
+    *("port", "backends", "mirrors", "rewrite", "request_headers", "timeout", "idle_timeout", "retries"),
+    *("grpc_web", "transcode"),
+)
+
+
+def forwards(route: Any) -> bool:
+    """Whether its requests go to a service."""
+    return not route.HasField("redirect") and not route.HasField("respond")
+
+
+def _check_route(route: Any, at: At) -> None:
+    for key in () if forwards(route) else ROUTE.given(route, _OF_FORWARDING):
+        at[key].refuse("has no effect with redirect or respond")
+    if route.HasField("redirect") and not _REDIRECT.given(
+        route.redirect, parts := ("scheme", "host", "port", "path", "prefix")
+    ):
+        at["redirect"].refuse(f"needs {one_of(parts)}")
+    for key in ("redirect", "rewrite"):
+        if getattr(route, key).prefix and (route.exact_path or route.path_pattern):
+            at[key]["prefix"].refuse("needs a route that matches by path")
+    if route.backends and not any(each.weight for each in route.backends):
+        at["backends"].refuse("needs a weight above 0")
+    if route.HasField("tls") and not route.hosts:
+        at["tls"].refuse("needs hosts")
+    if route.HasField("tls") and any(host.rpartition(".")[2].isdigit() for host in route.hosts):
+        at["tls"].refuse("needs host names, not addresses")
+
+
+_HOST = _HostName(
+    rf"(?:\*\.)?{_NAME}",
+    "example.com or *.example.com (other scripts as xn--...)",
+    what="a host name",
+    characters_max=253,
+    rule=_host_problem,
+)
+ROUTE: Checked = Checked(
+    Field("name", "name", Text(_LABEL, "api", what="a name"), "Name in lists and metrics; default: its number"),
+    Field("hosts", "hosts", Texts(_HOST), "Host names, also `*.example.com`; default: all others", also=("host",)),
+    Field("path", "path", PATH, "Path prefix, by whole segments; default: `/`"),
+    Field("exact_path", "exact_path", PATH, "The whole path"),
+    Field(
+        "path_pattern",
+        "path_pattern",
+        Text(rule=_pattern_problem, characters_max=PATTERN_CHARACTERS_MAX),
+        "Regular expression (RE2) for the whole path",
+    ),
+    Field("methods", "methods", METHODS, "Methods to match"),
+    Field("headers", "headers", _HEADERS, "Headers with exactly these values"),
+    Field("query", "query", Pairs(count_max=64, value_required=True), "Query parameters with exactly these values"),
+    Field("tls", "tls", Part(_TLS, short="issuer"), "[Certificate](certificates.md) for all routes of these hosts"),
+    Field("allow_http", "allow_http", Flag(), "Do not redirect HTTP to HTTPS"),
+    Field("port", "port", PORT, "Another port of the service"),
+    Field(
+        "backends",
+        "backends",
+        Parts(_BACKEND, count_max=16, short="service", prepare=lambda backend: setattr(backend, "weight", 1)),
+        "Send requests to these services instead",
+    ),
+    Field("mirrors", "mirrors", Parts(_MIRROR, count_max=16, short="service"), "Send copies; answers are dropped"),
+    Field("redirect", "redirect", Part(_REDIRECT), "Answer with a redirect"),
+    Field("respond", "respond", Part(_RESPOND, short="status"), "Answer without asking the service"),
+    Field("rewrite", "rewrite", Part(Checked(*_URL, apart=(("path", "prefix"),))), "Change the URL for the service"),
+    Field("request_headers", "request_headers", _CHANGES, "`set`, `add` and `remove` headers"),
+    Field("response_headers", "response_headers", _CHANGES, "The same for responses"),
+    *CALLS,
+    Field("allow_from", "allow_from", Texts(Text(rule=read_by(ipaddress.ip_network))), "Other addresses get 403"),
+    Field("auth.basic", "basic_auth", SECRET, "Secret with lines of `USER:PASSWORD`, or from `htpasswd -s`"),
+    Field("auth.jwt", "jwt_auth", Part(_JWT, short="keys"), "Require a bearer token"),
+    Field("auth.external", "external_auth", Part(_EXTERNAL, short="service"), "Ask a service; 200 allows the request"),
+    Field("cors", "cors", Part(_CORS, short="origins"), "Allow requests from pages of other origins"),
+    Field("compress", "compress", Flag(), "Compress text with Brotli or gzip, except event streams"),
+    Field("error_pages", "error_pages", Parts(_ERROR_PAGE, count_max=16), "Replace the bodies of errors"),
+    Field("grpc_web", "grpc_web", Flag(), "Translate gRPC-Web to gRPC"),
+    Field("transcode", "transcode", Part(_TRANSCODE), "Translate JSON requests to gRPC"),
+    apart=(
+        ("path", "exact_path", "path_pattern"),
+        ("redirect", "respond"),
+        ("port", "backends"),
+        ("auth.basic", "auth.jwt"),
+    ),
+    rule=_check_route,
+)
+
+
+def match_of(route: Any) -> tuple[object, ...]:
+    """Two routes of a host name that agree in this take the same requests."""
+    headers = frozenset((name.lower(), value) for name, value in route.headers.items())
+    path = (route.path.rstrip("/"), route.exact_path, route.path_pattern)
+    return (*path, frozenset(route.methods), headers, frozenset(route.query.items()))
+
+
+def match_text(route: Any) -> str:
+    """ "GET /api x-version=2" """
+    path = (
+        f"={route.exact_path}" if route.exact_path else f"~{route.path_pattern}" if route.path_pattern else route.path
+    )
+    more = [f"{name}:{value}" for name, value in sorted(route.headers.items())]
+    more += [f"?{name}={value}" for name, value in sorted(route.query.items())]
+    return " ".join(filter(None, [",".join(route.methods), path or "/", *more]))

@@ -1,0 +1,201 @@
+"""`x-fairway.http`: how the hosts' proxies reach a service, its routes, and its part in the mesh."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from proto import control_pb2 as control
+from proto.http_pb2 import Http, Route
+from spec.http.files import check_contents
+from spec.http.routes import (
+    CALLS,
+    HEADER,
+    METHODS,
+    PATH,
+    PORT,
+    ROUTE,
+    SHARE,
+    TIME,
+    TOKEN,
+    Checked,
+    forwards,
+    match_of,
+    match_text,
+)
+from spec.kinds import Choice, Flag, Integer, Text, Texts
+from spec.problems import At, Path
+from spec.table import Field, Part, Parts, Table
+
+ROUTES_MAX = 1_000  # of one service
+HTTP_PORT, HTTPS_PORT = 80, 443
+INGRESS_PORTS = (("tcp", HTTP_PORT), ("tcp", HTTPS_PORT), ("udp", HTTPS_PORT))
+INGRESS_LABEL = "ingress"  # of a node; "false": it serves no routes and gets none of their keys
+PROXY_PROGRAM = "fairway-proxy"  # the name of Envoy's process
+ANY_HOST = "*"
+HASHING = (Http.BALANCE_RING_HASH, Http.BALANCE_MAGLEV)
+_COUNT = Integer(1, 1_000_000)
+_CALLER = Text(r"(?:[a-z0-9_-]+/){0,2}(?:[a-z0-9_-]+|\*)", "web, shop/web or shop/*", what="a service")
+_RULE = Checked(
+    Field("from", "callers", Texts(_CALLER), "`SERVICE`, `APP/SERVICE` or `TENANT/APP/SERVICE`; `*` is any service"),
+    Field("methods", "methods", METHODS, "Default: all"),
+    Field("paths", "paths", Texts(PATH, count_max=64), "Path prefixes; default: all"),
+    needs=("from",),
+)
+MESH = Table(
+    Field("allow", "allow", Parts(_RULE, count_max=64, short="from"), "Allowed calls; default: all of members"),
+    *(Field(each.key, f"calls.{each.target}", each.kind) for each in CALLS),
+)
+
+
+class _Mesh(Part):
+    """`true`, or its settings."""
+
+    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+        if isinstance(value, dict):
+            super().fill(value, message, name, at)
+            message.mesh.restricted = "allow" in value
+        elif Flag().parse(value):
+            message.mesh.SetInParent()
+
+    def check(self, value: Any, at: At) -> None:
+        if {field.name for field, _ in value.calls.ListFields()} - {each.target for each in CALLS}:
+            at.refuse("has settings that only routes can have")
+        super().check(value, at)
+
+
+def _check_http(http: Http, at: At) -> None:
+    if http.hash_by and http.balance not in HASHING:
+        at["hash_by"].refuse("has no effect without balance: ring-hash or maglev")
+    if not http.port and http.mesh.ListFields():
+        at["mesh"].refuse("has no effect on calls without http.port; to only call others, write mesh: true")
+    if not http.port and not http.routes and not http.HasField("mesh"):
+        at.refuse("needs port, routes or mesh")
+
+
+_BALANCES = {
+    "round-robin": Http.BALANCE_ROUND_ROBIN,
+    "least-request": Http.BALANCE_LEAST_REQUEST,
+    "ring-hash": Http.BALANCE_RING_HASH,
+    "maglev": Http.BALANCE_MAGLEV,
+}
+
+
+def _shown(route: Route) -> str:
+    return f"{','.join(hosts_of(route))} {match_text(route)}"
+
+
+TABLE = Checked(
+    Field("port", "port", PORT, "Port on which the tasks serve HTTP. Only a change of this key replaces them"),
+    Field("protocol", "http2", Choice({"http": False, "h2c": True, "grpc": True}), "`http` (default), `h2c` or `grpc`"),
+    Field(
+        "routes",
+        "routes",
+        Parts(ROUTE, count_max=ROUTES_MAX, short="hosts", shown=_shown, what="routes"),
+        "Requests from outside",
+        label="route",
+    ),
+    Field("mesh", "mesh", _Mesh(MESH, short="allow"), "Join the [mesh](mesh.md)"),
+    Field("balance", "balance", Choice(_BALANCES), "`round-robin` (default), `least-request`, `ring-hash` or `maglev`"),
+    Field(
+        "hash_by",
+        "hash_by",
+        Text(rf"client|(?:header|cookie):{TOKEN}", "client or header:X-User", what="something to hash"),
+        "`client` (default), `header:NAME` or `cookie:NAME`",
+    ),
+    Field("sticky_cookie", "sticky_cookie", Text(TOKEN, what="a name"), "Cookie that keeps a client on its task"),
+    Field("zone_first", "zone_first", Flag(), "Use other zones only when tasks of the proxy's zone fail"),
+    Field("canary_header", "canary_header", HEADER, "Its value `always` or `never` selects or avoids a canary"),
+    Field("pool.max_connections", "connections_max", _COUNT, "To the service, from each host; default: 10,000"),
+    Field("pool.max_waiting", "waiting_max", _COUNT, "Requests that wait for a connection; default: 10,000"),
+    Field("pool.max_requests", "requests_max", _COUNT, "Requests in progress; default: 10,000. More get 503"),
+    Field("pool.max_requests_per_connection", "connection_requests_max", _COUNT, "Default: no limit"),
+    Field("pool.idle_timeout", "connection_idle_ms", TIME, "Keep it below the server's own; default: 1s"),
+    Field("retry_budget", "retry_budget_millionths", SHARE, "Retries among requests in progress; default: 20%"),
+    Field("eject.after_errors", "eject_after_errors", _COUNT, "Avoid a task after so many 5xx in a row"),
+    Field("eject.for", "eject_ms", TIME, "Grows with each ejection; default: 10s"),
+    rule=_check_http,
+)
+
+
+def hosts_of(route: Route) -> list[str]:
+    return list(route.hosts) or [ANY_HOST]
+
+
+def route_name(route: Route, index: int) -> str:
+    return route.name or str(index + 1)
+
+
+def tls_source(route: Route) -> tuple[str, ...]:
+    return (route.tls.issuer, route.tls.certificate.name, route.tls.key.name)
+
+
+def targets_of(route: Route, own: str) -> Iterator[tuple[Path, str, int]]:
+    """(key, service, port or 0) of everything that the route sends requests to."""
+    if forwards(route) and not route.backends:
+        yield (), own, route.port
+    for key in ("backends", "mirrors"):
+        for index, each in enumerate(getattr(route, key)):
+            yield (key, index), each.service, each.port
+    if route.HasField("external_auth"):
+        yield ("auth", "external"), route.external_auth.service, route.external_auth.port
+
+
+def _check_in_app(whole: Any, at: At) -> None:
+    spec, http = whole.spec, whole.spec.http
+    if not spec.networks:
+        at.refuse("needs a network; it cannot be combined with network_mode")
+    if http.HasField("mesh") and any(p.published and (p.protocol, p.target) == ("tcp", http.port) for p in spec.ports):
+        at["mesh"].refuse(f"cannot protect port {http.port} while it is published; use a route instead of ports")
+    for index, rule in enumerate(http.mesh.allow):
+        for name in (each for each in rule.callers if each != "*" and "/" not in each):
+            if name not in whole.app.services or not whole.app.services[name].http.HasField("mesh"):
+                at["mesh"]["allow"][index].refuse(f"names {name!r}, which is not a service of the app with mesh")
+    contents = {(file.kind, file.name): file.content for file in whole.app.files}
+    names: set[str] = set()
+    for index, route in enumerate(http.routes[:ROUTES_MAX]):
+        place = at["routes"][index]
+        if (name := route_name(route, index)) in names:
+            place.refuse(f"has the name {name} of another route")
+        names.add(name)
+        _check_targets(whole, route, place)
+        check_contents(route, lambda file: contents.get((file.kind, file.name)), place)
+
+
+def _check_targets(whole: Any, route: Route, at: At) -> None:
+    for key, name, port in targets_of(route, whole.name):
+        other = whole.app.services.get(name)
+        if other is None or not other.networks:
+            at.below(key).refuse(f"names {name!r}, which is not a service of the app with a network")
+        elif not port and not other.http.port:
+            at.below(key).refuse(f"needs a port: set x-fairway.http.port of {name}")
+        elif (route.grpc_web or route.HasField("transcode")) and "auth" not in key and not other.http.http2:
+            at.below(key).refuse(f"translates to gRPC: set x-fairway.http.protocol of {name} to grpc")
+
+
+def check_routes_together(app: control.AppSpec, at: At) -> None:
+    """No route hides another, a host name has one certificate, and the proxy's ports are not published."""
+    matches: dict[tuple[object, ...], str] = {}
+    sources: dict[str, tuple[str, ...]] = {}
+    for name in sorted(app.services):
+        for index, route in enumerate(app.services[name].http.routes[:ROUTES_MAX]):
+            place, own = at[name]["x-fairway"]["http"]["routes"][index], f"{name}/{route_name(route, index)}"
+            for host in hosts_of(route):
+                if (other := matches.setdefault((host, *match_of(route)), own)) != own:
+                    place.refuse(f"takes the same requests for {host} as route {other}")
+                if route.HasField("tls") and sources.setdefault(host, tls_source(route)) != tls_source(route):
+                    place["tls"].refuse(f"differs from that of another route for {host}")
+    for name in sorted(app.services) if matches else ():
+        for index, port in enumerate(app.services[name].ports):
+            if (port.protocol, port.published) in INGRESS_PORTS:
+                at[name]["ports"][index].refuse(f"publishes port {port.published}, which the app's routes need")
+
+
+HTTP = Field(
+    "x-fairway.http",
+    "http",
+    Part(TABLE, short="port"),
+    "[Routes from outside](ingress.md), with TLS, and the [service mesh](mesh.md)",
+    restarts=False,
+    rule=_check_in_app,
+)
