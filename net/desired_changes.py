@@ -21,6 +21,7 @@ class Change:
     networks: bool = False
     tasks: bool = False
     policies: bool = False
+    mesh: bool = False
     services: set[str] = field(default_factory=set)  # ids, removed ones included
     # (networks, address, +1 or -1) of endpoints
     memberships: list[tuple[tuple[str, ...], str, int]] = field(default_factory=list)
@@ -40,6 +41,7 @@ class Change:
             networks=self.networks or later.networks,
             tasks=self.tasks or later.tasks,
             policies=self.policies or later.policies,
+            mesh=self.mesh or later.mesh,
             services=self.services | later.services,
             memberships=later.memberships,
             withdrawn=self.withdrawn + later.withdrawn,
@@ -91,6 +93,7 @@ class DesiredIndex:
             change.tasks = True
             change.taken = [task.address for task in desired.tasks if task.task_id not in known]
         change.policies = old is None or not _same(old.policies, desired.policies)
+        change.mesh = desired.mesh != (old.mesh if old is not None else None)
         self.desired = desired
         return change
 

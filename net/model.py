@@ -13,6 +13,9 @@ from dataclasses import dataclass, field
 
 from net.policy import Policy
 
+# TCP, where the proxy listens on the tunnel address: for local members of the mesh, for other proxies, for rate limits.
+MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT = 7450, 7451, 7452
+
 
 @dataclass(frozen=True, slots=True)
 class Encryption:
@@ -137,6 +140,12 @@ class LocalTask:
 
 
 @dataclass(frozen=True, slots=True)
+class Mesh:
+    tasks: frozenset[str] = frozenset()  # addresses of the members on this host
+    ports: frozenset[tuple[str, int]] = frozenset()  # (VIP or task, TCP port) that only the proxy leads to
+
+
+@dataclass(frozen=True, slots=True)
 class DesiredNetwork:
     """All that one host needs to know."""
 
@@ -148,6 +157,7 @@ class DesiredNetwork:
     networks: tuple[NetworkInfo, ...] = ()
     tasks: tuple[LocalTask, ...] = ()
     policies: tuple[Policy, ...] = ()
+    mesh: Mesh | None = None  # None: the proxy of this host does not listen on the overlay
 
 
 @dataclass(slots=True)

@@ -21,7 +21,7 @@ class MemoryFiles:
 
     def write(self, owner: str, name: str, content: bytes, uid: int, gid: int, mode: int) -> Path:
         """Makes or replaces a file. Raises StorageFailure where it cannot be kept in memory."""
-        self._mount()
+        mount_memory(self._folder)
         folder = self._folder / owner
         folder.mkdir(mode=0o700, exist_ok=True)
         return write_file(folder / name, content, uid, gid, mode)
@@ -34,14 +34,17 @@ class MemoryFiles:
         """Who has files here."""
         return {path.name for path in self._folder.iterdir()} if self._folder.is_dir() else set()
 
-    def _mount(self) -> None:
-        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if self._folder.stat().st_dev != self._folder.parent.stat().st_dev:
-            return
-        flags = ctypes.c_ulong(_MS_NOSUID | _MS_NODEV | _MS_NOEXEC)
-        if _libc.mount(b"fairway", os.fsencode(self._folder), b"ramfs", flags, b"mode=700"):
-            words = os.strerror(ctypes.get_errno())
-            raise StorageFailure(f"no secret can be given to a task: a ramfs at {self._folder}: {words}")
+
+def mount_memory(folder: Path, group_id: int = 0) -> None:
+    """For root, and for a group to read; safe to repeat. Raises StorageFailure."""
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    flags = ctypes.c_ulong(_MS_NOSUID | _MS_NODEV | _MS_NOEXEC)
+    mounted = folder.stat().st_dev != folder.parent.stat().st_dev
+    if not mounted and _libc.mount(b"fairway", os.fsencode(folder), b"ramfs", flags, b"mode=700"):
+        raise StorageFailure(f"no secret can be kept in memory: a ramfs at {folder}: {os.strerror(ctypes.get_errno())}")
+    for path in (folder, *folder.iterdir()) if group_id else ():
+        os.chown(path, -1, group_id, follow_symlinks=False)
+    folder.chmod(0o750 if group_id else 0o700)
 
 
 def write_file(path: Path, content: bytes, uid: int, gid: int, mode: int) -> Path:

@@ -15,7 +15,7 @@ from net.addresses import GATEWAY_ADDRESS, PEER_DNS_ADDRESS
 from net.firewall import vouching as vouch_plan
 from net.firewall.policy_chains import asked_outside
 from net.host_marks import TAG_MASK, host_mark
-from net.model import Host, NetworkConfig
+from net.model import MESH_OUT_PORT, Host, NetworkConfig
 from net.netlink.routes import pack_address
 from net.nftables import expressions as nft
 from net.nftables.families import NFPROTO_IPV6, Family, families
@@ -109,6 +109,10 @@ FIXED_SETS: dict[str, SetShape] = {
     "egress": SetShape(TYPE_ADDRESS, 4, TYPE_MARK, 4, has_twin=True),
     "egress_groups": SetShape(TYPE_MARK, 4, goes_to_chains=True),
     "guarded": ADDRESSES,
+    # Of net/firewall/mesh.py.
+    "mesh_tasks": ADDRESSES,
+    "mesh_ports": SetShape(concatenation(TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT), 12),
+    "mesh_ports_ipv6": SetShape(concatenation(TYPE_ADDRESS_IPV6, TYPE_PROTOCOL, TYPE_PORT), 24),
 }
 
 
@@ -357,6 +361,13 @@ def _input(family: Family, veths: str) -> tuple[Rule, ...]:
         *_name_server(family),
         rule("published ports without a ready backend", new, of_every, nft.lookup("refused"), refuse),
         rule("published ports of one address without a ready backend", new, of_one, one, refuse),
+        rule(
+            "the proxy applies policies in the mesh",
+            new,
+            family.source_in("mesh_tasks"),
+            family.to_own(MESH_OUT_PORT),
+            nft.verdict(nft.ACCEPT),
+        ),
         rule("tasks that policies limit", nft.from_interface(veths), new, _limited(family)),
     )
 

@@ -23,6 +23,7 @@ from net.firewall.chains import (
     fixed_chains,
 )
 from net.firewall.host_ports import PUBLISHED_SETS, host_port_elements
+from net.firewall.mesh import advance_mesh
 from net.firewall.policy_sets import PolicyElements
 from net.firewall.service_chains import balance_chain, group_chains
 from net.host_marks import earlier_mark, host_mark
@@ -78,6 +79,8 @@ class RulesetPlan:
             fixed[tunnel_senders.CHAIN] = tunnel_senders.tunnel_senders(desired.config, self._wireguard)
             for name, chain in fixed.items():
                 steps.chain(name, chain)
+        if change.mesh or change.settings:
+            advance_mesh(desired.mesh, both, self._veths, self._tunnel, steps)
         return steps.finish()
 
     def listen(self, listeners: frozenset[Listener]) -> RulesetChange:

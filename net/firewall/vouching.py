@@ -18,31 +18,32 @@ from net.nftables.ruleset import INPUT, TYPE_PORT, Chain, Data, Hook, Rule, SetS
 
 CHAIN = "vouch"
 PORTS, PORTS_SHAPE = "own_ports", SetShape(TYPE_PORT, 2)
-_BEFORE_FILTERS = -200  # whoever filters does so at 0, or at -150 where it marks as well
+BEFORE_FILTERS = -200  # whoever filters does so at 0, or at -150 where it marks as well
+MARK = (
+    nft.meta(nft.META_MARK)
+    + nft.mask(nft.host_word(0xFFFF_FFFF ^ VOUCHED_MASK), bits_set=nft.host_word(VOUCHED))
+    + nft.set_mark()
+)
 _PROBE_PORT = 7447  # net/probes/socket.py
 
 
 def vouch(families: Iterable[Family], tunnel: str, veths: str, wireguard: str) -> Chain:
     """Names that tasks and hosts ask for, and what hosts of the cluster send each other."""
-    mark = nft.meta(nft.META_MARK) + nft.mask(
-        nft.host_word(0xFFFF_FFFF ^ VOUCHED_MASK), bits_set=nft.host_word(VOUCHED)
-    )
-    mark += nft.set_mark()
     to_names = nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", PORT_BEHIND_RULES))
     to_us = nft.destination_port(nft.FIRST) + nft.lookup(PORTS)
     rules = []
     for family in families:
         if not family.is_ipv6:
             gateway = nft.from_interface(veths) + family.to(GATEWAY_ADDRESS) + to_names
-            rules.append(Rule("tasks ask for names", gateway + mark))
+            rules.append(Rule("tasks ask for names", gateway + MARK))
         hosts = family.only() + family.source() + nft.lookup(f"underlays{family.suffix}") + to_us
-        rules.append(Rule("hosts of the cluster", hosts + mark))
+        rules.append(Rule("hosts of the cluster", hosts + MARK))
     rules += [
-        Rule("hosts ask for names over the overlay", nft.from_interface(tunnel) + to_names + mark),
-        Rule("hosts of the cluster, over the overlay", nft.from_interface(tunnel) + to_us + mark),
-        Rule("hosts of the cluster, encrypted", nft.from_interface(wireguard) + to_us + mark),
+        Rule("hosts ask for names over the overlay", nft.from_interface(tunnel) + to_names + MARK),
+        Rule("hosts of the cluster, over the overlay", nft.from_interface(tunnel) + to_us + MARK),
+        Rule("hosts of the cluster, encrypted", nft.from_interface(wireguard) + to_us + MARK),
     ]
-    return Chain(tuple(rules), Hook("filter", INPUT, _BEFORE_FILTERS))
+    return Chain(tuple(rules), Hook("filter", INPUT, BEFORE_FILTERS))
 
 
 def port_elements(config: NetworkConfig, ports: Iterable[int]) -> dict[bytes, Data]:

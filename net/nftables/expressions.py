@@ -211,6 +211,10 @@ def between(first: int, last: int, register: int = FIRST) -> bytes:
     return expression("range", u32_network(1, register), u32_network(2, 0), bounds)
 
 
+def to_tcp_port(port: int) -> bytes:
+    return meta(META_L4PROTO) + compare(b"\x06") + destination_port(FIRST) + compare(struct.pack(">H", port))
+
+
 def tcp_begins(*, no: bool = False) -> bytes:
     """Matches TCP segments with SYN; `no`: those without."""
     flags = payload(FIRST, TRANSPORT, 13, 1) + mask(b"\x02") + compare(b"\0", unequal=not no)

@@ -62,6 +62,10 @@ class Family:
     def to(self, address: str) -> bytes:
         return self.only() + self.destination() + nft.compare(pack_address(address))
 
+    def to_own(self, port: int) -> bytes:
+        """Matches TCP to this host's address on the overlay."""
+        return self.only() + self.destination() + nft.compare(self.tunnel_address) + nft.to_tcp_port(port)
+
     def to_pool(self, cidr: str, *, outside: bool = False) -> bytes:
         return self.only() + self.destination() + nft.within(cidr, outside=outside)
 

@@ -24,6 +24,9 @@ class Steps:
         self._anew = anew
         self._change = RulesetChange()
 
+    def has_chain(self, name: str) -> bool:
+        return name in self._ruleset.chains
+
     def remove_chains(self, names: Iterable[str]) -> None:
         for name in names:
             del self._ruleset.chains[name]

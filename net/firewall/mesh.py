@@ -1,0 +1,83 @@
+"""The chains and sets that lead calls of the mesh to the host's proxy, and keep all others from its members; pure.
+
+A host that has no part in the mesh has none of these chains.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator, Sequence
+
+from net.firewall.balancing import packed, port_key_bytes
+from net.firewall.chains import FIXED_SETS, port_key, rule
+from net.firewall.vouching import BEFORE_FILTERS, MARK
+from net.model import COUNTER_PORT, MESH_IN_PORT, MESH_OUT_PORT, Mesh
+from net.nftables import expressions as nft
+from net.nftables.families import Family
+from net.nftables.ruleset import FORWARD, INPUT, OUTPUT, PREROUTING, Chain, Hook, Rule
+from net.nftables.steps import Steps
+
+CHAINS = ("mesh_prerouting", "mesh_output", "mesh_forward", "mesh_input")
+_BEFORE_BALANCING, _BEFORE_POLICIES = -101, -2
+_REFUSE = nft.verdict(nft.GOTO, "refuse")
+
+
+def advance_mesh(mesh: Mesh | None, families: Sequence[Family], veths: str, tunnel: str, steps: Steps) -> None:
+    members = mesh or Mesh()
+    steps.fixed_set("mesh_tasks", dict.fromkeys(map(packed, members.tasks)))
+    for family in families:
+        name = f"mesh_ports{family.suffix}"
+        keys = (family.prefix + packed(address) + port_key_bytes("tcp", port) for address, port in members.ports)
+        steps.whole_set(name, dict.fromkeys(keys), FIXED_SETS[name])
+    if mesh is None:
+        steps.remove_chains([name for name in CHAINS if steps.has_chain(name)])
+        return
+    ipv4 = families[0]
+    incoming = rule(
+        "calls from other proxies",
+        ipv4.destination_in("mesh_tasks"),
+        nft.to_tcp_port(MESH_IN_PORT),
+        _to_proxy(ipv4, MESH_IN_PORT),
+    )
+    outgoing = [
+        rule(
+            "calls of members",
+            nft.from_interface(veths),
+            each.source_in("mesh_tasks"),
+            _to_member(each),
+            _to_proxy(each, MESH_OUT_PORT),
+        )
+        for each in families
+    ]
+    others = tuple(rule("only the mesh reaches members", _to_member(each), _REFUSE) for each in families)
+    chains = (
+        Chain((incoming, *outgoing), Hook("nat", PREROUTING, _BEFORE_BALANCING)),
+        Chain((incoming,), Hook("nat", OUTPUT, _BEFORE_BALANCING)),
+        Chain(others, Hook("filter", FORWARD, _BEFORE_POLICIES)),
+        Chain(
+            tuple(one for each in families for one in _input(each, veths, tunnel)),
+            Hook("filter", INPUT, BEFORE_FILTERS),
+        ),
+    )
+    for name, chain in zip(CHAINS, chains, strict=True):
+        steps.chain(name, chain)
+
+
+def _input(family: Family, veths: str, tunnel: str) -> Iterator[Rule]:
+    let_in = MARK + nft.verdict(nft.ACCEPT)
+    for port in (MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT):
+        to_proxy = family.to_own(port)
+        if port == MESH_OUT_PORT:
+            yield rule("members", to_proxy, nft.from_interface(veths), family.source_in("mesh_tasks"), let_in)
+        else:
+            for device in (tunnel, "lo"):
+                yield rule("proxies", to_proxy, nft.from_interface(device), family.source_in("tunnels"), let_in)
+        yield rule("nobody else reaches the proxy here", to_proxy, nft.tcp_begins(), _REFUSE)
+
+
+def _to_member(family: Family) -> bytes:
+    return family.only() + port_key(family, at=True) + nft.lookup(f"mesh_ports{family.suffix}")
+
+
+def _to_proxy(family: Family, port: int) -> bytes:
+    return nft.load(family.tunnel_address) + nft.load(struct.pack(">H", port), nft.SECOND) + family.redirect(nft.SECOND)

@@ -1,0 +1,163 @@
+"""Envoy's clusters: the tasks of a service, how requests are spread over them, and how they are reached. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from net.model import COUNTER_PORT, MESH_IN_PORT
+from net.proxy.model import INGRESS, full_name, mesh_port, spiffe_id
+from net.proxy.parts import Lacking, Parts
+from net.proxy.syntax import Json, extension, seconds, socket_address, some, typed
+from proto.http_pb2 import Http
+from proto.objects_pb2 import Endpoint, Frontend
+
+CONNECT_MS_MAX = 2_000  # a lost first packet is sent again after one second
+IDLE_MS = 1_000  # shorter than servers keep connections: a request on one that they close at that moment would fail
+MESH_IDLE_MS = 300_000
+EJECT_MS = 10_000
+REQUESTS_MAX = 10_000
+RETRIES_ALWAYS = 32  # at once, whatever the budget
+MILLION = 1_000_000
+CANARY = "canary"  # metadata of endpoints, and of requests that choose
+COUNTERS = "counters"
+_OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
+
+
+def cluster_of(parts: Parts, target: Frontend, port: int = 0, caller: Frontend | None = None) -> str:
+    """The name of the cluster with the ready tasks of `target`. `caller` None: for the ingress. Raises Lacking."""
+    http, port = target.http, port or target.http.port
+    if not port:
+        raise Lacking  # a rollback took it away
+    name = f"{full_name(caller) if caller is not None else INGRESS}>{full_name(target)}/{port}"
+    if name not in parts.clusters:
+        meshed = port == mesh_port(target)
+        subsets = {"fallback_policy": "ANY_ENDPOINT", "subset_selectors": [{"keys": [CANARY]}]}
+        parts.clusters[name] = {
+            **(_through_mesh(parts, name, target, caller) if meshed else _plain(name, http)),
+            "lb_policy": Http.Balance.Name(http.balance).removeprefix("BALANCE_"),
+            "load_assignment": _assignment(parts, name, target, MESH_IN_PORT if meshed else port),
+            "outlier_detection": _outliers(http),
+            **some(lb_subset_config=http.canary_header and subsets),
+        }
+    return name
+
+
+def addressed_task(parts: Parts, target: Frontend, caller: Frontend) -> str:
+    """For calls in the mesh that are made to the address of one task."""
+    name = f"{full_name(caller)}>{full_name(target)}/task"
+    parts.clusters[name] = _through_mesh(parts, name, target, caller) | _as_addressed(MESH_IN_PORT)
+    return name
+
+
+def local_task(parts: Parts, target: Frontend) -> str:
+    """For calls that another proxy has sent to a task of this host."""
+    name = f"mesh>{full_name(target)}"
+    plain = _plain(name, target.http) | {
+        "circuit_breakers": _breakers(Http())
+    }  # the callers' proxies have applied them
+    parts.clusters[name] = plain | _as_addressed(target.http.port)
+    return name
+
+
+def counters(parts: Parts) -> str:
+    """All hosts ask the first that answers."""
+    hosts = [
+        {"priority": rank, "lb_endpoints": [{"endpoint": {"address": socket_address(address, COUNTER_PORT)}}]}
+        for rank, address in enumerate(parts.desired.counters)
+    ]
+    parts.clusters[COUNTERS] = _plain(COUNTERS, Http(http2=True, connection_idle_ms=MESH_IDLE_MS)) | {
+        "load_assignment": {"cluster_name": COUNTERS, "endpoints": hosts},
+        "outlier_detection": {"consecutive_5xx": 5, "max_ejection_percent": 100, "base_ejection_time": "10s"},
+    }
+    return COUNTERS
+
+
+def _as_addressed(port: int) -> Json:
+    return {
+        "type": "ORIGINAL_DST",
+        "lb_policy": "CLUSTER_PROVIDED",
+        "original_dst_lb_config": {"upstream_port_override": port},
+    }
+
+
+def _plain(name: str, http: Http, idle_ms: int = 0) -> Json:
+    options = typed(
+        _OPTIONS,
+        explicit_http_config={"http2_protocol_options" if http.http2 else "http_protocol_options": {}},
+        common_http_protocol_options=some(
+            idle_timeout=seconds(idle_ms or http.connection_idle_ms or IDLE_MS),
+            max_requests_per_connection=http.connection_requests_max,
+        ),
+    )
+    return typed(
+        "config.cluster.v3.Cluster",
+        name=name,
+        connect_timeout=seconds(CONNECT_MS_MAX),
+        circuit_breakers=_breakers(http),
+        typed_extension_protocol_options={f"envoy.{_OPTIONS}": options},
+    )
+
+
+def _through_mesh(parts: Parts, name: str, target: Frontend, caller: Frontend | None) -> Json:
+    context = parts.mutual_tls(caller, {"exact": spiffe_id(parts.desired.cluster_id, target)})
+    tls = extension("transport_sockets.tls.v3.UpstreamTlsContext", sni=target.service_id, common_tls_context=context)
+    return _plain(name, target.http, MESH_IDLE_MS) | {"transport_socket": tls}
+
+
+def _breakers(http: Http) -> Json:
+    percent = http.retry_budget_millionths / 10_000
+    budget = {"budget_percent": {"value": percent or 20}, "min_retry_concurrency": 3 if percent else RETRIES_ALWAYS}
+    limits = {
+        "max_connections": http.connections_max or REQUESTS_MAX,
+        "max_pending_requests": http.waiting_max or REQUESTS_MAX,
+        "max_requests": http.requests_max or REQUESTS_MAX,
+        "retry_budget": budget,
+    }
+    return {"thresholds": [limits]}
+
+
+def _outliers(http: Http) -> Json:
+    return {
+        "split_external_local_origin_errors": True,
+        "consecutive_5xx": http.eject_after_errors or 5,
+        "enforcing_consecutive_5xx": 100 if http.eject_after_errors else 0,
+        "enforcing_success_rate": 0,
+        "enforcing_local_origin_success_rate": 0,
+        "base_ejection_time": seconds(http.eject_ms or EJECT_MS),
+        "interval": seconds(max(min(http.eject_ms or EJECT_MS, EJECT_MS) // 2, 500)),
+        "max_ejection_percent": 50,
+    }
+
+
+def _assignment(parts: Parts, name: str, target: Frontend, port: int) -> Json:
+    ready = sorted(
+        (each for each in parts.desired.endpoints.get(target.service_id, ()) if each.ready), key=lambda e: e.address
+    )
+    groups: dict[bool, list[Json]] = {}
+    for each, weight in zip(ready, weights(target, ready), strict=True):
+        own_port = (each.http_port or port) if port == target.http.port else port
+        endpoint: Json = {
+            "endpoint": {"address": socket_address(each.address, own_port)},
+            "load_balancing_weight": weight,
+        }
+        if target.http.canary_header:
+            endpoint["metadata"] = {
+                "filter_metadata": {"envoy.lb": {CANARY: "always" if _is_new(target, each) else "never"}}
+            }
+        groups.setdefault(target.http.zone_first and each.zone != parts.desired.zone, []).append(endpoint)
+    ranked = [{"priority": rank, "lb_endpoints": groups[far]} for rank, far in enumerate(sorted(groups))]
+    return {"cluster_name": name, "endpoints": ranked}
+
+
+def _is_new(target: Frontend, endpoint: Endpoint) -> bool:
+    return target.HasField("canary") and endpoint.generation >= target.canary.generation
+
+
+def weights(target: Frontend, ready: Sequence[Endpoint]) -> list[int]:
+    """The new tasks of a canary get its share of the requests, however many they are."""
+    wanted, new = target.canary.share_millionths, sum(_is_new(target, each) for each in ready)
+    if not wanted or new in (0, len(ready)):
+        return [each.weight or 1 for each in ready]
+    return [
+        max(1, wanted // new if _is_new(target, each) else (MILLION - wanted) // (len(ready) - new)) for each in ready
+    ]

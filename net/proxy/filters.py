@@ -1,0 +1,253 @@
+"""The filters of one route. They are part of the route, not of a listener, so a change cuts no connection. Pure."""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Iterator, Sequence
+
+from net.proxy import syntax
+from net.proxy.clusters import CANARY, cluster_of, counters
+from net.proxy.parts import Parts
+from net.proxy.syntax import Json, extension, http_filter, seconds, share, some, typed
+from net.proxy.table import Entry
+from proto import http_pb2 as http
+from proto.objects_pb2 import Frontend
+from spec.http.faults import ends_unix_ms
+from spec.http.files import files_of_route, htpasswd, text_in
+
+AUTH_MS_MAX = 5_000
+COUNT_MS_MAX = 500  # after that, a request passes a cluster-wide limit uncounted
+CLIENTS_COUNTED_MAX = 10_000  # of one rate limit; the one that was quiet longest is forgotten
+HTML = "text/html; charset=utf-8"
+CHAIN = "filter_chain.v3.FilterChainConfig"
+
+
+def per_route(filters: Sequence[Json], **configs: Json) -> Json:
+    """What a route has to say to get them. `configs`: of filters that read theirs from the route, by name."""
+    if not filters:
+        return {}
+    named = [
+        each if each["name"] in configs else each | {"name": f"{each['name']}.{number}"}
+        for number, each in enumerate(filters)
+    ]
+    chain = typed(f"extensions.filters.http.{CHAIN}PerRoute", filter_chain={"filters": named})
+    return {"typed_per_filter_config": {http_filter(CHAIN)["name"]: chain, **configs}}
+
+
+def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend]) -> Json:
+    """In the order in which a request passes them. Raises Lacking."""
+    route = entry.route
+    parts.files(*files_of_route(route))
+    filters = [*_on_responses(parts, route), *_guards(parts, entry), *_on_requests(parts, entry, targets)]
+    return per_route(filters, **({"envoy.filters.http.cors": _cors(route.cors)} if route.HasField("cors") else {}))
+
+
+def with_headers(headers: dict[str, str]) -> Json:
+    return http_filter("header_mutation.v3.HeaderMutation", mutations={"request_mutations": syntax.replaced(headers)})
+
+
+def allowing(policies: Sequence[Json]) -> Json:
+    """Everything else gets 403."""
+    return http_filter("rbac.v3.RBAC", rules={"policies": {str(number): each for number, each in enumerate(policies)}})
+
+
+def rate_limit(limit: http.RateLimit) -> Json:
+    """Counts on this host, by the header LIMIT_KEY."""
+    bucket = {
+        "max_tokens": limit.burst or limit.requests,
+        "tokens_per_fill": limit.requests,
+        "fill_interval": seconds(limit.per_ms or 1000),
+    }
+    each = {
+        "rate_limits": [{"actions": [{"request_headers": {"header_name": syntax.LIMIT_KEY, "descriptor_key": "by"}}]}],
+        "descriptors": [{"entries": [{"key": "by"}], "token_bucket": bucket}],
+        "max_dynamic_descriptors": CLIENTS_COUNTED_MAX,
+        "always_consume_default_token_bucket": False,
+    }
+    return http_filter(
+        "local_ratelimit.v3.LocalRateLimit",
+        stat_prefix="limit",
+        token_bucket=bucket,
+        filter_enabled={"default_value": share(0)},
+        filter_enforced={"default_value": share(0)},
+        **(each if limit.by else {}),
+    )
+
+
+def _on_responses(parts: Parts, route: http.Route) -> Iterator[Json]:
+    if route.access_log:
+        yield http_filter(
+            "set_metadata.v3.Config", metadata=[{"metadata_namespace": syntax.LOGGED, "value": {"on": True}}]
+        )
+    if route.compress:
+        for library in ("brotli.compressor.v3.Brotli", "gzip.compressor.v3.Gzip"):
+            yield http_filter(
+                "compressor.v3.Compressor",
+                compressor_library=extension(f"compression.{library}"),
+                response_direction_config={"uncompressible_response_codes": [206]},
+            )
+    if route.error_pages:
+        pages = [_error_page(parts, each) for each in route.error_pages]
+        yield http_filter(
+            "custom_response.v3.CustomResponse", custom_response_matcher={"matcher_list": {"matchers": pages}}
+        )
+
+
+def _error_page(parts: Parts, page: http.ErrorPage) -> Json:
+    status = {"name": "status", "typed_config": typed("type.matcher.v3.HttpResponseStatusCodeMatchInput")}
+    any_of = {"safe_regex": {"google_re2": {}, "regex": "|".join(map(str, page.statuses))}}
+    action = extension(
+        "http.custom_response.local_response_policy.v3.LocalResponsePolicy",
+        body={"inline_string": text_in(*parts.files(page.page))},
+        response_headers_to_add=[syntax.header("content-type", HTML)],
+    )
+    return {"predicate": {"single_predicate": {"input": status, "value_match": any_of}}, "on_match": {"action": action}}
+
+
+def _guards(parts: Parts, entry: Entry) -> Iterator[Json]:
+    route = entry.route
+    if route.allow_from:
+        clients = [{"remote_ip": syntax.cidr(each)} for each in route.allow_from]
+        yield allowing([{"permissions": [{"any": True}], "principals": clients}])
+    if route.HasField("cors"):  # browsers ask without credentials
+        yield http_filter("cors.v3.Cors")
+    if route.HasField("rate_limit"):
+        yield from _rate_limits(parts, entry)
+    if vouched := sorted({*route.jwt_auth.claims, *route.external_auth.headers} - {"Authorization", "authorization"}):
+        yield with_headers(dict.fromkeys(vouched, ""))
+    if route.HasField("basic_auth"):
+        users = {"inline_string": htpasswd(*parts.files(route.basic_auth))}
+        yield http_filter(
+            "basic_auth.v3.BasicAuth", users=users, forward_username_header="x-forwarded-user", realm="Login"
+        )
+    if route.HasField("jwt_auth"):
+        yield _jwt(parts, route.jwt_auth)
+    if route.HasField("external_auth"):
+        yield _external(parts, entry.service, route.external_auth)
+    if route.body_bytes_max:
+        yield http_filter("body_size_limit.v3.BodySizeLimit", max_request_bytes=route.body_bytes_max)
+
+
+def _rate_limits(parts: Parts, entry: Entry) -> Iterator[Json]:
+    limit = entry.route.rate_limit
+    name = limit.by.partition(":")[2]
+    key = f"%REQ({name}):1024%" if name else syntax.CLIENT_ADDRESS
+    if limit.cluster_wide:
+        asked = _asking(counters(parts), COUNT_MS_MAX, {syntax.LIMIT: entry.name, syntax.LIMIT_KEY: key})
+        yield http_filter("ext_authz.v3.ExtAuthz", http_service=asked | {"path_override": "/"}, failure_mode_allow=True)
+        return
+    if limit.by:
+        yield with_headers({syntax.LIMIT_KEY: key})
+    yield rate_limit(limit)
+
+
+def _asking(cluster: str, timeout_ms: int, headers: dict[str, str]) -> Json:
+    return {
+        "server_uri": {"uri": cluster, "cluster": cluster, "timeout": seconds(timeout_ms)},
+        "authorization_request": {"headers_to_add": [{"key": name, "value": value} for name, value in headers.items()]},
+    }
+
+
+def _names(names: Sequence[str]) -> Json:
+    return some(patterns=[{"exact": name.lower()} for name in names])
+
+
+def _external(parts: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
+    about = {
+        "x-forwarded-method": "%REQ(:method)%",
+        "x-forwarded-host": "%REQ(:authority)%",
+        "x-forwarded-uri": "%REQ(:path)%",
+        "x-forwarded-for": syntax.CLIENT_ADDRESS,
+    }
+    asked = _asking(cluster_of(parts, parts.sibling(service, auth.service), auth.port), AUTH_MS_MAX, about)
+    passed = some(
+        allowed_upstream_headers=_names(auth.headers), allowed_client_headers_on_success=_names(["set-cookie"])
+    )
+    return http_filter(
+        "ext_authz.v3.ExtAuthz",
+        http_service=asked | some(path_override=auth.path, authorization_response=passed),
+        allowed_headers={"patterns": [syntax.pattern(".+")]},
+        disallowed_headers=_names(["connection", "upgrade", "expect", "transfer-encoding"]),
+        status_on_error={"code": 503},
+    )
+
+
+def _jwt(parts: Parts, auth: http.JwtAuth) -> Json:
+    provider = some(
+        issuer=auth.issuer,
+        audiences=list(auth.audiences),
+        local_jwks={"inline_string": text_in(*parts.files(auth.keys))},
+        forward=True,
+        claim_to_headers=[{"header_name": name, "claim_name": claim} for name, claim in sorted(auth.claims.items())],
+    )
+    rule = {"match": {"prefix": ""}, "requires": {"provider_name": "route"}}
+    return http_filter("jwt_authn.v3.JwtAuthentication", providers={"route": provider}, rules=[rule])
+
+
+def _cors(cors: http.Cors) -> Json:
+    origins = [
+        syntax.pattern(".+" if each == "*" else re.escape(each).replace(r"\*", "[a-z0-9_.-]+")) for each in cors.origins
+    ]
+    allowed = some(
+        allow_methods=", ".join(cors.methods),
+        allow_headers=", ".join(cors.headers),
+        expose_headers=", ".join(cors.expose),
+        allow_credentials=cors.credentials,
+        max_age=cors.max_age_ms and str(cors.max_age_ms // 1000),
+    )
+    kind = "extensions.filters.http.cors.v3.CorsPolicy"
+    return typed(kind, allow_origin_string_match=origins, forward_not_matching_preflights=False, **allowed)
+
+
+def _on_requests(parts: Parts, entry: Entry, targets: Sequence[Frontend]) -> Iterator[Json]:
+    route = entry.route
+    for fault in parts.desired.faults:
+        if fault.service_id == entry.service.service_id:
+            yield with_headers({syntax.NOW: "%START_TIME(%s%3f)%"})
+            yield _fault(fault)
+    if route.success_millionths_min:
+        yield http_filter(
+            "admission_control.v3.AdmissionControl",
+            success_criteria={},
+            sr_threshold={
+                "default_value": {"value": max(route.success_millionths_min / 10_000, 1)},
+                "runtime_key": "sr",
+            },
+        )
+    if route.adaptive_concurrency:
+        controller = {
+            "concurrency_limit_params": {"concurrency_update_interval": "0.5s"},
+            "min_rtt_calc_params": {"interval": "60s", "min_concurrency": 8},
+        }
+        yield http_filter("adaptive_concurrency.v3.AdaptiveConcurrency", gradient_controller_config=controller)
+    for name in sorted({each.http.canary_header for each in targets} - {""}):
+        rule = {"header": name, "on_header_present": {"metadata_namespace": "envoy.lb", "key": CANARY}}
+        yield http_filter("header_to_metadata.v3.Config", request_rules=[rule])
+    if name := next(filter(None, (each.http.sticky_cookie for each in targets)), ""):
+        state = extension("http.stateful_session.cookie.v3.CookieBasedSessionState", cookie={"name": name, "path": "/"})
+        yield http_filter("stateful_session.v3.StatefulSession", session_state=state)
+    if route.grpc_web:
+        yield http_filter("grpc_web.v3.GrpcWeb")
+    if route.HasField("transcode"):
+        yield http_filter(
+            "grpc_json_transcoder.v3.GrpcJsonTranscoder",
+            proto_descriptor_bin=base64.b64encode(parts.files(route.transcode.descriptors)[0]).decode(),
+            services=list(route.transcode.services),
+            auto_mapping=True,
+            match_incoming_request_route=True,
+            convert_grpc_status=True,
+        )
+
+
+def _fault(fault: http.Fault) -> Json:
+    """Envoy compares the time itself, so the experiment ends also while no daemon runs."""
+    part = {"percentage": share(fault.share_millionths)}
+    effects = some(
+        delay=fault.delay_ms and {"fixed_delay": seconds(fault.delay_ms), **part},
+        abort=fault.abort_status and {"http_status": fault.abort_status, **part},
+        response_rate_limit=fault.bytes_per_second
+        and {"fixed_limit": {"limit_kbps": fault.bytes_per_second >> 10}, **part},
+    )
+    until = {"name": syntax.NOW, "range_match": {"start": 0, "end": str(ends_unix_ms(fault))}}
+    return http_filter("fault.v3.HTTPFault", headers=[until], **effects)

@@ -1,0 +1,104 @@
+"""Requests from outside: the listeners on ports 80 and 443, their certificates, and their routes. Pure."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+
+from net.proxy import routes
+from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
+from net.proxy.model import INGRESS, SecretName
+from net.proxy.parts import Lacking, Parts
+from net.proxy.syntax import CLIENT_ADDRESS, Json, answer, extension, header, header_is
+from net.proxy.table import Entry, tls_of
+from proto import http_pb2 as http
+from spec.http.matching import refuses_ambiguous_paths
+from spec.http.service import HTTP_PORT, HTTPS_PORT
+
+ACME_PATH, ACME_PROTOCOL = "/.well-known/acme-challenge/", "acme-tls/1"
+Table = Mapping[str, Sequence[Entry]]
+_TO_HTTPS = {"redirect": {"https_redirect": True, "response_code": "PERMANENT_REDIRECT"}}
+
+
+def ingress_routes(parts: Parts, table: Table) -> Json:
+    alike: dict[tuple[str, ...], list[str]] = {}  # host names with the same routes share their limits
+    for host, entries in table.items():
+        alike.setdefault(tuple(each.name for each in entries), []).append(host)
+    hosts = [_virtual_host(parts, names, table[names[0]]) for names in alike.values()]
+    told = [header("x-forwarded-for", CLIENT_ADDRESS), header("x-real-ip", CLIENT_ADDRESS)]
+    told.append(header("x-forwarded-host", "%REQ(:authority)%"))
+    return routes.route_configuration(
+        INGRESS,
+        hosts,
+        ignore_port_in_host_matching=True,
+        ignore_path_parameters_in_path_matching=True,
+        internal_only_headers=["forwarded"],
+        request_headers_to_add=told,
+    )
+
+
+def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry]) -> Json:
+    secure = tls_of(entries) is not None
+    listed = [
+        {"match": {"path": ACME_PATH + each.key_authorization.partition(".")[0]}, **answer(200, each.key_authorization)}
+        for each in filter(None, map(parts.desired.certificates.get, names))
+        if each.key_authorization and each.challenge == http.CHALLENGE_KIND_HTTP
+    ]
+    if refuses_ambiguous_paths([each.route for each in entries]):
+        listed.append(routes.REFUSE_AMBIGUOUS)
+    for entry in entries:
+        if secure and not entry.route.allow_http:
+            listed.append({"match": routes.match(entry.route, header_is("x-forwarded-proto", ["http"])), **_TO_HTTPS})
+        listed.append({"match": routes.match(entry.route), **routes.handling(parts, entry)})
+    made: Json = {"domains": names, "routes": listed}
+    if secure and not parts.settings.proxy_protocol:
+        made["response_headers_to_add"] = [header("alt-svc", f'h3=":{HTTPS_PORT}"; ma=86400')]
+    return made
+
+
+def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
+    settings = parts.settings
+    edge: Json = {"use_remote_address": True, "skip_xff_append": True, "xff_num_trusted_hops": settings.trusted_hops}
+    chain, quic_chain = http_chain(parts, INGRESS, **edge), http_chain(parts, INGRESS, codec_type="HTTP3", **edge)
+    secure, quic = [], []
+    for host, entries in table.items():
+        if (tls := tls_of(entries)) is not None:
+            with contextlib.suppress(Lacking):
+                context = parts.certificate(host, *_certificate(parts, host, tls))
+                secure.append(chain | tls_for(host, context | {"alpn_protocols": ["h2", "http/1.1"]}))
+                quic.append(quic_chain | _quic_for(host, context))
+    secure += [_challenge(parts, host, pem) for host, pem in sorted(parts.desired.challenges.items())]
+    first = [extension("filters.listener.proxy_protocol.v3.ProxyProtocol")] if settings.proxy_protocol else []
+    made = [listener("http", settings.addresses, HTTP_PORT, [chain], listener_filters=first)]
+    if secure:
+        made.append(listener("https", settings.addresses, HTTPS_PORT, secure, listener_filters=[*first, TLS_INSPECTOR]))
+    if quic and not settings.proxy_protocol:
+        made.append(
+            listener("quic", settings.addresses, HTTPS_PORT, quic, "UDP", udp_listener_config={"quic_options": {}})
+        )
+    return made
+
+
+def _certificate(parts: Parts, host: str, tls: http.RouteTls) -> list[bytes]:
+    if not tls.issuer:
+        return parts.files(tls.certificate, tls.key)
+    issued = parts.desired.certificates.get(host)
+    if issued is None or not issued.chain_pem:
+        raise Lacking
+    return parts.secrets(SecretName.of_certificate(issued))
+
+
+def _quic_for(host: str, context: Json) -> Json:
+    transport = extension(
+        "transport_sockets.quic.v3.QuicDownstreamTransport",
+        downstream_tls_context={"common_tls_context": context},
+        enable_early_data=False,  # it can be replayed
+    )
+    return {"filter_chain_match": {"server_names": [host]}, "transport_socket": transport}
+
+
+def _challenge(parts: Parts, host: str, pem: bytes) -> Json:
+    """The handshake is the whole answer (RFC 8737)."""
+    chain = tls_for(host, parts.certificate(pem.decode(), pem) | {"alpn_protocols": [ACME_PROTOCOL]})
+    chain["filter_chain_match"]["application_protocols"] = [ACME_PROTOCOL]
+    return chain | {"filters": [extension("filters.network.echo.v3.Echo")]}

@@ -1,0 +1,96 @@
+"""Envoy's listeners. Nothing in a filter chain depends on routes, tasks or the content of a key. Pure.
+
+Envoy closes the connections of a chain that changes. It leaves them alone when other chains come and go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from net.proxy import syntax
+from net.proxy.filters import CHAIN
+from net.proxy.parts import Parts
+from net.proxy.syntax import Json, extension, http_filter, socket_address, typed
+
+SILENCE_MAX, HEADERS_TIME_MAX, HANDSHAKE_TIME_MAX, IDLE_TIME_MAX = "3600s", "30s", "15s", "620s"
+BUFFER_BYTES_MAX = 256 << 10  # of a connection; larger requests are streamed, and not retried
+TLS_INSPECTOR = extension("filters.listener.tls_inspector.v3.TlsInspector")
+_LINE = {
+    "time": "%START_TIME%",
+    "route": "%ROUTE_NAME%",
+    "client": syntax.CLIENT_ADDRESS,
+    "method": "%REQ(:method)%",
+    "host": "%REQ(:authority)%",
+    "path": "%PATH(NQ:ORIG_OR_PATH):2048%",  # queries often hold tokens
+    "status": "%RESPONSE_CODE%",
+    "bytes": "%BYTES_SENT%",
+    "duration_ms": "%DURATION%",
+    "task": "%UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
+    "reason": "%RESPONSE_CODE_DETAILS%",
+}
+_ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={"json_format": _LINE}) | {
+    "filter": {
+        "metadata_filter": {
+            "matcher": {"filter": syntax.LOGGED, "path": [{"key": "on"}], "value": {"bool_match": True}},
+            "match_if_key_not_found": False,
+        }
+    }
+}
+
+
+def listener(
+    name: str, addresses: Sequence[str], port: int, chains: Sequence[Json], protocol: str = "TCP", **more: object
+) -> Json:
+    first, *others = (socket_address(each, port, protocol) for each in addresses)
+    return typed(
+        "config.listener.v3.Listener",
+        name=name,
+        address=first,
+        additional_addresses=[{"address": each} for each in others],
+        filter_chains=chains,
+        freebind=True,  # the address may come later, or float
+        per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
+        **more,
+    )
+
+
+def http_chain(parts: Parts, table: str, first: Sequence[Json] = (), **more: object) -> Json:
+    """Serves the routes in the file `table`. `first`: filters for all of them."""
+    router = http_filter("router.v3.Router", respect_expected_rq_timeout=True)
+    manager = extension(
+        "filters.network.http_connection_manager.v3.HttpConnectionManager",
+        stat_prefix=table,
+        rds={"route_config_name": table, "config_source": parts.source(table)},
+        http_filters=[*first, http_filter(CHAIN) | {"disabled": True}, router],
+        upgrade_configs=[{"upgrade_type": "websocket"}],
+        normalize_path=True,
+        merge_slashes=True,
+        strip_trailing_host_dot=True,
+        generate_request_id=False,
+        server_header_transformation="PASS_THROUGH",
+        max_request_headers_kb=parts.settings.header_bytes_max >> 10,
+        stream_idle_timeout=SILENCE_MAX,
+        request_headers_timeout=HEADERS_TIME_MAX,
+        # CGI and WSGI read X_User as X-User, which a route may vouch for.
+        common_http_protocol_options={"idle_timeout": IDLE_TIME_MAX, "headers_with_underscores_action": "DROP_HEADER"},
+        http_protocol_options={"accept_http_10": True},
+        http2_protocol_options={
+            "max_concurrent_streams": 256,
+            "initial_stream_window_size": BUFFER_BYTES_MAX,
+            "initial_connection_window_size": 4 * BUFFER_BYTES_MAX,
+        },
+        access_log=[_ACCESS_LOG],
+        **more,
+    )
+    return {"filters": [manager]}
+
+
+def tls_for(server_name: str, context: Json, **more: object) -> Json:
+    """What a chain needs to end TLS."""
+    return {
+        "filter_chain_match": {"server_names": [server_name]},
+        "transport_socket": extension(
+            "transport_sockets.tls.v3.DownstreamTlsContext", common_tls_context=context, **more
+        ),
+        "transport_socket_connect_timeout": HANDSHAKE_TIME_MAX,
+    }

@@ -1,0 +1,151 @@
+"""Calls between members of the mesh, on the caller's host (out) and on the callee's (in). Pure.
+
+net/firewall/mesh.py leads both here and keeps the address that was asked for. A task cannot forge its source address,
+so that says who calls. The caller's proxy chooses a task and connects to its address, at MESH_IN_PORT.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Sequence
+
+from net.model import MESH_IN_PORT, MESH_OUT_PORT
+from net.proxy import routes, syntax
+from net.proxy.clusters import addressed_task, local_task
+from net.proxy.filters import allowing, per_route, with_headers
+from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
+from net.proxy.model import INGRESS, mesh_port, spiffe_id
+from net.proxy.parts import Lacking, Parts
+from net.proxy.syntax import Json, answer, extension, header_is
+from net.proxy.table import Entry
+from proto.http_pb2 import MeshRule
+from proto.objects_pb2 import Frontend
+from spec.http.matching import AMBIGUOUS_PATH
+from spec.http.service import targets_of
+
+OUT, IN, LABEL = "mesh-out", "mesh-in", "(mesh)"
+_ORIGINAL = extension("filters.listener.original_dst.v3.OriginalDst")
+_DENIED = {"match": routes.EVERY_PATH, **answer(403, "no network or policy allows this call\n")}
+_NOTED = {
+    syntax.SOURCE: "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%",
+    syntax.TARGET: "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%",
+    syntax.DEADLINE: f"%REQ({syntax.EXPECTED_TIMEOUT})%",  # Envoy removes its own headers from what comes in
+}
+
+
+def calls_of(target: Frontend) -> Entry:
+    return Entry(target, target.http.mesh.calls, LABEL)
+
+
+def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
+    """Listeners and their route configurations."""
+    members = [each for each in parts.desired.services if each.http.HasField("mesh")]
+    local = [each for each in members if each.service_id in parts.desired.members]
+    if not local:
+        return [], []
+    addresses = parts.both_families(parts.desired.tunnel_address)
+    listeners = [listener(OUT, addresses, MESH_OUT_PORT, [_chain(parts, OUT)], listener_filters=[_ORIGINAL])]
+    outgoing = [host for target in members if mesh_port(target) for host in _outgoing(parts, local, target)]
+    tables = [_table(OUT, outgoing)]
+    chain = _chain(parts, IN, forward_client_cert_details="SANITIZE_SET", set_current_client_cert_details={"uri": True})
+    anybody = {"prefix": spiffe_id(parts.desired.cluster_id, None).removesuffix(INGRESS)}
+    chains, incoming = [], []
+    for target in filter(mesh_port, local):
+        with contextlib.suppress(Lacking):
+            context = parts.mutual_tls(target, anybody)
+            chains.append(chain | tls_for(target.service_id, context, require_client_certificate=True))
+            incoming.append(_incoming(parts, members, target))
+    if chains:
+        listeners.append(listener(IN, addresses[:1], MESH_IN_PORT, chains, listener_filters=[_ORIGINAL, TLS_INSPECTOR]))
+        tables.append(_table(IN, incoming))
+    return listeners, tables
+
+
+def _chain(parts: Parts, table: str, **more: object) -> Json:
+    note = extension("http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=syntax.replaced(_NOTED))
+    deadline = with_headers({syntax.EXPECTED_TIMEOUT: f"%REQ({syntax.DEADLINE})%"})
+    return http_chain(parts, table, [deadline], early_header_mutation_extensions=[note], **more)
+
+
+def _table(name: str, hosts: Sequence[Json]) -> Json:
+    """Envoy refuses all of it where two hosts share an address, as when a removed service's VIP is leased again."""
+    seen: set[str] = set()
+    for host in hosts:
+        host["domains"] = [each for each in host["domains"] if each not in seen]
+        seen.update(host["domains"])
+    return routes.route_configuration(name, [each for each in hosts if each["domains"]], vhost_header=syntax.TARGET)
+
+
+def _outgoing(parts: Parts, local: Sequence[Frontend], target: Frontend) -> list[Json]:
+    balanced, addressed = [], []
+    for caller in local:
+        if parts.desired.reaches(caller, target):
+            sources = header_is(syntax.SOURCE, parts.both_families(*parts.desired.members[caller.service_id]))
+            made = {
+                "match": {**routes.EVERY_PATH, "headers": [sources]},
+                **routes.handling(parts, calls_of(target), caller),
+            }
+            balanced.append(made)
+            if "route" in made:
+                made = made | {"route": made["route"] | {"cluster": addressed_task(parts, target, caller)}}
+            addressed.append(made)
+    tasks = sorted(each.address for each in parts.desired.endpoints.get(target.service_id, ()))
+    return [
+        {"domains": parts.both_families(*filter(None, [target.vip])), "routes": [*balanced, _DENIED]},
+        {"domains": parts.both_families(*tasks) if addressed else [], "routes": [*addressed, _DENIED]},
+    ]
+
+
+def _incoming(parts: Parts, members: Sequence[Frontend], target: Frontend) -> Json:
+    """Networks and policies count here again: the caller's host is not trusted."""
+    mesh, able = target.http.mesh, [each for each in members if parts.desired.reaches(each, target)]
+    allowed: list[tuple[MeshRule, Sequence[Frontend | None]]] = [(MeshRule(), able)]
+    if mesh.restricted or mesh.allow:
+        allowed = [(rule, [each for each in able if _is_named(rule, each, target)]) for rule in mesh.allow]
+    if _is_routed_to(parts, target):
+        allowed.append((MeshRule(), [None]))
+    policies = [_policy(parts, rule, callers) for rule, callers in allowed if callers]
+    forward = {
+        "cluster": local_task(parts, target),
+        "timeout": "0s",
+        "idle_timeout": "0s",
+    }  # the caller's proxy has them
+    route = {"match": routes.EVERY_PATH, "route": forward, **per_route([allowing(policies)])}
+    return {"domains": parts.desired.members[target.service_id], "routes": [route]}
+
+
+def _is_named(rule: MeshRule, caller: Frontend, target: Frontend) -> bool:
+    for name in rule.callers:
+        steps = name.split("/")
+        tenant, app, service = [target.tenant, target.app][: 3 - len(steps)] + steps
+        if (tenant, app) == (caller.tenant, caller.app) and service in ("*", caller.service):
+            return True
+    return False
+
+
+def _is_routed_to(parts: Parts, target: Frontend) -> bool:
+    return any(
+        name == target.service and port in (0, target.http.port)
+        for each in parts.desired.services
+        if (each.tenant, each.app) == (target.tenant, target.app)
+        for route in each.http.routes
+        for _, name, port in targets_of(route, each.service)
+    )
+
+
+def _policy(parts: Parts, rule: MeshRule, callers: Sequence[Frontend | None]) -> Json:
+    demands: list[Json] = [{"any": True}]
+    if rule.methods:
+        demands.append({"header": header_is(":method", rule.methods)})
+    if rule.paths:
+        below = [{"url_path": {"path": syntax.pattern(f"{re.escape(each.rstrip('/'))}(/.*)?")}} for each in rule.paths]
+        demands += [
+            {"or_rules": {"rules": below}},
+            {"not_rule": {"url_path": {"path": syntax.pattern(AMBIGUOUS_PATH)}}},
+        ]
+    names = [spiffe_id(parts.desired.cluster_id, each) for each in callers]
+    return {
+        "permissions": [{"and_rules": {"rules": demands}}],
+        "principals": [{"authenticated": {"principal_name": {"exact": each}}} for each in names],
+    }

@@ -1,0 +1,82 @@
+"""What the proxy of one host is to do: plain values, made by the daemon, read by the planners."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NamedTuple
+
+from proto.http_pb2 import Certificate, Fault, ProxySecret
+from proto.objects_pb2 import Endpoint, Frontend
+
+INGRESS = "ingress"  # in place of a service, as a caller in the mesh
+DEFAULT_TENANT = "default"
+
+
+class SecretName(NamedTuple):
+    kind: ProxySecret.Kind.ValueType
+    id: str
+    version: str = ""
+
+    @staticmethod
+    def of_certificate(issued: Certificate) -> SecretName:
+        return SecretName(
+            ProxySecret.KIND_CERTIFICATE, issued.meta.id, hashlib.sha256(issued.chain_pem.encode()).hexdigest()
+        )
+
+
+@dataclass(frozen=True)
+class ProxySettings:
+    """Of the host; see daemon/config.py."""
+
+    folder: Path  # in memory: the configuration holds keys
+    log_folder: Path
+    user_id: int
+    program: str = ""
+    threads: int = 0
+    addresses: tuple[str, ...] = ("0.0.0.0",)  # noqa: S104 - ingress is public
+    proxy_protocol: bool = False
+    trusted_hops: int = 0
+    header_bytes_max: int = 60 << 10
+
+
+@dataclass(frozen=True)
+class DesiredProxy:
+    services: Sequence[Frontend]
+    secret: Callable[[SecretName], bytes | None]  # None: not at hand
+    endpoints: Mapping[str, Sequence[Endpoint]] = field(default_factory=dict)  # by service id
+    serves_ingress: bool = True
+    certificates: Mapping[str, Certificate] = field(default_factory=dict)  # by host name
+    challenges: Mapping[str, bytes] = field(default_factory=dict)  # host name -> certificate and key for TLS-ALPN-01
+    faults: Sequence[Fault] = ()
+    cluster_id: str = ""
+    ca_pem: str = ""
+    zone: str = ""
+    tunnel_address: str = ""
+    ipv6_prefix: str = ""
+    counters: Sequence[
+        str
+    ] = ()  # tunnel addresses of the hosts that count for cluster-wide limits, the preferred first
+    members: Mapping[str, Sequence[str]] = field(default_factory=dict)  # service id -> its tasks here, if in the mesh
+    allowed_calls: frozenset[tuple[str, str]] = frozenset()  # ids of caller and target, by networks and policies
+
+    def reaches(self, caller: Frontend, target: Frontend) -> bool:
+        return (caller.service_id, target.service_id) in self.allowed_calls
+
+
+def full_name(service: Frontend) -> str:
+    """APP/SERVICE, after its tenant unless that is the default."""
+    return f"{service.tenant}/{service.app}/{service.service}".removeprefix(f"{DEFAULT_TENANT}/")
+
+
+def spiffe_id(cluster_id: str, service: Frontend | None) -> str:
+    """None: of the ingress."""
+    path = f"{service.tenant}/{service.app}/{service.service}" if service is not None else INGRESS
+    return f"spiffe://{cluster_id}.fairway/{path}"
+
+
+def mesh_port(service: Frontend) -> int:
+    """The port that only the mesh reaches; 0 where there is none."""
+    return service.http.port if service.http.HasField("mesh") else 0

@@ -1,0 +1,79 @@
+"""The whole configuration of a host's Envoy. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from net.model import COUNTER_PORT
+from net.proxy import routes, syntax
+from net.proxy.clusters import COUNTERS
+from net.proxy.filters import per_route, rate_limit
+from net.proxy.ingress import Table, ingress_listeners, ingress_routes
+from net.proxy.listeners import http_chain, listener
+from net.proxy.mesh import calls_of, plan_mesh
+from net.proxy.model import DesiredProxy, ProxySettings
+from net.proxy.parts import Parts
+from net.proxy.syntax import Json, extension
+from net.proxy.table import route_table
+
+CLUSTERS, LISTENERS = "clusters", "listeners"
+ADMIN_SOCKET = "sockets/admin"
+CONNECTIONS_MAX = 100_000
+LATENCY_BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 3_600_000)
+# RE2 takes linear time; the default of 100 refuses a list of a dozen addresses.
+RUNTIME = {"layers": [{"name": "fixed", "static_layer": {"re2.max_program_size.error_level": 32_768}}]}
+
+
+@dataclass(frozen=True)
+class Configuration:
+    """Without listeners, no proxy is needed."""
+
+    listeners: list[Json]
+    tables: list[Json]
+    clusters: dict[str, Json]
+    keys: dict[str, Json]
+
+
+def plan(desired: DesiredProxy, settings: ProxySettings) -> Configuration:
+    parts, table = Parts(desired, settings), route_table(desired.services)
+    listeners, tables = plan_mesh(parts)
+    if table and desired.serves_ingress:
+        listeners += ingress_listeners(parts, table)
+        tables.append(ingress_routes(parts, table))
+    if desired.tunnel_address in desired.counters and (counted := _counted(desired, table)):
+        listeners.append(listener(COUNTERS, [desired.tunnel_address], COUNTER_PORT, [http_chain(parts, COUNTERS)]))
+        tables.append(routes.route_configuration(COUNTERS, counted, vhost_header=syntax.LIMIT))
+    return Configuration(listeners, tables, parts.clusters, parts.keys)
+
+
+def _counted(desired: DesiredProxy, table: Table) -> list[Json]:
+    """For a cluster-wide limit, every proxy asks one that counts for all. That needs no daemon."""
+    entries = [*(each for listed in table.values() for each in listed), *map(calls_of, desired.services)]
+    limits = {each.name: each.route.rate_limit for each in entries if each.route.rate_limit.cluster_wide}
+    passes = {"match": routes.EVERY_PATH, **syntax.answer(200)}
+    hosts = [{"domains": [name], "routes": [passes | per_route([rate_limit(limit)])]} for name, limit in limits.items()]
+    return hosts and [*hosts, {"domains": ["*"], "routes": [passes]}]  # another host may hear of a limit first
+
+
+def bootstrap(settings: ProxySettings) -> Json:
+    parts = Parts(DesiredProxy((), lambda _: None), settings)
+    kept = [{"prefix": "vhost.all.route."}, {"prefix": "server."}, {"suffix": ".version_text"}]
+    connections = extension(
+        "resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
+        max_active_downstream_connections=CONNECTIONS_MAX,
+    ) | {"name": "envoy.resource_monitors.global_downstream_max_connections"}
+    return {
+        "node": {"id": "fairway", "cluster": "fairway"},
+        "admin": {
+            "address": {"pipe": {"path": str(settings.folder / ADMIN_SOCKET), "mode": 0o600}},
+            "ignore_global_conn_limit": True,
+        },
+        "dynamic_resources": {"cds_config": parts.source(CLUSTERS), "lds_config": parts.source(LISTENERS)},
+        "layered_runtime": RUNTIME,
+        "overload_manager": {"resource_monitors": [connections]},
+        "stats_config": {
+            "use_all_default_tags": False,
+            "stats_matcher": {"inclusion_list": {"patterns": kept}},
+            "histogram_bucket_settings": [{"match": {"prefix": "vhost."}, "buckets": LATENCY_BOUNDS_MS}],
+        },
+    }

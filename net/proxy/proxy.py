@@ -1,0 +1,88 @@
+"""Brings a configuration into effect: replaces the files that differ, in an order that fails no request. Blocking."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import time
+from collections.abc import Iterable
+
+from net.errors import NetworkError
+from net.proxy.model import ProxySettings
+from net.proxy.plan import CLUSTERS, LISTENERS, Configuration
+from net.proxy.process import OWN_LOG, Envoy, write
+from net.proxy.syntax import Json
+
+TAKEN_S_MAX = 5.0
+POLL_S = 0.005
+OFFER_AGAIN_S = 15.0  # listeners that were not taken: their port may be free by then
+_VERSIONS = "/stats?format=json&type=TextReadouts"
+
+
+class Proxy:
+    """`settings.folder` must exist before `apply`."""
+
+    def __init__(self, settings: ProxySettings) -> None:
+        self.envoy = Envoy(settings)
+        self._settings = settings
+        self._files: dict[str, Json] = {
+            path.stem: json.loads(path.read_text()) for path in settings.folder.glob("*.json")
+        }
+        self._written_s: dict[str, float] = {}
+        self._offered_s = time.monotonic()
+
+    def apply(self, wanted: Configuration) -> None:
+        """Returns when Envoy has taken it. Raises NetworkError, OSError; Envoy then keeps what it had of that part."""
+        tables = [each["name"] for each in wanted.tables]
+        for name, key in wanted.keys.items():
+            self._put(name, [key])
+        # No route may ever name a cluster that is not there.
+        before = {each["name"]: each for each in self._files.get(CLUSTERS, {}).get("resources", ())}
+        if self._put_clusters(before | wanted.clusters) and self.envoy.runs():
+            with contextlib.suppress(NetworkError):  # it is asked again below
+                self._not_taken([CLUSTERS])
+        for table in wanted.tables:
+            self._put(table["name"], [table])
+        self._put(LISTENERS, wanted.listeners)
+        self.envoy.ensure()
+        if refused := self._not_taken([CLUSTERS, LISTENERS, *tables]):
+            raise NetworkError(f"{self._explain(refused)}; see {self._settings.log_folder / OWN_LOG}")
+        self._put_clusters(wanted.clusters)
+        for name in self._files.keys() - {CLUSTERS, LISTENERS, *tables, *wanted.keys}:
+            (self._settings.folder / f"{name}.json").unlink(missing_ok=True)
+            del self._files[name]
+            self._written_s.pop(name, None)
+
+    def _explain(self, refused: list[str]) -> str:
+        if LISTENERS not in refused:
+            return f"the proxy has not accepted its configuration ({', '.join(refused)})"
+        if time.monotonic() > self._offered_s + OFFER_AGAIN_S:
+            self._offered_s = time.monotonic()
+            write(self._settings, f"{LISTENERS}.json", json.dumps(self._files[LISTENERS]))
+        return "the proxy cannot listen; another program may use port 80 or 443"
+
+    def _put_clusters(self, clusters: dict[str, Json]) -> bool:
+        return self._put(CLUSTERS, [clusters[name] for name in sorted(clusters)])
+
+    def _put(self, name: str, resources: list[Json]) -> bool:
+        """False where the file has that already."""
+        known = self._files.get(name, {})
+        if known.get("resources") == resources:
+            return False
+        text = json.dumps(resources, separators=(",", ":"))
+        version = hashlib.sha256(text.encode()).hexdigest()[:24]
+        if differs := known.get("version_info") != version:
+            write(self._settings, f"{name}.json", f'{{"version_info":"{version}","resources":{text}}}')
+            self._written_s[name] = time.monotonic()
+        self._files[name] = {"version_info": version, "resources": resources}
+        return bool(differs)
+
+    def _not_taken(self, names: Iterable[str]) -> list[str]:
+        """Waits only for what is new, so that a file that Envoy has refused does not hold up the others."""
+        while True:
+            taken = {each.get("value") for each in self.envoy.ask(_VERSIONS)["stats"]}
+            names = [name for name in names if self._files[name]["version_info"] not in taken]
+            if all(time.monotonic() > self._written_s.get(name, 0) + TAKEN_S_MAX for name in names):
+                return names
+            time.sleep(POLL_S)

@@ -1,0 +1,175 @@
+"""Envoy's routes: which requests one takes, and where they go. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from net.proxy import syntax
+from net.proxy.clusters import cluster_of
+from net.proxy.filters import HTML, filters_of
+from net.proxy.model import INGRESS, full_name
+from net.proxy.parts import Lacking, Parts
+from net.proxy.syntax import Json, answer, extension, header, header_is, seconds, some, typed
+from net.proxy.table import Entry
+from proto import http_pb2 as http
+from proto.objects_pb2 import Frontend
+from spec.http.files import PAGE_BYTES_MAX, text_in
+from spec.http.matching import AMBIGUOUS_PATH
+from spec.http.service import HASHING
+
+EVERY_PATH = {"prefix": "/"}
+NOT_READY = answer(503, "this route is not ready yet\n")
+REFUSE_AMBIGUOUS = {
+    "match": {**EVERY_PATH, "headers": [{"name": ":path", "string_match": syntax.pattern(AMBIGUOUS_PATH)}]},
+    **answer(400, "the path contains ; or an encoded slash\n"),
+}
+_NOT_SENT = "connect-failure,refused-stream,reset-before-request"
+_IDEMPOTENT = ("GET", "HEAD", "OPTIONS", "PUT", "DELETE")
+_REDIRECTS = {
+    301: "MOVED_PERMANENTLY",
+    302: "FOUND",
+    303: "SEE_OTHER",
+    307: "TEMPORARY_REDIRECT",
+    308: "PERMANENT_REDIRECT",
+}
+
+
+def route_configuration(name: str, hosts: Sequence[Json], **more: object) -> Json:
+    return typed(
+        "config.route.v3.RouteConfiguration",
+        name=name,
+        virtual_hosts=[
+            {"name": "all", **each} for each in hosts
+        ],  # one name, so that a route has one set of statistics
+        request_headers_to_remove=syntax.OWN_HEADERS,
+        response_headers_to_remove=["x-envoy-upstream-service-time"],
+        most_specific_header_mutations_wins=True,
+        max_direct_response_body_size_bytes=PAGE_BYTES_MAX,
+        **more,
+    )
+
+
+def match(route: http.Route, *also: Json) -> Json:
+    """`also`: further headers."""
+    path: Json = EVERY_PATH
+    if route.exact_path:
+        path = {"path": route.exact_path}
+    elif route.path_pattern:
+        path = syntax.pattern(route.path_pattern)
+    elif prefix := route.path.rstrip("/"):
+        path = {"path_separated_prefix": prefix}
+    headers = [*also, *(header_is(name, [value]) for name, value in sorted(route.headers.items()))]
+    if route.methods:
+        headers.append(header_is(":method", route.methods))
+    query = [header_is(name, [value]) for name, value in sorted(route.query.items())]
+    return path | some(headers=headers, query_parameters=query)
+
+
+def handling(parts: Parts, entry: Entry, caller: Frontend | None = None) -> Json:
+    """All of a route but its match. `caller` None: of the ingress."""
+    route, by = entry.route, full_name(caller) if caller is not None else INGRESS
+    try:
+        targets = [parts.sibling(entry.service, each.service) for each in route.backends] or [entry.service]
+        made = _changes("request", route.request_headers) | _changes("response", route.response_headers)
+        made |= filters_of(parts, entry, targets)
+        if route.HasField("redirect"):
+            made["redirect"] = _redirect(route)
+        elif route.respond.HasField("page"):
+            made |= answer(route.respond.status, text_in(*parts.files(route.respond.page)))
+            made["response_headers_to_add"] = [header("content-type", HTML), *made.get("response_headers_to_add", ())]
+        elif route.HasField("respond"):
+            made |= answer(route.respond.status, route.respond.text)
+        else:
+            made["route"] = _forward(parts, entry, targets, caller)
+    except Lacking:
+        made = NOT_READY
+    return {"name": entry.name, "stat_prefix": f"{full_name(entry.service)}|{entry.label}|{by}", **made}
+
+
+def _changes(side: str, changes: http.HeaderChanges) -> Json:
+    added = [
+        header(name, syntax.literal(value), action) | {"keep_empty_value": True}
+        for pairs, action in ((changes.set, "OVERWRITE_IF_EXISTS_OR_ADD"), (changes.add, "APPEND_IF_EXISTS_OR_ADD"))
+        for name, value in sorted(pairs.items())
+    ]
+    return some(**{f"{side}_headers_to_add": added, f"{side}_headers_to_remove": list(changes.remove)})
+
+
+def _new_path(route: http.Route, change: http.UrlChange) -> Json:
+    old, new = re.escape(route.path.rstrip("/")), change.prefix.rstrip("/")
+    if change.path:
+        old, new = ".*", change.path
+    elif not change.prefix:
+        return {}
+    elif not new:
+        old, new = f"{old}/?", "/"
+    elif not old:
+        old, new = "/", f"{new}/"
+    return {"regex_rewrite": {"pattern": {"regex": f"^{old}"}, "substitution": new}}
+
+
+def _redirect(route: http.Route) -> Json:
+    to = route.redirect
+    port = 0 if (to.scheme, to.port) in (("http", 80), ("https", 443)) else to.port
+    place = some(scheme_redirect=to.scheme, host_redirect=to.host, port_redirect=port)
+    return {"response_code": _REDIRECTS[to.status or 302], **place, **_new_path(route, to)}
+
+
+def _forward(parts: Parts, entry: Entry, targets: Sequence[Frontend], caller: Frontend | None) -> Json:
+    route = entry.route
+    weighted = [
+        {
+            "name": cluster_of(parts, target, each.port),
+            "weight": each.weight,
+            **_changes("request", each.request_headers),
+        }
+        for each, target in zip(route.backends, targets, strict=False)
+        if each.weight
+    ]
+    mirrors = [
+        {
+            "cluster": cluster_of(parts, parts.sibling(entry.service, each.service), each.port),
+            "runtime_fraction": {"default_value": syntax.share(each.share_millionths)},
+            "disable_shadow_host_suffix_append": True,
+        }
+        for each in route.mirrors
+    ]
+    return _new_path(route, route.rewrite) | some(
+        cluster=not weighted and cluster_of(parts, entry.service, route.port, caller),
+        weighted_clusters=some(clusters=weighted),
+        request_mirror_policies=mirrors,
+        host_rewrite_literal=route.rewrite.host,
+        timeout=seconds(route.timeout_ms),
+        idle_timeout=route.idle_timeout_ms and seconds(route.idle_timeout_ms),
+        retry_policy=_retries(route),
+        hash_policy=[_hashed(each.http.hash_by) for each in targets if each.http.balance in HASHING][:1],
+    )
+
+
+def _hashed(by: str) -> Json:
+    kind, _, name = by.partition(":")
+    if kind == "header":
+        return {"header": {"header_name": name}}
+    return {"cookie": {"name": name}} if kind == "cookie" else {"connection_properties": {"source_ip": True}}
+
+
+def _retries(route: http.Route) -> Json:
+    elsewhere = {
+        "retry_host_predicate": [extension("retry.host.previous_hosts.v3.PreviousHostsPredicate")],
+        "host_selection_retry_max_attempts": 3,
+    }
+    if not route.HasField("retries"):
+        return {"retry_on": _NOT_SENT, "num_retries": 2, **elsewhere}
+    retries = route.retries
+    return {
+        "retry_on": f"{_NOT_SENT},reset,unavailable,retriable-status-codes",
+        "num_retries": retries.attempts,
+        "retriable_status_codes": list(retries.statuses or (502, 503, 504)),
+        "retriable_request_headers": [header_is(":method", retries.methods or _IDEMPOTENT)],
+        **elsewhere,
+        **some(
+            per_try_timeout=retries.timeout_ms and seconds(retries.timeout_ms),
+            retry_back_off=retries.back_off_ms and {"base_interval": seconds(retries.back_off_ms)},
+        ),
+    }

@@ -1,0 +1,81 @@
+"""Small pieces of Envoy's configuration (API v3, as JSON) that all planners use. Pure."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Iterable
+from typing import Any
+
+Json = dict[str, Any]
+CLIENT_ADDRESS = "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"
+# Headers that the proxy sets for its own use. They replace what a client sent, and reach no task.
+SOURCE, TARGET, DEADLINE, NOW, LIMIT, LIMIT_KEY = OWN_HEADERS = tuple(
+    f"x-fairway-{name}" for name in ("source", "target", "deadline", "now", "limit", "limit-key")
+)
+EXPECTED_TIMEOUT = "x-envoy-expected-rq-timeout-ms"
+LOGGED = "fairway.logged"  # metadata of requests for the access log
+
+
+def some(**fields: Any) -> Json:
+    """Those that are set."""
+    return {name: value for name, value in fields.items() if value}
+
+
+def typed(kind: str, /, **fields: Any) -> Json:
+    return {"@type": f"type.googleapis.com/envoy.{kind}", **fields}
+
+
+def extension(kind: str, /, **fields: Any) -> Json:
+    """Envoy finds it by its type; the name is that of its package."""
+    return {"name": f"envoy.{kind.partition('.v3.')[0]}", "typed_config": typed(f"extensions.{kind}", **fields)}
+
+
+def http_filter(kind: str, /, **fields: Any) -> Json:
+    return extension(f"filters.http.{kind}", **fields)
+
+
+def seconds(milliseconds: int) -> str:
+    return f"{milliseconds / 1000:.3f}s"
+
+
+def share(millionths: int) -> Json:
+    """0: all."""
+    return {"numerator": millionths or 1_000_000, "denominator": "MILLION"}
+
+
+def socket_address(address: str, port: int, protocol: str = "TCP") -> Json:
+    return {"socket_address": {"address": address, "port_value": port, "protocol": protocol}}
+
+
+def cidr(text: str) -> Json:
+    network = ipaddress.ip_network(text)
+    return {"address_prefix": str(network.network_address), "prefix_len": network.prefixlen}
+
+
+def literal(text: str) -> str:
+    """Where Envoy would read %NAME% as a variable."""
+    return text.replace("%", "%%")
+
+
+def pattern(regex: str) -> Json:
+    return {"safe_regex": {"regex": regex}}
+
+
+def header_is(name: str, values: Iterable[str]) -> Json:
+    first, *others = values
+    match = pattern("|".join(map(re.escape, [first, *others]))) if others else {"exact": first}
+    return {"name": name, "string_match": match}
+
+
+def header(name: str, value: str, action: str = "OVERWRITE_IF_EXISTS_OR_ADD") -> Json:
+    return {"header": {"key": name, "value": value}, "append_action": action}
+
+
+def replaced(headers: dict[str, str]) -> list[Json]:
+    """Mutations that give headers these values; an empty one removes the header."""
+    return [step for name, value in headers.items() for step in ({"remove": name}, {"append": header(name, value)})]
+
+
+def answer(status: int, text: str = "") -> Json:
+    return {"direct_response": some(status=status, body=text and {"inline_string": text})}

@@ -1,0 +1,46 @@
+"""The cluster's routes by host name, in the order in which they are tried. Pure.
+
+The order is that of the Gateway API: exact paths, patterns, the longest prefix; then methods, most headers, most query
+parameters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from net.proxy.model import full_name
+from proto.http_pb2 import Route, RouteTls
+from proto.objects_pb2 import Frontend
+from spec.http.service import hosts_of, route_name
+
+
+@dataclass(frozen=True)
+class Entry:
+    service: Frontend
+    route: Route
+    label: str  # within the service
+
+    @property
+    def name(self) -> str:
+        return f"{full_name(self.service)}/{self.label}"
+
+
+def route_table(services: Iterable[Frontend]) -> dict[str, list[Entry]]:
+    table: dict[str, list[Entry]] = {}
+    for service in sorted((each for each in services if each.http.routes), key=full_name):
+        for index, route in enumerate(service.http.routes):
+            for host in hosts_of(route):
+                table.setdefault(host, []).append(Entry(service, route, route_name(route, index)))
+    return {host: sorted(table[host], key=_precedence) for host in sorted(table)}
+
+
+def _precedence(entry: Entry) -> tuple[int, ...]:
+    route = entry.route
+    path = (not route.exact_path, not route.path_pattern, -len(route.path.rstrip("/")))
+    return (*path, not route.methods, -len(route.headers), -len(route.query))
+
+
+def tls_of(entries: Sequence[Entry]) -> RouteTls | None:
+    """Of a host name."""
+    return next((each.route.tls for each in entries if each.route.HasField("tls")), None)

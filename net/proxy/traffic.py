@@ -1,0 +1,66 @@
+"""What the proxy has handled: counts of each route, and the access log. Blocking."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from net.proxy.process import ACCESS_LOG, OWN_LOG, Envoy
+
+LOG_BYTES_MAX = 32 << 20  # of a file; one older file is kept
+SEARCHED_BYTES_MAX = 2 << 20  # at the end of the access log
+_PREFIX = "vhost.all.route."
+_STATS = "/stats?format=json&usedonly&histogram_buckets=cumulative&filter=upstream_rq_(.xx|time)$"
+Flow = tuple[str, ...]  # service, route, caller
+
+
+@dataclass
+class Counts:
+    """Since the proxy started."""
+
+    by_class: dict[str, int] = field(default_factory=dict)  # "2xx"
+    within_ms: dict[int, int] = field(default_factory=dict)
+
+
+def read_counts(envoy: Envoy) -> dict[Flow, Counts]:
+    """Raises NetworkError."""
+    found: dict[Flow, Counts] = {}
+    for entry in envoy.ask(_STATS)["stats"]:
+        for each in entry.get("histograms", [entry]):
+            flow, _, what = each["name"].removeprefix(_PREFIX).rpartition(".upstream_rq_")
+            counts = found.setdefault(tuple(flow.split("|")), Counts())
+            if "buckets" in each:
+                counts.within_ms = {int(one["upper_bound"]): int(one["cumulative"]) for one in each["buckets"]}
+            else:
+                counts.by_class[what] = each["value"]
+    return found
+
+
+def is_below(name: str, prefix: str) -> bool:
+    return not prefix or f"{name}/".startswith(f"{prefix}/")
+
+
+def last_lines(folder: Path, prefix: str, count: int) -> list[str]:
+    """Of the routes whose names begin so."""
+    found: list[str] = []
+    with contextlib.suppress(FileNotFoundError), (folder / ACCESS_LOG).open("rb") as file:
+        file.seek(max(0, os.fstat(file.fileno()).st_size - SEARCHED_BYTES_MAX))
+        for line in reversed(file.read(SEARCHED_BYTES_MAX).decode(errors="replace").split("\n")):
+            with contextlib.suppress(ValueError, KeyError, TypeError):  # the first and the last may be cut
+                if len(found) < count and is_below(json.loads(line)["route"], prefix):
+                    found.append(line)
+    return found[::-1]
+
+
+def rotate_logs(folder: Path) -> None:
+    """By copying: the proxy has no right to make a file there."""
+    for path in (folder / ACCESS_LOG, folder / OWN_LOG):
+        if path.exists() and path.stat().st_size > LOG_BYTES_MAX:
+            try:
+                shutil.copy(path, f"{path}.1")
+            finally:
+                os.truncate(path, 0)
