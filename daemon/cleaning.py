@@ -12,8 +12,9 @@ from pathlib import Path
 import trio
 
 from daemon.config import Config
+from daemon.ingress.proxy_agent import remove_proxy
 from daemon.only_daemon import only_daemon
-from daemon.settings import runtime_settings
+from daemon.settings import proxy_settings, runtime_settings
 from daemon.systemd import DescriptorStore
 from net.network import Network
 from runtime.errors import RuntimeFailure
@@ -39,6 +40,7 @@ async def clean(config: Config) -> None:
             else:
                 await _end_containers(runtime)
             nursery.cancel_scope.cancel()
+        await trio.to_thread.run_sync(remove_proxy, proxy_settings(config))
         network = Network(config.host.state_folder, config.host.run_folder, config.network.interface_prefix)
         await network.remove()
         await trio.to_thread.run_sync(partial(_unmount, config.host.run_folder))

@@ -42,6 +42,7 @@ from daemon.clock import now_unix_ms
 from daemon.config import Config
 from daemon.context import VoterContext
 from daemon.doctor.host_doctor import HostDoctor
+from daemon.doctor.http_metrics import http_metrics
 from daemon.doctor.subject import Subject
 from daemon.garbage.collector import Collector
 from daemon.host.description import own_permissions
@@ -52,6 +53,9 @@ from daemon.identity.own_address import present_address
 from daemon.identity.own_renewal import has_expired, renew_from_disk, sign_own
 from daemon.identity.renewal import Renewal
 from daemon.identity.tls import NodeTls
+from daemon.ingress.given_secrets import secret_sources
+from daemon.ingress.leading import IngressKeeper
+from daemon.ingress.proxy_agent import ProxyAgent
 from daemon.joining.join_client import known_node, renew_by_join_port
 from daemon.joining.join_registration import Registration
 from daemon.joining.join_server import JoinServer, LeaderPlace
@@ -63,7 +67,7 @@ from daemon.pulling.blob_sending import BlobSending
 from daemon.pulling.pulls import ImagePulls
 from daemon.pulling.wanted_pulls import WantedPulls
 from daemon.rpc.peers import Peers
-from daemon.settings import raft_settings, runtime_settings
+from daemon.settings import proxy_settings, raft_settings, runtime_settings
 from daemon.systemd import DescriptorStore
 from daemon.upgrade.fetching import PackageFetcher
 from daemon.webhooks import WebhookSender
@@ -107,6 +111,7 @@ class Parts:
     file_archives: FileArchives
     doctor: HostDoctor
     garbage: Collector
+    proxy: ProxyAgent
 
 
 class ClusterHost:
@@ -158,8 +163,10 @@ class ClusterHost:
                 parts.agent.withdrawals_changed,
                 parts.host_services.attachments,
                 HostGuard(view, own_permissions(config)),
+                parts.proxy.routes_ready,
             )
             nursery.start_soon(parts.agent.run, host)
+            nursery.start_soon(parts.proxy.run)
             if parts.host_services.debugging is not None:
                 nursery.start_soon(parts.host_services.debugging.run)
             if parts.host_services.maintenance is not None:
@@ -189,6 +196,7 @@ class ClusterHost:
             await parts.agent.removed_from_cluster.wait()
             logger.warning("this host was removed from the cluster; stopping its tasks")
             await parts.agent.stop_all()
+            await parts.proxy.remove()
             await network.remove()
             nursery.cancel_scope.cancel()
         return True
@@ -212,7 +220,7 @@ class ClusterHost:
                 await member.propose(first, FIRST_LEADERSHIP_S_MAX)
         leadership = Leadership(member, identity.node_id, config.timing, config.garbage.image_keep_days)
         context = VoterContext(config, identity, member, leadership, peers, partial(self._leader_of, member))
-        leadership.maintenance = Maintainer(context).loops()
+        leadership.further_loops = [*Maintainer(context).loops(), *IngressKeeper(context).loops()]
         nursery.start_soon(leadership.run)
         if first is not None:  # hosts that join at once find a leader in office
             with trio.fail_after(FIRST_LEADERSHIP_S_MAX):
@@ -339,6 +347,10 @@ class ClusterHost:
         garbage = Collector(config, subject, volumes, images, reports, agent, doctor.metrics, now_unix_ms)
         packages = PackageFetcher(images, runtime.images, config.host.state_folder)
         doctor.may_go = garbage.may_go
+        sources = partial(secret_sources, voter, peers, leader, lambda: self._candidates(view))
+        proxy = ProxyAgent(proxy_settings(config), identity.node_id, view, reports, sources)
+        agent.followers.append(proxy.changed)
+        doctor.metrics.collect(lambda: http_metrics(proxy.traffic.counts))
         return Parts(
             config=config,
             identity=identity,
@@ -366,12 +378,14 @@ class ClusterHost:
                 volume_imports=VolumeImports(volumes, view),
                 volumes=volumes,
                 maintenance=HostMaintenance(config, subject, reports, packages),
+                traffic=proxy.traffic,
             ),
             backups=backups,
             file_archives=archives,
             renewal=renewal,
             doctor=doctor,
             garbage=garbage,
+            proxy=proxy,
         )
 
     def _file_agent(self, peers: Peers, view: HostView, voter: VoterContext | None) -> FileAgent:

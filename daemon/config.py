@@ -97,6 +97,25 @@ class NetworkConfig:
 
 
 @dataclass(frozen=True)
+class ProxyConfig:
+    listen_address: str = _setting("::", check.address, "address for [ingress](ingress.md) on ports 80 and 443")
+    proxy_protocol: bool = _setting(
+        False, check.either, "require the PROXY protocol (1 or 2) on these ports; turns HTTP/3 off"
+    )
+    trusted_hops: int = _setting(
+        0, check.between(0, 10), "HTTP proxies in front whose `X-Forwarded-For` and `X-Forwarded-Proto` count"
+    )
+    header_bytes_max: int = _setting(60 << 10, check.between(4 << 10, 1 << 20), "size of all headers of a request")
+    threads: int = _setting(0, check.between(0, 256), "worker threads; 0: one for each core, at most 8")
+    user_id: int = _setting(
+        1_900_019_711, check.between(1, 2_147_483_647), "UID and GID of the proxy. Nothing else may use them"
+    )
+    program: str = _setting(
+        "", check.absolute_path_or_empty, "another build of Envoy, 1.40 or later; empty: Fairway's own"
+    )
+
+
+@dataclass(frozen=True)
 class StorageConfig:
     volumes_folder: Path = _setting(
         Path("/var/lib/fairway/volumes"),
@@ -225,6 +244,7 @@ class Config:
     join: JoinConfig = JoinConfig()
     containerd: ContainerdConfig = ContainerdConfig()
     network: NetworkConfig = NetworkConfig()
+    proxy: ProxyConfig = ProxyConfig()
     storage: StorageConfig = StorageConfig()
     images: ImagesConfig = ImagesConfig()
     logs: LogsConfig = LogsConfig()

@@ -27,6 +27,7 @@ from daemon.api.control.permissions import ControlPermissions
 from daemon.api.control.policies import ControlPolicies
 from daemon.api.control.project_files import ControlShipped
 from daemon.api.control.registries import ControlRegistries
+from daemon.api.control.routes import ControlRoutes
 from daemon.api.control.secrets import ControlFiles
 from daemon.api.control.standalone import ControlStandalone
 from daemon.api.control.task_access import ControlHands
@@ -289,6 +290,7 @@ class Fairwayd:
             ControlRaft(parts.voter),
             ControlEncryption(parts.voter),
             ControlPolicies(parts.voter, parts.doctor),
+            ControlRoutes(parts.voter),
             ControlFiles(parts.voter),
             ControlShipped(parts.voter),
             ControlBudgets(parts.voter),

@@ -6,6 +6,8 @@ from pathlib import Path
 
 from daemon.config import Config
 from daemon.identity.identity import Identity
+from net import ipv6_support
+from net.proxy.model import ProxySettings
 from raft.settings import RaftSettings
 from runtime.model import RuntimeSettings
 
@@ -42,4 +44,21 @@ def runtime_settings(config: Config) -> RuntimeSettings:
         log_files_max=config.logs.files_max,
         allowed_devices=tuple(map(Path, config.resources.allowed_devices)),
         cdi_folders=tuple(map(Path, config.resources.cdi_folders)),
+    )
+
+
+def proxy_settings(config: Config) -> ProxySettings:
+    """Its folder is beside the daemon's, which only root may enter."""
+    proxy = config.proxy
+    every = ("0.0.0.0", "::") if ipv6_support.is_there() else ("0.0.0.0",)  # noqa: S104 - as the settings say
+    return ProxySettings(
+        folder=Path(f"{config.host.run_folder}-proxy"),
+        log_folder=config.logs.folder.parent / "proxy",
+        user_id=proxy.user_id,
+        program=proxy.program,
+        threads=proxy.threads,
+        addresses=every if proxy.listen_address == "::" else (proxy.listen_address,),
+        proxy_protocol=proxy.proxy_protocol,
+        trusted_hops=proxy.trusted_hops,
+        header_bytes_max=proxy.header_bytes_max,
     )

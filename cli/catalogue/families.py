@@ -13,6 +13,7 @@ from cli.catalogue.migration import MIGRATION
 from cli.catalogue.objects import OBJECT_FAMILIES, OBJECTS
 from cli.catalogue.permissions import PERMISSIONS
 from cli.catalogue.policies import POLICY
+from cli.catalogue.routes import ROUTES
 from cli.catalogue.secrets import FILES
 from cli.catalogue.services import SERVICES
 from cli.catalogue.state import STATE
@@ -35,6 +36,7 @@ FAMILIES = {
     "net": "manage network policies and encryption, and trace connections",
     "net encryption": "manage the encryption of traffic between hosts",
     "net policy": "manage network policies",
+    "route": "inspect HTTP routes",
     "node": "manage nodes",
     "maintenance": "patch and reboot hosts without downtime",
     "maintenance schedule": "manage maintenance windows",
@@ -63,6 +65,7 @@ COMMANDS: tuple[Command, ...] = (
     *MIGRATION,
     *DOCTOR,
     *POLICY,
+    *ROUTES,
     *BUDGETS,
     *PERMISSIONS,
     *OBJECTS,

@@ -151,6 +151,7 @@ HANDS: tuple[Command, ...] = (
         (
             option("targets", metavar="APP|SERVICE|TASK", nargs="*"),
             flag("--no-stream", help="print the first result and exit"),
+            flag("--http", help="print rate, errors and latency of HTTP requests in the last minute instead"),
             OUTPUT,
         ),
     ),

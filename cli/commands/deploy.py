@@ -24,6 +24,7 @@ from cli.shipping.sending import ship
 from proto import control_pb2
 
 FILES_LEVEL = 2  # raft/features.py
+HTTP_LEVEL = 3
 _MARKS = {
     control_pb2.ServiceChange.CREATE: ("+", "green"),
     control_pb2.ServiceChange.UPDATE: ("~", "yellow"),
@@ -108,6 +109,8 @@ def _require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec)
     """A leader of an older build would pass over secrets and configs, and start tasks without them."""
     if any(spec.container.files for spec in app.services.values()):
         require_level(cluster, asked, FILES_LEVEL, "secrets and configs")
+    if any(spec.HasField("http") for spec in app.services.values()):
+        require_level(cluster, asked, HTTP_LEVEL, "routes and the mesh")
 
 
 def _request(options: argparse.Namespace) -> tuple[Project, control_pb2.DeployAppRequest]:

@@ -14,8 +14,10 @@ from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from proto import control_pb2
 from spec.forms import Sealed, form_of
+from spec.kinds import Amount, Choice
 from spec.problems import At, Findings
 from spec.stored import WORDS, Stored
+from spec.table import Field
 
 STDIN_BYTES_MAX = 64 << 10
 
@@ -45,17 +47,24 @@ def ls(options: argparse.Namespace) -> int:
     found = sorted(getattr(fetch(connect(options), row.word, ""), row.plural), key=lambda each: str(each.meta.name))
     kind: Any = control_pb2.InspectReply.DESCRIPTOR.fields_by_name[row.plural].message_type
     shown = [each.name for each in kind.fields if each.name != "meta" and each.type != FieldDescriptor.TYPE_BYTES]
+    shown = [name for name in shown if not name.endswith(("_pem", "_id"))]
+    worded = {each.target: each for each in form_of(row.form).fields if isinstance(each.kind, Amount | Choice)}
     return output.print_list(
         options,
         found,
         lambda each: str(each.meta.name),
-        [row.word.upper(), *(name.replace("_", " ").upper() for name in shown)],
-        lambda each: [each.meta.name, *(_cell(each, name) for name in shown)],
+        [
+            row.word.upper(),
+            *((worded[name].key if name in worded else name.replace("_", " ")).upper() for name in shown),
+        ],
+        lambda each: [each.meta.name, *(_cell(each, name, worded.get(name)) for name in shown)],
     )
 
 
-def _cell(stored: Any, name: str) -> str:
+def _cell(stored: Any, name: str, field: Field | None) -> str:
     value = getattr(stored, name)
+    if field is not None:
+        return field.kind.words(value) if value or isinstance(field.kind, Choice) else "-"
     if isinstance(value, bool):
         return "yes" if value else "no"
     return (str(value) if isinstance(value, str | int) else ", ".join(map(str, value))) or "-"

@@ -65,6 +65,7 @@ class Agent:
     ) -> None:
         self.removed_from_cluster = trio.Event()
         self.view = view
+        self.followers: list[Callable[[], None]] = []  # called at each change of the view
         self._runtime = runtime
         self._network = network
         self._images = images
@@ -216,6 +217,8 @@ class Agent:
 
     def _view_changed(self, kinds: Collection[str]) -> None:
         self._network.changed()  # also where nothing of it changed: it stands at the new revision then
+        for follower in self.followers:
+            follower()
         if "image" in kinds:
             self._images.changed()
         if "volume" in kinds or "log" in kinds:

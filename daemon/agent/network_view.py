@@ -8,6 +8,7 @@ from operator import is_
 from typing import Any
 
 from daemon.agent.encryption import encryption_of
+from daemon.agent.http_services import HttpServices
 from daemon.host.network_values import frontend_value, network_value
 from daemon.host.policies import policy_value
 from daemon.host.view import HostView
@@ -30,6 +31,7 @@ class NetworkView:
         self._made: dict[str, dict[str, tuple[HostItem, Any]]] = {}  # kind -> key -> what was made of what
         self._tuples: dict[str, tuple[Any, ...]] = {}
         self._versions: dict[str, int] = {}
+        self._http = HttpServices()
 
     def desired(self, view: HostView) -> model.DesiredNetwork | None:
         """None while the cluster or this host's own node is not known."""
@@ -38,6 +40,7 @@ class NetworkView:
         local = next((host for host in hosts if host.node_id == self._node_id), None)
         if not clusters or local is None:
             return None
+        self._http.follow(view)
         return model.DesiredNetwork(
             config=clusters[0],
             local=local,
@@ -47,6 +50,7 @@ class NetworkView:
             networks=self._all(view, "network", lambda item: network_value(item.network)),
             tasks=self._all(view, "task", lambda item: _local_task(item.task)),
             policies=self._all(view, "policy", lambda item: policy_value(item.policy)),
+            mesh=self._http.mesh(view),
         )
 
     def _all(self, view: HostView, kind: str, make: Callable[[HostItem], Any]) -> tuple[Any, ...]:

@@ -15,6 +15,8 @@ class Reports:
 
     def __init__(self) -> None:
         self.network_revision = 0
+        self.proxy_revision: int | None = None  # None: there is no proxy
+        self._kernel_revision = 0
         self._tasks: dict[str, TaskReport] = {}
         self._unsent: set[str] = set()
         self._images: list[str] = []
@@ -113,6 +115,13 @@ class Reports:
 
     def network(self, revision: int) -> None:
         """Notes at which revision balancers and DNS stand."""
+        self._kernel_revision = revision
+        self.proxy(self.proxy_revision)
+
+    def proxy(self, revision: int | None) -> None:
+        """The same of the proxy. The leader hears of the one that is behind."""
+        self.proxy_revision = revision
+        revision = self._kernel_revision if revision is None else min(revision, self._kernel_revision)
         if revision != self.network_revision:
             self.network_revision = revision
             self._news.set()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
 import trio
@@ -76,6 +76,7 @@ class ContainerHost:
         changed: Callable[[], trio.Event],
         attachments: Attachments,
         guard: HostGuard,
+        routes_ready: Callable[[objects.Task, Callable[[str], None]], Awaitable[None]],
     ) -> None:
         self._runtime = runtime
         self._network = network
@@ -87,6 +88,7 @@ class ContainerHost:
         self._folders = folders
         self._attachments = attachments
         self._guard = guard
+        self._routes_ready = routes_ready
         self._hooks = TaskHooks(runtime, folders.notes)
         self._init_tasks = InitTasks(runtime, images, view)
         self._keep_data: set[str] = set()  # ids of tasks with anonymous volumes
@@ -112,6 +114,7 @@ class ContainerHost:
     async def _try_start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
         await self._images.ensure(task.image_digest, task.spec.container.image, progress)
         await wait_for_owner(task, self._view, self._runtime, progress)
+        await self._routes_ready(task, progress)
         request = await self._request(task, await self._shipped.prepare(task, progress))
         if task.spec.container.init_tasks:
             with self._runtime.log_held(task.meta.id):
@@ -279,7 +282,7 @@ class ContainerHost:
     async def _wait_listening(self, task: objects.Task, pid: int, report: Callable[[Readiness], None]) -> None:
         """Until every TCP port that the service declares answers on the task's own address: no request finds it
         closed."""
-        wanted = {port.target for port in task.spec.ports if port.protocol == "tcp"}
+        wanted = {port.target for port in task.spec.ports if port.protocol == "tcp"} | {task.spec.http.port} - {0}
         if not wanted or task.spec.container.network_shared:  # those who share it may start once it is ready
             return
         poll_s = LISTEN_POLL_S_MIN

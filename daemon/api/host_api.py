@@ -18,6 +18,7 @@ from daemon.api.debugging import serve_debug
 from daemon.api.executing import serve_exec
 from daemon.api.host_task_access import HostHands, StopTask
 from daemon.api.task_file_contents import read_contents
+from daemon.clock import now_unix_ms
 from daemon.context import VoterContext
 from daemon.doctor.host_doctor import HostDoctor
 from daemon.doctor.raft_status import own_part
@@ -25,6 +26,8 @@ from daemon.errors import Kind, Refused
 from daemon.garbage.collector import Collector
 from daemon.host.view import HostView
 from daemon.identity.renewal_plan import sign_renewal
+from daemon.ingress.given_secrets import give_secrets
+from daemon.ingress.traffic import Traffic
 from daemon.maintenance.on_host import HostMaintenance
 from daemon.orchestration.state.tasks import ended
 from daemon.pulling.blob_sending import BlobSending
@@ -34,6 +37,7 @@ from daemon.runtime_failures import refused
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from proto import host_pb2 as host
+from proto import http_pb2 as http
 from proto import leaving_pb2 as leaving
 from proto import maintenance_pb2 as maintenance
 from proto import shipped_pb2 as shipped
@@ -71,6 +75,7 @@ class HostServices:
     volume_imports: VolumeImports | None = None
     volumes: LocalVolumes | None = None
     maintenance: HostMaintenance | None = None
+    traffic: Traffic | None = None
 
 
 class HostApi(HostHands):
@@ -230,6 +235,16 @@ class HostApi(HostHands):
         voter = self._voter()
         identity = voter.identity
         return read_contents(voter.store, identity.cluster_id, identity.cluster_key, node_id, request.task_id)
+
+    async def read_proxy_secrets(
+        self, request: http.ReadProxySecretsRequest, caller: Caller
+    ) -> http.ReadProxySecretsReply:
+        voter = self._voter()
+        return give_secrets(voter.store, voter.identity, require_node(caller), request, now_unix_ms())
+
+    async def read_traffic(self, request: http.ReadTrafficRequest, caller: Caller) -> http.ReadTrafficReply:
+        assert self._services.traffic is not None
+        return await self._services.traffic.read(request)
 
     async def run_program(self, request: maintenance.RunProgramRequest, caller: Caller) -> maintenance.ProgramStatus:
         leader = self._services.leader()

@@ -18,6 +18,7 @@ from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.files import content_problem, file_name_problem
+from spec.http.files import all_files
 
 DEPLOY_BYTES_MAX = 1 << 20  # of new content in one deploy: one transaction takes it
 FILES_MAX = 5_000  # versions in the cluster
@@ -49,9 +50,9 @@ class AppFiles:
     def settle(self, spec: objects.ServiceSpec) -> None:
         """Sets the versions in a spec, in place. Raises Refused: NOT_FOUND for what is not in the cluster, CONFLICT
         for a name that is somebody else's."""
-        if spec.container.files:
+        if all_files(spec):
             self.builder.needs(WORKLOADS_LEVEL)
-        for mount in spec.container.files:
+        for mount in all_files(spec):
             version = self._version(mount)
             mount.file_id, mount.version = version.meta.id, version.version
 
@@ -161,17 +162,19 @@ def _move_services(
         after.CopyFrom(service)
         for mount in _mounts(after.spec, file):
             mount.file_id, mount.version = file.meta.id, file.version
-        if is_job(after.spec):
+        new_tasks = after.spec.container != service.spec.container  # else only its routes use it
+        if new_tasks and is_job(after.spec):
             after.generation += 1
-        else:
+        elif new_tasks:
             start_rollout(service, after, [reason], now_unix_ms, together=len(users))
         builder.update(after)
-        moved.append(f"{service.app}/{service.meta.name}")
+        if new_tasks:
+            moved.append(f"{service.app}/{service.meta.name}")
     return sorted(moved)
 
 
 def _mounts(spec: objects.ServiceSpec, file: objects.TaskFile) -> list[objects.FileMount]:
-    return [mount for mount in spec.container.files if (mount.kind, mount.name) == (file.kind, file.meta.name)]
+    return [mount for mount in all_files(spec) if (mount.kind, mount.name) == (file.kind, file.meta.name)]
 
 
 def plan_remove_file(
@@ -223,7 +226,7 @@ def users_of(store: Store, file: objects.TaskFile) -> list[str]:
     return sorted(
         f"{service.app}/{service.meta.name}"
         for service in store.table(objects.Service)
-        if any(mount.file_id == file.meta.id for mount in service.spec.container.files)
+        if any(mount.file_id == file.meta.id for mount in all_files(service.spec))
     )
 
 

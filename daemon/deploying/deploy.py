@@ -41,12 +41,14 @@ from daemon.orchestration.state.images import find_image
 from daemon.orchestration.state.leases import LeasePool
 from daemon.orchestration.state.ports import PortLeases, settle_vip
 from daemon.orchestration.state.quota import check_volumes
+from daemon.orchestration.state.routes import check_routes
 from daemon.orchestration.state.services import external_ids, follows_hosts, is_job, slots_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import COMPOSE_LEVEL, WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from spec.http.files import all_files
 from spec.kinds import Pairs
 from spec.problems import At, Findings
 from spec.volume_options import settle_volume_options
@@ -83,6 +85,7 @@ def plan_deploy(
     app = settled_app(store, app, app.tenant or DEFAULT_TENANT)
     check_floating(store, app, app.tenant or DEFAULT_TENANT)
     check_fixed_addresses(store, app)
+    check_routes(store, app.tenant or DEFAULT_TENANT, app.name, app.services)
     app = settle_confinement(store, app)
     check_permissions(store, app)
     _check_ipv6(store, app)
@@ -156,7 +159,7 @@ class _Deploy:
 
     def _settle_files(self) -> None:
         """The specs name secrets and configs; from here on their versions too, in a copy of the app."""
-        if any(spec.container.files for spec in self.app.services.values()):
+        if any(all_files(spec) for spec in self.app.services.values()):
             asked, self.app = self.app, control.AppSpec()
             self.app.CopyFrom(asked)
             settled = AppFiles(self.store, self.tenant, self.app.name, self.files, self.builder, self.new_id)

@@ -12,6 +12,8 @@ def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> lis
     if before == after:
         return []
     reasons = SERVICE.changes(before, after)
+    if before.http.port != after.http.port:
+        reasons.append(f"serves HTTP on port {after.http.port}" if after.http.port else "serves no HTTP")
     for what in ("networks", "volumes"):
         was, now = (getattr(spec, f"external_{what}") for spec in (before, after))
         moved = sorted(name for name in was.keys() | now.keys() if was.get(name) != now.get(name))

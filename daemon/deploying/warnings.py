@@ -75,6 +75,8 @@ def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
             f"what it keeps in {names_text(unnamed, 'volumes')} outlives restarts and updates, and is left behind when "
             "its task moves to another host: give the volume a name to keep it"
         )
+    if spec.policy.HasField("ingress") and any(not route.allow_from for route in spec.http.routes):
+        yield "its network policy does not apply to its routes; limit their clients with allow_from"
     yield from permission_warnings(spec)
     yield from _of_budget(spec)
     yield from _of_dependencies(app, spec)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from statistics import median
 
 from daemon.doctor.finding_words import error, note, several, warning
-from daemon.host.conditions import BARRING, CPU, REBOOT_NEEDED, SECURITY_UPDATES
+from daemon.host.conditions import BARRING, CPU, FAILING_ROUTES, PROXY, REBOOT_NEEDED, SECURITY_UPDATES
 from daemon.host.disk_space import CONDITION as DISK_USE
 from daemon.leader.conditions_plan import PATH_KINDS
 from daemon.orchestration.state.misfits import misplaced
@@ -17,6 +17,7 @@ from daemon.orchestration.state.tasks import alive
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
 from proto.doctor_pb2 import ExamineReply, Finding
+from proto.http_pb2 import Certificate
 from proto.webhooks_pb2 import Webhook
 from spec.pages import Page
 from spec.words import names_text
@@ -37,6 +38,7 @@ CHECKS = (
     "encryption",
     "conditions",
     "webhooks",
+    "route certificates",
 )
 
 
@@ -63,6 +65,7 @@ class ClusterFacts:
     floating_held: Collection[str] = ()  # floating addresses that a host holds
     spreads_again: bool = False  # a host came back too late for its tasks
     webhooks: Sequence[Webhook] = ()
+    certificates: Sequence[Certificate] = ()
 
 
 def cluster_findings(facts: ClusterFacts) -> list[Finding]:
@@ -78,6 +81,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *_published(facts),
         *_encryption(facts),
         *_webhooks(facts),
+        *_certificates(facts),
     ]
     for finding in found:
         finding.where = finding.where or CLUSTER
@@ -95,6 +99,22 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
 def in_order(findings: Iterable[Finding]) -> list[Finding]:
     """The worst first, then by place."""
     return sorted(findings, key=lambda each: (-each.level, each.where, each.check, each.message))
+
+
+def _certificates(facts: ClusterFacts) -> list[Finding]:
+    found = []
+    for each in (each for each in facts.certificates if each.problem):
+        hours = (each.not_after_unix_ms - facts.now_unix_ms) // 3_600_000
+        state = (
+            f"has a certificate for {hours} more hours, and gets no new one"
+            if hours >= 0
+            else "has no valid certificate"
+        )
+        make = warning if hours >= 24 else error
+        found.append(
+            make("route certificates", f"{each.meta.name} {state}: {each.problem}", f"see {Page.CERTIFICATES}")
+        )
+    return found
 
 
 def _webhooks(facts: ClusterFacts) -> list[Finding]:
@@ -358,6 +378,8 @@ def _encryption(facts: ClusterFacts) -> list[Finding]:
 _PAGES = {
     "device specification": Page.DEVICES,
     CPU: Page.OPERATIONS,
+    PROXY: Page.INGRESS,
+    FAILING_ROUTES: Page.INGRESS,
     REBOOT_NEEDED: Page.MAINTENANCE,
     SECURITY_UPDATES: Page.MAINTENANCE,
     DISK_USE: Page.OPERATIONS,

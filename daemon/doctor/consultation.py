@@ -20,6 +20,7 @@ from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from proto import objects_pb2 as objects
 from proto.grpc_trio import call
+from proto.http_pb2 import Certificate
 from proto.webhooks_pb2 import Webhook
 
 HOST_S_MAX = 5.0
@@ -66,6 +67,7 @@ class Consultation:
             },
             any(cluster.rebalancing.after_return for cluster in store.table(objects.Cluster)),
             list(store.table(Webhook)),
+            list(store.table(Certificate)),
         )
         return doctor.DoctorReply(
             findings=cluster_findings(facts),

@@ -14,6 +14,7 @@ from proto.objects_pb2 import Node, NodeCondition
 
 MEMORY, CPU, DISK, PIDS = "memory pressure", "CPU pressure", "disk pressure", "PID pressure"
 READ_ONLY, FAILING, CONTAINERD, CLOCK = "read-only file system", "file system", "containerd", "clock skew"
+PROXY, FAILING_ROUTES = "proxy", "failing routes"
 REBOOT_NEEDED, SECURITY_UPDATES = "reboot needed", "security updates"  # daemon/maintenance/updates.py
 
 # What keeps new tasks away: what such a host has, and what would end it.

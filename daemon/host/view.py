@@ -14,7 +14,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 
 from proto.host_pb2 import HostItem, HostState
-from proto.objects_pb2 import Cluster, Image, Node, Task, TaskStatus, Volume
+from proto.objects_pb2 import Cluster, Frontend, Image, Node, Task, TaskStatus, Volume
 
 logger = logging.getLogger(__name__)
 
@@ -109,6 +109,10 @@ class HostView:
     def node(self, node_id: str) -> Node | None:
         item = self._get(f"node/{node_id}")
         return None if item is None else item.node
+
+    def frontend(self, service_id: str) -> Frontend | None:
+        item = self._get(f"frontend/{service_id}")
+        return None if item is None else item.frontend
 
     @property
     def tasks(self) -> list[Task]:

@@ -96,7 +96,7 @@ class CertificateAuthority:
             x509.UniformResourceIdentifier(f"fairway://{cluster_id}/node/{node_id}"),
         )
         usages = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
-        return self._sign_leaf(node_id, key, names, usages, now_unix_ms, NODE_LIFETIME_DAYS)
+        return self.sign_leaf(node_id, key, names, usages, now_unix_ms, NODE_LIFETIME_DAYS)
 
     def sign_operator(self, key: PublicKey, cluster_id: str, name: str, now_unix_ms: int) -> bytes:
         """PEM of a certificate for a person or program that uses the API; client only, one year.
@@ -107,7 +107,7 @@ class CertificateAuthority:
             raise ValueError(f"{name!r} cannot be an operator's name: use a-z, 0-9, '.', '_' and '-', at most 63")
         names = (x509.UniformResourceIdentifier(f"fairway://{cluster_id}/operator/{name}"),)
         usages = (ExtendedKeyUsageOID.CLIENT_AUTH,)
-        return self._sign_leaf(name, key, names, usages, now_unix_ms, OPERATOR_LIFETIME_DAYS)
+        return self.sign_leaf(name, key, names, usages, now_unix_ms, OPERATOR_LIFETIME_DAYS)
 
     def certificate_pem(self) -> bytes:
         return certificate_pem(self.certificate)
@@ -115,7 +115,7 @@ class CertificateAuthority:
     def key_pem(self) -> bytes:
         return private_key_pem(self.key)
 
-    def _sign_leaf(
+    def sign_leaf(
         self,
         common_name: str,
         key: PublicKey,

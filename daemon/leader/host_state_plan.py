@@ -22,6 +22,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
 from raft.schema import KINDS, Kind, kind_of_table, meta_of, without_secrets
 from raft.store import Change, ChangeBatch, Store
+from spec.http.service import INGRESS_LABEL
 
 OwnItem = tuple[str, HostItem | None, str]  # key, None where there is none any more, node id
 
@@ -203,11 +204,11 @@ def _node_item(node: objects.Node | None) -> HostItem | None:
     """Where the node is and what it is called. Not its state: that changes often and hosts do not need it."""
     if node is None:
         return None
-    zone = {ZONE_LABEL: node.meta.labels[ZONE_LABEL]} if ZONE_LABEL in node.meta.labels else {}
+    labels = {name: node.meta.labels[name] for name in (ZONE_LABEL, INGRESS_LABEL) if name in node.meta.labels}
     return HostItem(
         key=f"node/{node.meta.id}",
         node=objects.Node(
-            meta=objects.Meta(id=node.meta.id, name=node.meta.name, tenant=node.meta.tenant, labels=zone),
+            meta=objects.Meta(id=node.meta.id, name=node.meta.name, tenant=node.meta.tenant, labels=labels),
             role=node.role,
             address=node.address,
             api_port=node.api_port,

@@ -58,7 +58,9 @@ class Leadership:
     def __init__(self, member: Member, node_id: str, timing: TimingConfig, image_keep_days: int) -> None:
         self.current: Leading | None = None
         self.pull_images: Callable[[], Awaitable[float]] | None = None  # set once this host can; seconds until the next
-        self.maintenance: Sequence[Loop] = ()  # they call other hosts; set before `run`
+        self.further_loops: Sequence[
+            Loop
+        ] = ()  # of maintenance and ingress, which need the whole host; set before `run`
         self._member = member
         self._node_id = node_id
         self._limits = Limits(timing.host_down_ms / 1000, timing.host_restart_ms / 1000, timing.host_return_s)
@@ -195,7 +197,7 @@ class Leadership:
             Loop("unused images", 0, partial(keep_image_ages, writer, self._image_keep_days)),
             # A deploy by the command line has pulled already; what else comes may be loaded in the next moment.
             Loop("image pulls", 2, self._pull_images, wakes=_may_want_images, settle_s=2),
-            *self.maintenance,
+            *self.further_loops,
         ]
 
     async def _pull_images(self) -> float | None:

@@ -32,6 +32,10 @@ Usages = Mapping[str, hands_pb2.TaskUsage]
 
 
 def stats(options: argparse.Namespace) -> int:
+    if options.http:
+        from cli.commands import routes  # it loads the tables of Compose
+
+        return routes.stats(options)
     cluster = connect(options)
     request = control_pb2.ReadUsageRequest(targets=options.targets)
     before = _read(cluster, request)

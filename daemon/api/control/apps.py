@@ -15,6 +15,7 @@ from daemon.deploying.deploy import plan_deploy
 from daemon.deploying.repeated import as_first
 from daemon.deploying.shipped_files import check_held
 from daemon.ids import new_id
+from daemon.ingress.validating import validate_app
 from daemon.leader.writer import swapped
 from daemon.orchestration.services.job_runs import last_run_succeeded
 from daemon.orchestration.state.services import is_job
@@ -37,10 +38,12 @@ class ControlApps:
         store = await self._context.current_store()
         files = prepared_files(request.app, self._context.identity)
         plan, _, _ = plan_deploy(store, request.app, now_unix_ms(), new_id, files, _origin(request))
+        await validate_app(self._context, request.app)
         return plan
 
     async def deploy_app(self, request: control.DeployAppRequest, caller: Caller) -> control.DeployAppReply:
         files = prepared_files(request.app, self._context.identity)
+        await validate_app(self._context, request.app)
         planned_at = 0
 
         def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, Deployed]:

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from daemon import lookup
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity.field_sealing import seal_fields
 from daemon.ids import new_id
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
+from proto.http_pb2 import Fault
 from raft.schema import Kind as StoredKind
 from raft.schema import kind_of_table, without_secrets
 from raft.store import Store
@@ -65,6 +67,11 @@ def plan_create(store: Store, row: Stored, made: Any) -> TransactionBuilder:
         raise Refused(f"there is a {row.word} {made.meta.name} already; remove it first", Kind.CONFLICT)
     if len(table) >= OBJECTS_MAX:
         raise Refused(f"there are {OBJECTS_MAX} {row.plural} already", Kind.EXHAUSTED)
+    if isinstance(made, Fault):
+        service = lookup.find_service(store, made.service)
+        if not service.spec.http.routes and not (service.spec.http.HasField("mesh") and service.spec.http.port):
+            raise Refused(f"{made.service} has no routes and takes no calls in the mesh", Kind.NOT_POSSIBLE)
+        made.service_id = service.meta.id
     return TransactionBuilder().create(made)
 
 

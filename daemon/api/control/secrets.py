@@ -12,6 +12,7 @@ from daemon.commands.secrets import (
 from daemon.context import VoterContext
 from daemon.identity.file_sealing import prepared
 from daemon.identity.identity import Identity
+from daemon.ingress.validating import validate_version
 from daemon.leader.writer import swapped
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
@@ -39,6 +40,7 @@ class ControlFiles:
         check_file(request.kind, name, request.content)
         file = _prepared(self._context.identity, request.kind, tenant, name, request.content)
         file.meta.labels.update(request.labels)
+        await validate_version(self._context, file, request.content)
         reply, _ = await self._context.leading().writer.commit(
             lambda store, now, new_id: swapped(plan_create_file(store, file, request, now, new_id)), caller.actor
         )

@@ -15,6 +15,7 @@ from daemon.errors import Kind, Refused
 from daemon.orchestration.services.secrets import missing_files
 from daemon.orchestration.state.leases import LeasePool
 from daemon.orchestration.state.ports import Changes, PortLeases, settle_vip
+from daemon.orchestration.state.routes import check_routes
 from daemon.orchestration.state.services import as_tasks_see, network_of
 from daemon.orchestration.state.volumes import spec_of_slot
 from proto import objects_pb2 as objects
@@ -98,6 +99,8 @@ def keep_revision(before: objects.Service, after: objects.Service, bytes_max: in
         failed=known.state not in (Rollout.STATE_UNSPECIFIED, Rollout.STATE_DONE),
         back_to=known.back_to,
     )
+    if before.spec.http.routes:
+        after.revisions[-1].spec.http.ClearField("routes")  # a rollback keeps those of the present
     while len(after.revisions) > 1 and (
         len(after.revisions) > REVISIONS_MAX or sum(each.ByteSize() for each in after.revisions) > bytes_max
     ):
@@ -139,6 +142,8 @@ def plan_revert(
     after.spec.ClearField("autoscale")
     if service.spec.HasField("autoscale"):
         after.spec.autoscale.CopyFrom(service.spec.autoscale)
+    _keep_routes(service.spec, after.spec)
+    check_routes(store, service.meta.tenant, service.app, {service.meta.name: after.spec}, whole_app=False)
     after.image_digest = revision.image_digest
     start_rollout(service, after, [f"back to revision {revision.generation}"], now_unix_ms, revision.generation)
     after.rollout.message = why[:REASON_CHARACTERS_MAX]
@@ -162,3 +167,13 @@ def plan_revert(
     ports.settle(changes, set())
     changes.update(after)
     return after, changes
+
+
+def _keep_routes(present: objects.ServiceSpec, earlier: objects.ServiceSpec) -> None:
+    """No open route or expired certificate comes back. Only port and protocol belong to the earlier tasks."""
+    port, http2 = earlier.http.port, earlier.http.http2
+    earlier.ClearField("http")
+    if present.HasField("http"):
+        earlier.http.CopyFrom(present.http)
+        if port and present.http.port:
+            earlier.http.port, earlier.http.http2 = port, http2

@@ -8,6 +8,7 @@ from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.tasks import gone
 from proto import objects_pb2 as objects
 from raft.store import Store
+from spec.http.files import all_files
 
 KIND_WORDS: dict[int, str] = {objects.FILE_KIND_SECRET: "secret", objects.FILE_KIND_CONFIG: "config"}
 
@@ -33,7 +34,7 @@ def newest_of(store: Store, tenant: str, kind: objects.FileKind.ValueType, name:
 
 def missing_files(store: Store, spec: objects.ServiceSpec) -> list[str]:
     """What a spec refers to and the cluster has no more, in words."""
-    return [words_of(mount) for mount in spec.container.files if store.get(objects.TaskFile, mount.file_id) is None]
+    return [words_of(mount) for mount in all_files(spec) if store.get(objects.TaskFile, mount.file_id) is None]
 
 
 def remove_unused_files(draft: Draft) -> None:
@@ -46,7 +47,7 @@ def remove_unused_files(draft: Draft) -> None:
     for service in draft.store.table(objects.Service):
         latest = draft.get(objects.Service, service.meta.id)
         if latest is not None:
-            used |= _ids(latest.spec.container.files)
+            used |= _ids(all_files(latest.spec))
             for revision in latest.revisions:
                 used |= _ids(revision.spec.container.files)
     unused = [file for file in table if file.meta.id not in used and (file.app or _replaced(draft.store, file))]

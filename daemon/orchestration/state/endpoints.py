@@ -12,6 +12,7 @@ from daemon.orchestration.state import constraints
 from daemon.orchestration.state.reasons import ZONE_LABEL
 from daemon.orchestration.state.services import gets_traffic, network_of, wanted_of
 from proto import objects_pb2 as objects
+from proto.http_pb2 import Canary
 from raft.store import Store
 
 
@@ -36,6 +37,8 @@ def endpoint_of(store: Store, task: objects.Task) -> objects.Endpoint | None:
         networks=task.networks,
         weight=weight_of(store, task, node),
         zone=node.meta.labels.get(ZONE_LABEL, ""),
+        generation=task.generation,
+        http_port=task.spec.http.port,
     )
 
 
@@ -88,7 +91,17 @@ def frontend_of(store: Store, service: objects.Service) -> objects.Frontend | No
         autoscale=service.spec.autoscale if service.spec.HasField("autoscale") else None,
         scraped=wanted_of(service),
         fixed_addresses=fixed,
+        http=service.spec.http if service.spec.HasField("http") else None,
+        canary=_canary_of(service) if service.spec.HasField("http") else None,
     )
+
+
+def _canary_of(service: objects.Service) -> Canary | None:
+    rollout, steps = service.rollout, service.spec.rollout.steps
+    over = rollout.generation != service.generation or rollout.state == objects.Rollout.STATE_DONE
+    if over or rollout.back_to or rollout.step >= len(steps):
+        return None
+    return Canary(generation=service.generation, share_millionths=steps[rollout.step].share_millionths)
 
 
 def endpoints(store: Store) -> Iterator[objects.Endpoint]:

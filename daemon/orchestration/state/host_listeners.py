@@ -11,6 +11,7 @@ from daemon.orchestration.state.leases import HostPort, host_port, port_text
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
+from spec.http.service import PROXY_PROGRAM
 from spec.words import names_text
 
 NAMES_SHOWN_MAX = 3
@@ -45,6 +46,7 @@ def check_listeners(store: Store, app: control.AppSpec, own_services: Iterable[s
             asked = host_port(port)
             found = [(node, each) for node in nodes if (each := listener_at(node, asked)) is not None]
             found = [(node, each) for node, each in found if _service_of(store, each) not in own]
+            found = [(node, each) for node, each in found if each.program != PROXY_PROGRAM]  # routes.py decides
             if found and (port.mode != objects.PortSpec.MODE_HOST or len(found) == len(nodes)):
                 raise _refused(name, asked, found)
 

@@ -182,6 +182,8 @@ def as_tasks_see(spec: objects.ServiceSpec) -> objects.ServiceSpec:
             getattr(copy, first).ClearField(rest[0])
         else:
             copy.ClearField(first)  # type: ignore[arg-type]
+    if spec.http.port:
+        copy.http.port = spec.http.port  # a task is ready when it answers there
     container = copy.container
     for mount in container.mounts:
         mount.create_host_path = False  # says what happens before a task starts

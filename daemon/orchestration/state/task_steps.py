@@ -43,6 +43,10 @@ def create_task(
         run=run,
         inherits=inherits,
     )
+    port = task.spec.http.port
+    task.spec.ClearField("http")  # hosts take the rest from the service, where it changes without new tasks
+    if port:
+        task.spec.http.port = port
     task.meta.id = draft.new_id()
     task.meta.name = f"{service.meta.name}.{slot}"
     task.meta.tenant = service.meta.tenant

@@ -1,0 +1,50 @@
+"""The commands for HTTP routes."""
+
+from __future__ import annotations
+
+from cli.catalogue.command import OUTPUT, QUIET, Command, option
+
+ROUTES: tuple[Command, ...] = (
+    Command(
+        "route ls",
+        "cli.commands.routes:ls",
+        "List HTTP routes in the order in which they are tried, with their certificates.",
+        ("fairway route ls",),
+        (QUIET, OUTPUT),
+        "manage",
+    ),
+    Command(
+        "route test",
+        "cli.commands.routes:test",
+        "Show which route and tasks a request would reach, without sending it. Exits with 6 if none.",
+        ("fairway route test https://example.com/api", "fairway route test example.com -X POST --header X-Version:2"),
+        (
+            option("url", metavar="URL"),
+            option("-X", "--method", default="GET", metavar="METHOD", help="method of the request (default: GET)"),
+            option("--header", action="append", default=[], metavar="NAME:VALUE", help="header of the request"),
+            OUTPUT,
+        ),
+        "manage",
+    ),
+    Command(
+        "route logs",
+        "cli.commands.routes:logs",
+        "Print the last requests of routes with access_log, from all hosts, as JSON lines.",
+        ("fairway route logs", "fairway route logs shop/web -n 20"),
+        (
+            option("prefix", metavar="APP[/SERVICE[/ROUTE]]", nargs="?", default=""),
+            option(
+                "-n", "--tail", type=int, default=100, metavar="N", help="number of lines, at most 1000 (default: 100)"
+            ),
+        ),
+        "manage",
+    ),
+    Command(
+        "route ca",
+        "cli.commands.routes:ca",
+        "Print the certificate that clients must trust for routes with tls: cluster.",
+        ("fairway route ca",),
+        (),
+        "manage",
+    ),
+)

@@ -1,0 +1,148 @@
+"""`route ls`, `test`, `logs` and `ca`, and `stats --http`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import re
+import time
+from collections.abc import Sequence
+from urllib.parse import parse_qsl, urlsplit
+
+from cli.commands.inspect import fetch
+from cli.connection import CALL_SECONDS_MAX, connect
+from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.printing import output
+from proto import http_pb2 as http
+from spec.http.matching import AMBIGUOUS_PATH, Request, mismatch, names_covering, refuses_ambiguous_paths
+from spec.http.routes import match_text
+from spec.words import duration_text
+
+
+def ls(options: argparse.Namespace) -> int:
+    return output.print_list(
+        options,
+        _routes(options),
+        lambda view: view.name,
+        ["HOST", "MATCH", "ROUTE", "TO", "TLS", "MESSAGE"],
+        lambda view: [view.host, match_text(view.route), view.name, _action(view), _tls(view), view.problem],
+    )
+
+
+def test(options: argparse.Namespace) -> int:
+    try:
+        url = urlsplit(options.url if "://" in options.url else f"http://{options.url}")
+        if url.scheme not in ("http", "https") or not url.hostname or not all(":" in each for each in options.header):
+            raise ValueError("write it like https://example.com/path, and headers like NAME:VALUE")
+    except ValueError as error:
+        raise CommandFailed(f"test {options.url}", str(error), EXIT_USAGE) from error
+    headers = {name.strip().lower(): value.strip() for name, value in (each.split(":", 1) for each in options.header)}
+    query = dict(reversed(parse_qsl(url.query, keep_blank_values=True)))
+    request = Request(options.method.upper(), url.path, headers, query)
+    every, names = _routes(options), names_covering(url.hostname.removesuffix("."))
+    views = next(filter(None, ([view for view in every if view.host == name] for name in names)), [])
+    skipped: list[dict[str, str]] = []
+    taken, outcome = None, f"404: no route of {views[0].host} matches" if views else "404: no route has this host name"
+    if url.scheme == "https" and not any(view.tls and view.host in names for view in every):
+        views, outcome = [], "no connection: no route has tls for this host name"
+    elif refuses_ambiguous_paths([view.route for view in views]) and re.fullmatch(AMBIGUOUS_PATH, url.path):
+        views, outcome = [], "400: the path contains ; or an encoded slash"
+    for view in views:
+        if not (why := mismatch(view.route, request)):
+            to_https = view.tls and url.scheme == "http" and not view.route.allow_http
+            taken, outcome = view, "redirect 308 to HTTPS" if to_https else _action(view)
+            break
+        skipped.append({"route": view.name, "reason": why})
+    if options.output == "json":
+        output.print_json({"route": taken and output.plain(taken), "outcome": outcome, "skipped": skipped})
+    else:
+        _print_test(taken, outcome, skipped)
+    return EXIT_OK if taken is not None else EXIT_FOUND_BROKEN
+
+
+def _print_test(taken: http.RouteView | None, outcome: str, skipped: Sequence[dict[str, str]]) -> None:
+    lines = [f"skipped  {each['route']}: {each['reason']}" for each in skipped]
+    if taken is not None:
+        lines.append(f"route    {taken.name}: {taken.host} {match_text(taken.route)}")
+        lines += [f"tasks    {each.service}: {', '.join(each.addresses) or 'none'}" for each in taken.backends]
+        lines += [f"problem  {taken.problem}"] if taken.problem else []
+    print("\n".join([*lines, f"result   {outcome}"]))
+
+
+def logs(options: argparse.Namespace) -> int:
+    if not 0 < options.tail < 1 << 31:
+        raise CommandFailed("read the access log", "--tail must be from 1 to 1000", EXIT_USAGE)
+    for line in _traffic(options, http.ReadTrafficRequest(prefix=options.prefix, log_lines=options.tail)).log:
+        print(json.dumps(json.loads(line)))
+    return EXIT_OK
+
+
+def ca(options: argparse.Namespace) -> int:
+    print(fetch(connect(options), "cluster", "").clusters[0].ca_certificate_pem.decode(), end="")
+    return EXIT_OK
+
+
+def stats(options: argparse.Namespace) -> int:
+    flows = [
+        each
+        for each in _traffic(options, http.ReadTrafficRequest()).routes
+        if not options.targets or any(f"/{name}/" in f"/{each.service}/" for name in options.targets)
+    ]
+    if options.output == "json":
+        output.print_items(flows)
+        return EXIT_OK
+    rows = [
+        (
+            each.service,
+            each.route,
+            each.caller,
+            f"{each.requests_per_second:.1f}",
+            f"{each.errors_per_second / each.requests_per_second:.1%}",
+            _percentile(each, 0.5),
+            _percentile(each, 0.99),
+        )
+        for each in flows
+    ]
+    output.print_table(("SERVICE", "ROUTE", "CALLER", "REQUESTS/S", "5XX", "P50", "P99"), rows)
+    return EXIT_OK
+
+
+def _percentile(flow: http.RouteTraffic, share: float) -> str:
+    if not (total := max(flow.within_ms.values(), default=0)):
+        return "-"
+    return f"<{duration_text(min(bound for bound, count in flow.within_ms.items() if count >= share * total))}"
+
+
+def _action(view: http.RouteView) -> str:
+    if view.route.HasField("redirect"):
+        return f"redirect {view.route.redirect.status or 302}"
+    if view.route.HasField("respond"):
+        return f"respond {view.route.respond.status}"
+    total = sum(each.weight for each in view.backends)
+    shares = [f" {each.weight / total:.0%}" if len(view.backends) > 1 else "" for each in view.backends]
+    return ", ".join(
+        f"{each.service}{share} ({len(each.addresses)} ready)"
+        for each, share in zip(view.backends, shares, strict=True)
+    )
+
+
+def _tls(view: http.RouteView) -> str:
+    until = time.strftime(" until %Y-%m-%d", time.gmtime(view.expires_unix_ms / 1000)) if view.expires_unix_ms else ""
+    return view.tls + until or "-"
+
+
+def _routes(options: argparse.Namespace) -> list[http.RouteView]:
+    request = http.ListRoutesRequest()
+    reply = connect(options).call(
+        "list routes", lambda control: control.ListRoutes(request, timeout=CALL_SECONDS_MAX), repeatable=True
+    )
+    return list(reply.routes)
+
+
+def _traffic(options: argparse.Namespace, request: http.ReadTrafficRequest) -> http.ReadTrafficReply:
+    reply = connect(options).call(
+        "ask the proxies", lambda control: control.ReadTraffic(request, timeout=CALL_SECONDS_MAX), repeatable=True
+    )
+    for host in sorted(reply.silent):
+        output.warn(f"{host} did not answer; its requests are missing")
+    return reply

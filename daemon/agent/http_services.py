@@ -1,0 +1,71 @@
+"""The services as this host's proxy and its part of the mesh see them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from daemon.host.view import HostView
+from daemon.orchestration.state.tasks import ended
+from net.model import Mesh
+from net.proxy.model import mesh_port
+from proto.objects_pb2 import Endpoint, Frontend
+
+
+class HttpServices:
+    """A member of the mesh that is removed stays one, without its routes, until its last task here has ended."""
+
+    def __init__(self) -> None:
+        self.services: list[Frontend] = []  # of the apps that use the proxy
+        self.members: dict[str, list[str]] = {}  # service id -> addresses of its tasks on this host
+        self._current: list[Frontend] = []
+        self._counts_cluster_wide = False
+        self._version = -1
+
+    def follow(self, view: HostView) -> None:
+        if self._version != view.version("frontend"):
+            self._version = view.version("frontend")
+            every = [item.frontend for _, item in view.items_of("frontend")]
+            apps = {(each.tenant, each.app) for each in every if each.HasField("http")}
+            self._current = sorted((e for e in every if (e.tenant, e.app) in apps), key=lambda each: each.service_id)
+            self._counts_cluster_wide = any(
+                route.rate_limit.cluster_wide
+                for each in self._current
+                for route in (*each.http.routes, each.http.mesh.calls)
+            )
+        if not self._current and not self.services:
+            return
+        here: dict[str, list[str]] = {}
+        for task in view.tasks:
+            if task.address and not ended(task):
+                here.setdefault(task.service_id, []).append(task.address)
+        leaving = {each for each in self.members.keys() & here.keys() if view.frontend(each) is None}
+        self.services = self._current + [_unreachable(each) for each in self.services if each.service_id in leaving]
+        meshed = (each.service_id for each in self.services if each.http.HasField("mesh"))
+        self.members = {each: sorted(here[each]) for each in meshed if each in here}
+
+    def mesh(self, view: HostView) -> Mesh | None:
+        """For the kernel."""
+        if not self.members:
+            return Mesh() if self._counts_cluster_wide else None
+        targets = [each for each in self.services if mesh_port(each)]
+        endpoints, ports = endpoints_of(view, targets), set()
+        for each in targets:
+            tasks = [one.address for one in endpoints[each.service_id]] + self.members.get(each.service_id, [])
+            ports |= {(address, mesh_port(each)) for address in (each.vip, *tasks) if address}
+        return Mesh(frozenset(address for each in self.members.values() for address in each), frozenset(ports))
+
+
+def endpoints_of(view: HostView, services: Iterable[Frontend]) -> dict[str, list[Endpoint]]:
+    found: dict[str, list[Endpoint]] = {each.service_id: [] for each in services}
+    for _, item in view.items_of("endpoint") if found else ():
+        if item.endpoint.service_id in found:
+            found[item.endpoint.service_id].append(item.endpoint)
+    return found
+
+
+def _unreachable(service: Frontend) -> Frontend:
+    copy = Frontend()
+    copy.CopyFrom(service)
+    copy.ClearField("vip")
+    copy.http.ClearField("routes")
+    return copy

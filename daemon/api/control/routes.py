@@ -1,0 +1,57 @@
+"""The control API's methods about HTTP routes."""
+
+from __future__ import annotations
+
+import json
+
+import grpc
+
+from daemon.context import VoterContext
+from daemon.errors import Refused
+from daemon.ingress.listing_plan import list_routes
+from daemon.ingress.traffic import LOG_LINES_MAX
+from daemon.rpc.asking import ask_each
+from daemon.rpc.caller import Caller
+from proto import http_pb2 as http
+from proto import objects_pb2 as objects
+from proto.grpc_trio import call
+
+HOST_S_MAX = 5.0
+
+
+class ControlRoutes:
+    """Runs on the leader."""
+
+    def __init__(self, context: VoterContext) -> None:
+        self._context = context
+
+    async def list_routes(self, _request: http.ListRoutesRequest, _caller: Caller) -> http.ListRoutesReply:
+        return http.ListRoutesReply(routes=list_routes(await self._context.current_store()))
+
+    async def read_traffic(self, request: http.ReadTrafficRequest, _caller: Caller) -> http.ReadTrafficReply:
+        if request.log_lines > LOG_LINES_MAX:
+            raise Refused(f"at most {LOG_LINES_MAX} lines can be read")
+        reply = http.ReadTrafficReply()
+        sums: dict[tuple[str, ...], http.RouteTraffic] = {}
+        lines: list[tuple[str, str]] = []
+
+        async def ask(node: objects.Node) -> None:
+            try:
+                asked = self._context.host(self._context.node(node.meta.id)).ReadTraffic(request, timeout=HOST_S_MAX)
+                told: http.ReadTrafficReply = await call(asked)  # type: ignore[arg-type]
+                timed = [(str(json.loads(line)["time"]), line) for line in told.log]
+            except (grpc.aio.AioRpcError, ConnectionError, Refused, ValueError, KeyError):
+                reply.silent.append(node.meta.name)
+                return
+            lines[:] = sorted(lines + timed)[-request.log_lines :]
+            for each in told.routes:
+                if (total := sums.setdefault((each.service, each.route, each.caller), each)) is not each:
+                    total.requests_per_second += each.requests_per_second
+                    total.errors_per_second += each.errors_per_second
+                    for bound, count in each.within_ms.items():
+                        total.within_ms[bound] += count
+
+        await ask_each(list(self._context.store.table(objects.Node)), ask)
+        reply.routes.extend(sums[key] for key in sorted(sums))
+        reply.log.extend(line for _, line in lines)
+        return reply

@@ -1,0 +1,90 @@
+"""The keys and files that this host's proxy needs: fetched from voters, and kept in memory across restarts."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections.abc import Awaitable, Callable, Sequence
+
+import grpc
+import trio
+
+from daemon.errors import Refused
+from daemon.identity.atomic_files import write_atomically
+from net.proxy.model import ProxySettings, SecretName
+from proto.http_pb2 import ProxySecret, ReadProxySecretsReply, ReadProxySecretsRequest
+
+logger = logging.getLogger(__name__)
+
+ASK_S_MAX = 2.0
+NAMES_AT_ONCE_MAX = 200
+IDENTITY_RENEWED_AFTER_S = 86_400
+Source = Callable[[ReadProxySecretsRequest], Awaitable[ReadProxySecretsReply]]
+
+
+class HeldSecrets:
+    """A plan says what it needs by asking for it."""
+
+    def __init__(self, settings: ProxySettings, sources: Callable[[], Sequence[Source]]) -> None:
+        self.needed: set[SecretName] = set()
+        self._path, self._sources = settings.folder / "held", sources
+        self._held: dict[tuple[int, str], ProxySecret] = {}
+        self._unsaved = False
+        with contextlib.suppress(FileNotFoundError):
+            self._take(ReadProxySecretsReply.FromString(self._path.read_bytes()))
+
+    def get(self, name: SecretName) -> bytes | None:
+        """A certificate that was renewed is used until the new one is here."""
+        self.needed.add(name)
+        held = self._held.get(name[:2])
+        return held.content if held is not None else None
+
+    def lacks(self, service_id: str) -> bool:
+        """Whether the identity of a service is needed, and not here."""
+        name = SecretName(ProxySecret.KIND_IDENTITY, service_id)
+        return name in self.needed and name[:2] not in self._held
+
+    def outdated(self) -> list[SecretName]:
+        return sorted(name for name in self.needed if not self._is_current(name))
+
+    async def fetch(self) -> bool:
+        """Whether something has come."""
+        came = False
+        for source in self._sources():
+            while names := self.outdated()[:NAMES_AT_ONCE_MAX]:
+                try:
+                    with trio.fail_after(ASK_S_MAX):
+                        self._take(
+                            await source(
+                                ReadProxySecretsRequest(secrets=[ProxySecret(**each._asdict()) for each in names])
+                            )
+                        )
+                except (grpc.aio.AioRpcError, ConnectionError, Refused, trio.TooSlowError) as error:
+                    logger.debug("a voter gave no keys for the proxy: %s", error)
+                if not any(map(self._is_current, names)):
+                    break
+                came = True
+        return came
+
+    def forget_unneeded(self) -> None:
+        for key in self._held.keys() - {name[:2] for name in self.needed}:
+            del self._held[key]
+            self._unsaved = True
+
+    def save(self) -> None:
+        """The folder must be in memory by now."""
+        if self._unsaved:
+            write_atomically(self._path, ReadProxySecretsReply(secrets=self._held.values()).SerializeToString(), 0o600)
+            self._unsaved = False
+
+    def _take(self, reply: ReadProxySecretsReply) -> None:
+        for each in reply.secrets:
+            self._held[each.kind, each.id] = each
+            self._unsaved = True
+
+    def _is_current(self, name: SecretName) -> bool:
+        held = self._held.get(name[:2])
+        if held is not None and name.kind == ProxySecret.KIND_IDENTITY:  # its version is the time of issue
+            return time.time() < int(held.version) / 1000 + IDENTITY_RENEWED_AFTER_S
+        return held is not None and held.version == name.version

@@ -1,0 +1,44 @@
+"""Routes as operators see them: `fairway route ls` and `fairway route test`. Pure."""
+
+from __future__ import annotations
+
+from daemon.orchestration.state.endpoints import endpoint_of, frontends
+from net.proxy.table import Entry, route_table, tls_of
+from proto import http_pb2 as http
+from proto import objects_pb2 as objects
+from raft.store import Store
+from spec.http.routes import forwards
+
+
+def list_routes(store: Store) -> list[http.RouteView]:
+    views = []
+    for host, entries in route_table(frontends(store)).items():
+        tls, issued = tls_of(entries), store.table(http.Certificate).unique("name", host)
+        for entry in entries:
+            view = http.RouteView(name=entry.name, host=host, route=entry.route, backends=_backends(store, entry))
+            view.route.ClearField("hosts")
+            if any(each.weight and not each.addresses for each in view.backends):
+                view.problem = "no ready task"
+            if tls is not None:
+                view.tls = tls.issuer or "secret"
+            if tls is not None and tls.issuer:
+                issued = issued or http.Certificate()
+                view.expires_unix_ms = issued.not_after_unix_ms
+                view.problem = issued.problem or (view.problem if issued.chain_pem else "waits for its certificate")
+            views.append(view)
+    return views
+
+
+def _backends(store: Store, entry: Entry) -> list[http.BackendView]:
+    route, found = entry.route, []
+    own = http.RouteBackend(service=entry.service.service, port=route.port, weight=1)
+    for backend in (route.backends or [own]) if forwards(route) else ():
+        found.append(http.BackendView(service=backend.service, weight=backend.weight))
+        service = store.table(objects.Service).unique(
+            "name", (entry.service.tenant, entry.service.app, backend.service)
+        )
+        if service is not None:
+            endpoints = (endpoint_of(store, task) for task in store.table(objects.Task).by("service", service.meta.id))
+            port = backend.port or service.spec.http.port
+            found[-1].addresses.extend(sorted(f"{each.address}:{port}" for each in endpoints if each and each.ready))
+    return found

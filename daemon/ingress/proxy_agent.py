@@ -1,0 +1,174 @@
+"""Keeps this host's proxy as the cluster's state says, and reports at which revision it stands."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+from collections.abc import Callable, Sequence
+
+import trio
+
+from daemon.agent.network_agent import INTERVAL_S_MIN, LEADER_WAIT_S_MAX
+from daemon.agent.reports import Reports
+from daemon.agent.task_runner import TaskFailure
+from daemon.host.conditions import PROXY
+from daemon.host.view import HostView
+from daemon.ingress.held_secrets import HeldSecrets, Source
+from daemon.ingress.proxy_view import ProxyView
+from daemon.ingress.traffic import Traffic
+from net.errors import NetworkError
+from net.proxy.model import DesiredProxy, ProxySettings
+from net.proxy.plan import Configuration, plan
+from net.proxy.process import Envoy
+from net.proxy.proxy import Proxy
+from proto import objects_pb2 as objects
+from runtime.oci.mount_trees import unmount
+from storage.errors import StorageFailure
+from storage.memory_files import mount_memory
+
+logger = logging.getLogger(__name__)
+
+LOOK_INTERVAL_S = 1.0  # while a service uses the proxy
+FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX = 0.1, 15.0
+ROUTES_WAIT_S_MAX = 60.0
+
+
+class ProxyAgent:
+    def __init__(
+        self,
+        settings: ProxySettings,
+        node_id: str,
+        view: HostView,
+        reports: Reports,
+        sources: Callable[[], Sequence[Source]],
+    ) -> None:
+        self.error = ""
+        self.traffic = Traffic(settings, reports)
+        self._settings, self._view, self._reports = settings, view, reports
+        self._secrets = HeldSecrets(settings, sources)
+        self._desired = ProxyView(view, node_id, self._secrets.get)
+        self._proxy: Proxy | None = None
+        self._applied: DesiredProxy | None = None
+        self._fetch_at_s, self._fetch_back_off_s = 0.0, FETCH_BACK_OFF_S_MIN
+        self._wake, self._passed = trio.Event(), trio.Event()
+        self._running, self._over = trio.CancelScope(), trio.Event()
+        reports.proxy(0 if settings.folder.exists() else None)
+
+    def changed(self) -> None:
+        """The view has."""
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Until cancelled; the proxy goes on after that."""
+        with self._running:
+            # A proxy that runs is newer than the view that was saved.
+            with trio.move_on_after(math.inf if Envoy(self._settings).runs() else LEADER_WAIT_S_MAX):
+                await self._wait_for_leader()
+            while True:
+                self._wake = trio.Event()
+                used = await self._pass()
+                await trio.sleep(INTERVAL_S_MIN)
+                wait_s = min(LOOK_INTERVAL_S, self._fetch_back_off_s) if self._secrets.outdated() else LOOK_INTERVAL_S
+                with trio.move_on_after(wait_s if used else math.inf):
+                    await self._wake.wait()
+        self._over.set()
+
+    async def remove(self) -> None:
+        """This host has left the cluster."""
+        self._running.cancel()
+        await self._over.wait()
+        await trio.to_thread.run_sync(remove_proxy, self._settings)
+
+    async def routes_ready(self, task: objects.Task, progress: Callable[[str], None]) -> None:
+        """Returns when the task may start: at once, unless it is in the mesh. Raises TaskFailure."""
+        revision = self._view.revision
+        with trio.move_on_after(ROUTES_WAIT_S_MAX):
+            while (service := self._view.frontend(task.service_id)) is not None and service.http.HasField("mesh"):
+                known = self._applied.members.get(task.service_id, ()) if self._applied is not None else ()
+                if (
+                    task.address in known
+                    and not self._secrets.lacks(task.service_id)
+                    and self._reports.network_revision >= revision
+                ):
+                    break
+                progress("waits for its routes in the mesh")
+                with trio.move_on_after(0.1):  # the kernel's part may come last
+                    await self._passed.wait()
+            return
+        raise TaskFailure(f"its routes in the mesh are not ready: {self.error or 'the proxy is busy'}")
+
+    async def _wait_for_leader(self) -> None:
+        """Or for the end of a proxy that was running: then the saved view is better than none."""
+        envoy = Envoy(self._settings)
+        ran = envoy.runs()
+        while not self._view.complete and envoy.runs() == ran:
+            with trio.move_on_after(LOOK_INTERVAL_S):
+                await self._wake.wait()
+            self._wake = trio.Event()
+
+    async def _pass(self) -> bool:
+        """Whether there is a reason to look again without a change."""
+        revision, error, desired = self._view.revision, "", None
+        try:
+            desired = self._desired.desired()
+            if desired is not None and self._reports.proxy_revision is None:
+                self._reports.proxy(self._reports.network_revision)
+            died = self._proxy is not None and not self._proxy.envoy.runs()
+            if desired != self._applied or desired is None or died or self.error or self._secrets.outdated():
+                await self._apply(desired)
+            if self._secrets.outdated() and self._fetch_back_off_s > LOOK_INTERVAL_S:
+                error = "no voter has sent the keys and files that the proxy needs"
+        except (NetworkError, StorageFailure, OSError) as failure:
+            error = str(failure)
+        except Exception as failure:
+            error = f"the proxy cannot be configured ({type(failure).__name__}); see fairwayd's log"
+            if error != self.error:
+                logger.exception("the proxy cannot be configured")
+        if error != self.error:
+            logger.warning("%s", error or "the proxy works again")
+            self.error = error
+            self._reports.conditions(PROXY, [objects.NodeCondition(kind=PROXY, message=error)] if error else [])
+        # Also after an error: one broken proxy must not hold up every task that is to stop.
+        self._reports.proxy(revision if desired is not None else None)
+        self._passed.set()
+        self._passed = trio.Event()
+        with contextlib.suppress(NetworkError, OSError):
+            await self.traffic.sample(self._proxy.envoy if self._proxy is not None else None)
+        return desired is not None or bool(error)
+
+    async def _apply(self, desired: DesiredProxy | None) -> None:
+        before = self._secrets.outdated()
+        wanted = await self._planned(desired)
+        if self._secrets.outdated() and (self._secrets.outdated() != before or trio.current_time() > self._fetch_at_s):
+            while await self._secrets.fetch():  # what has come may show that more is needed
+                wanted = await self._planned(desired)
+            longer = min(2 * self._fetch_back_off_s, FETCH_BACK_OFF_S_MAX)
+            self._fetch_back_off_s = longer if self._secrets.outdated() else FETCH_BACK_OFF_S_MIN
+            self._fetch_at_s = trio.current_time() + self._fetch_back_off_s
+        self._secrets.forget_unneeded()
+        if wanted is not None and wanted.listeners:
+            await trio.to_thread.run_sync(self._configure, wanted)
+        elif self._settings.folder.exists():
+            self._proxy = None
+            await trio.to_thread.run_sync(remove_proxy, self._settings)
+        self._applied = desired
+
+    async def _planned(self, desired: DesiredProxy | None) -> Configuration | None:
+        self._secrets.needed = set()
+        return await trio.to_thread.run_sync(plan, desired, self._settings) if desired is not None else None
+
+    def _configure(self, wanted: Configuration) -> None:
+        if self._proxy is None:
+            mount_memory(self._settings.folder, self._settings.user_id)
+            self._proxy = Proxy(self._settings)
+        self._secrets.save()
+        self._proxy.apply(wanted)
+
+
+def remove_proxy(settings: ProxySettings) -> None:
+    """Ends it, and drops its configuration. Blocking; safe to repeat."""
+    Envoy(settings).stop()
+    if settings.folder.exists():
+        unmount(settings.folder)
+        settings.folder.rmdir()

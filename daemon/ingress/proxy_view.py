@@ -1,0 +1,90 @@
+"""From what the host knows of the cluster to what its proxy should do."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from daemon.agent.http_services import HttpServices, endpoints_of
+from daemon.host.network_values import frontend_value, network_value
+from daemon.host.policies import policy_value
+from daemon.host.view import HostView
+from daemon.ingress.issuing import challenge_certificate
+from daemon.orchestration.state.reasons import ZONE_LABEL
+from daemon.orchestration.state.routes import serves_ingress
+from net import ipv6_support
+from net.firewall.policy import TASK, Connection, Party, Policies, World
+from net.proxy.model import DesiredProxy, SecretName, mesh_port
+from proto.http_pb2 import CHALLENGE_KIND_TLS_ALPN
+from proto.objects_pb2 import Frontend
+
+COUNTERS_MAX = 3  # hosts that stand in for each other
+
+
+class ProxyView:
+    """What it gives is equal to what it gave before, unless something has changed for the proxy."""
+
+    def __init__(self, view: HostView, node_id: str, secret: Callable[[SecretName], bytes | None]) -> None:
+        self._view, self._node_id, self._secret = view, node_id, secret
+        self._http = HttpServices()
+        self._proofs: dict[tuple[str, str], bytes] = {}
+        self._reach: tuple[object, frozenset[tuple[str, str]]] = (None, frozenset())
+
+    def desired(self) -> DesiredProxy | None:
+        """None where no service uses the proxy."""
+        view, http = self._view, self._http
+        http.follow(view)
+        cluster, node = view.cluster, view.node(self._node_id)
+        if not http.services or cluster is None or node is None:
+            return None
+        certificates = {item.certificate.meta.name: item.certificate for _, item in view.items_of("certificate")}
+        asked = [
+            (host, each.key_authorization)
+            for host, each in certificates.items()
+            if each.key_authorization and each.challenge == CHALLENGE_KIND_TLS_ALPN
+        ]
+        self._proofs = {each: self._proofs.get(each) or challenge_certificate(*each) for each in asked}
+        hosts = sorted((each.network for each in view.nodes if each.network.block), key=lambda each: each.ordinal)
+        return DesiredProxy(
+            services=http.services,
+            secret=self._secret,
+            endpoints=endpoints_of(view, http.services),
+            serves_ingress=serves_ingress(node),
+            certificates=certificates,
+            challenges={host: pem for (host, _), pem in self._proofs.items()},
+            faults=sorted((item.fault for _, item in view.items_of("fault")), key=lambda each: each.meta.name),
+            cluster_id=cluster.meta.id,
+            ca_pem=cluster.ca_certificate_pem.decode(),
+            zone=node.meta.labels.get(ZONE_LABEL, ""),
+            tunnel_address=node.network.tunnel_address,
+            ipv6_prefix=cluster.network.ipv6_prefix if ipv6_support.is_there() else "",
+            counters=[each.tunnel_address for each in hosts[:COUNTERS_MAX]],
+            members=http.members,
+            allowed_calls=self._allowed_calls(),
+        )
+
+    def _allowed_calls(self) -> frozenset[tuple[str, str]]:
+        """As the kernel would decide without the mesh."""
+        view, local = self._view, set(self._http.members)
+        state = (local, *map(view.version, ("frontend", "policy", "network")))
+        if local and state != self._reach[0]:
+            world = World(
+                Policies(policy_value(item.policy) for _, item in view.items_of("policy")),
+                {item.network.meta.id: network_value(item.network) for _, item in view.items_of("network")},
+            )
+            members = {each.service_id: each for each in self._http.services if each.http.HasField("mesh")}
+            callers, targets = ({key: _party(each, end) for key, each in members.items()} for end in ("from", "to"))
+            pairs = {pair for own in local for other in members for pair in ((own, other), (other, own))}
+            allowed = frozenset(
+                (caller, target)
+                for caller, target in pairs
+                if world.verdict(
+                    Connection(callers[caller], targets[target], "tcp", mesh_port(members[target]))
+                ).allowed
+            )
+            self._reach = (state, allowed)
+        return self._reach[1]
+
+
+def _party(service: Frontend, address: str) -> Party:
+    """Addresses of tasks only tell whether a task calls itself."""
+    return Party(TASK, address, service.service, frontend_value(service), tuple(service.networks))

@@ -1,0 +1,89 @@
+"""Request rate, errors and latency of this host's proxy: for `fairway stats --http`, metrics and the doctor."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Iterator
+
+import trio
+
+from daemon.agent.reports import Reports
+from daemon.host.conditions import FAILING_ROUTES
+from net.proxy.model import ProxySettings
+from net.proxy.process import Envoy
+from net.proxy.traffic import Counts, Flow, is_below, last_lines, read_counts, rotate_logs
+from proto.http_pb2 import ReadTrafficReply, ReadTrafficRequest, RouteTraffic
+from proto.objects_pb2 import NodeCondition
+from spec.words import names_text
+
+SAMPLE_INTERVAL_S = 5.0  # Envoy merges its histograms no more often
+WINDOW_S = 60
+LOG_LINES_MAX = 1_000
+FAILING_SHARE, FAILING_PER_SECOND_MIN = 0.1, 0.3
+
+
+class Traffic:
+    def __init__(self, settings: ProxySettings, reports: Reports) -> None:
+        self._settings, self._reports = settings, reports
+        self._samples: deque[tuple[float, dict[Flow, Counts]]] = deque(maxlen=int(WINDOW_S / SAMPLE_INTERVAL_S) + 1)
+        self._failing: list[str] = []
+
+    @property
+    def counts(self) -> dict[Flow, Counts]:
+        return self._samples[-1][1] if self._samples else {}
+
+    async def sample(self, envoy: Envoy | None) -> None:
+        """Where it is time to. Raises NetworkError, OSError."""
+        if envoy is None:
+            self._samples.clear()
+        elif not self._samples or time.monotonic() >= self._samples[-1][0] + SAMPLE_INTERVAL_S:
+            await trio.to_thread.run_sync(rotate_logs, self._settings.log_folder)
+            self._samples.append((time.monotonic(), await trio.to_thread.run_sync(read_counts, envoy)))
+        else:
+            return
+        failing = sorted(
+            {
+                f"{each.service}/{each.route}"
+                for each in self._recent()
+                if each.errors_per_second >= max(FAILING_SHARE * each.requests_per_second, FAILING_PER_SECOND_MIN)
+            }
+        )
+        if failing != self._failing:
+            self._failing = failing
+            self._reports.conditions(FAILING_ROUTES, [_condition(failing)] if failing else [])
+
+    async def read(self, request: ReadTrafficRequest) -> ReadTrafficReply:
+        if count := min(request.log_lines, LOG_LINES_MAX):
+            return ReadTrafficReply(
+                log=await trio.to_thread.run_sync(last_lines, self._settings.log_folder, request.prefix, count)
+            )
+        return ReadTrafficReply(
+            routes=(each for each in self._recent() if is_below(f"{each.service}/{each.route}", request.prefix))
+        )
+
+    def _recent(self) -> Iterator[RouteTraffic]:
+        if len(self._samples) < 2:
+            return
+        (began_s, first), (ended_s, last) = self._samples[0], self._samples[-1]
+        for flow, now in last.items():
+            was = first.get(flow, Counts())
+            if any(now.by_class.get(name, 0) < count for name, count in was.by_class.items()):
+                was = Counts()  # the proxy was restarted
+            grown = {name: count - was.by_class.get(name, 0) for name, count in now.by_class.items()}
+            if any(grown.values()):
+                yield RouteTraffic(
+                    service=flow[0],
+                    route=flow[1],
+                    caller=flow[2],
+                    requests_per_second=sum(grown.values()) / (ended_s - began_s),
+                    errors_per_second=grown.get("5xx", 0) / (ended_s - began_s),
+                    within_ms={
+                        bound: max(0, count - was.within_ms.get(bound, 0)) for bound, count in now.within_ms.items()
+                    },
+                )
+
+
+def _condition(names: list[str]) -> NodeCondition:
+    message = f"{FAILING_SHARE:.0%} or more of the requests to {names_text(names, 'routes')} end with 5xx"
+    return NodeCondition(kind=FAILING_ROUTES, message=message)

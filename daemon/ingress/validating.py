@@ -1,0 +1,102 @@
+"""Checks routes with the content of their files, and with Envoy, before they are stored.
+
+All routes of a host are in one file, so a single one that Envoy refuses would stop the changes of everybody.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Mapping
+
+import trio
+
+from daemon.context import VoterContext
+from daemon.deploying.checks import check_app
+from daemon.errors import Kind, Refused
+from daemon.identity.file_sealing import content_of
+from daemon.orchestration.services.secrets import newest_of
+from daemon.settings import proxy_settings
+from net.proxy.model import DEFAULT_TENANT, DesiredProxy, ProxySettings
+from net.proxy.validation import refusal
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Http, Route
+from spec.http.files import check_contents, proxy_files
+from spec.http.service import route_name
+from spec.problems import At, Findings
+
+AT_ONCE_MAX = 2
+Contents = Mapping[tuple[int, str], bytes]  # by kind and name
+_room = trio.CapacityLimiter(AT_ONCE_MAX)
+
+
+async def validate_app(context: VoterContext, app: control.AppSpec) -> None:
+    """Raises Refused."""
+    if any(spec.HasField("http") for spec in app.services.values()):
+        check_app(app)
+        given: Contents = {(file.kind, file.name): file.content for file in app.files}
+        https = {name: spec.http for name, spec in app.services.items()}
+        await _validate(context, app.tenant or DEFAULT_TENANT, app.name, https, given)
+
+
+async def validate_version(context: VoterContext, file: objects.TaskFile, content: bytes) -> None:
+    """A new version of a secret or config, in the routes that use it. Raises Refused."""
+    table, tenant, key = context.store.table(objects.Service), file.meta.tenant, (file.kind, file.meta.name)
+    users = (each for each in table if any((one.kind, one.name) == key for one in proxy_files(each.spec.http)))
+    for app in sorted({each.app for each in users if each.meta.tenant == tenant}):
+        https = {each.meta.name: each.spec.http for each in table.by("app", (tenant, app)) if not each.removing}
+        await _validate(context, tenant, app, https, {key: content})
+
+
+async def _validate(context: VoterContext, tenant: str, app: str, https: Mapping[str, Http], given: Contents) -> None:
+    identity, contents = context.identity, {}
+    services = [
+        objects.Frontend(service_id=name, service=name, app=app, tenant=tenant, http=https[name])
+        for name in sorted(https)
+    ]
+    for file in (file for each in services for file in proxy_files(each.http)):
+        file.file_id = f"{file.kind}/{file.name}"
+        if (file.kind, file.name) in given:
+            contents[file.file_id] = given[file.kind, file.name]
+        elif (stored := newest_of(context.store, tenant, file.kind, file.name)) is not None:
+            contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
+    try:
+        problem = await trio.to_thread.run_sync(
+            first_problem, services, contents, proxy_settings(context.config), limiter=_room
+        )
+    except (OSError, subprocess.SubprocessError) as error:
+        raise Refused(f"the routes cannot be checked, since Envoy does not run: {error}", Kind.NOT_POSSIBLE) from error
+    if problem:
+        raise Refused(problem)
+
+
+def first_problem(services: list[objects.Frontend], contents: Mapping[str, bytes], settings: ProxySettings) -> str:
+    """Names app, service and route; empty where there is none. Changes `services`. Blocking."""
+    routes: list[tuple[objects.Frontend, Route]] = []
+    for service in services:
+        if service.http.port:  # as a route, it shows what is wrong with the service's own settings too
+            service.http.routes.add(name="(mesh)").MergeFrom(service.http.mesh.calls)
+        service.http.ClearField("mesh")
+        for index, route in enumerate(service.http.routes):
+            routes.append((service, Route(name=route_name(route, index))))
+            routes[-1][1].MergeFrom(route)
+
+    def problem(chosen: list[tuple[objects.Frontend, Route]]) -> str:
+        findings = Findings()
+        for service in services:
+            service.http.ClearField("routes")
+        for service, route in chosen:
+            service.http.routes.append(route)
+            check_contents(route, lambda file: contents.get(file.file_id), At(findings))
+        desired = DesiredProxy(
+            services, lambda name: contents.get(name.id), counters=["127.0.0.1"], tunnel_address="127.0.0.1"
+        )
+        return str(findings.problems[0]) if findings.problems else refusal(desired, settings)
+
+    if not (found := problem(routes)):
+        return ""
+    while len(routes) > 1:
+        half = routes[: len(routes) // 2]
+        routes = half if problem(half) else routes[len(half) :]
+    service, route = routes[0]
+    return f"route {service.app}/{service.service}/{route.name}: {problem(routes) or found}"
