@@ -217,6 +217,11 @@ class Lab:
 
     # ---- running programs ------------------------------------------------------------------------
 
+    def client_namespace(self, name: str) -> Path:
+        """The file of a client's network namespace, for a thread to enter."""
+        self._reload()
+        return Path(f"/proc/{self._record.clients[name].holder.pid}/ns/net")
+
     def command_in(self, name: str, argv: Sequence[str], environment: dict[str, str] | None = None) -> list[str]:
         """The command line that runs `argv` on a host (all its namespaces) or a client (its network)."""
         self._reload()

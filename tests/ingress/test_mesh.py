@@ -1,0 +1,96 @@
+"""Calls between services: identity, policy, and what those outside the mesh can do."""
+
+from __future__ import annotations
+
+import pytest
+
+from net.addresses import ipv6_of
+from tests.ingress.edge import SECONDS_MAX, service
+
+ALLOW = [{"from": ["front", "first"], "methods": "GET", "paths": "/open"}, {"from": "near"}]
+
+
+def services(**mesh):
+    only_api = {"egress": [{"to": [{"service": "api"}]}]}
+    return {
+        "api": service("api", 2, "host-2", mesh={"allow": ALLOW, "timeout": "20s", **mesh}),
+        "front": service("front", 1, "host-1", mesh=True, routes=["front.test"], policy=only_api),
+        "near": service(
+            "near", 1, "host-2", mesh=True, routes=[{"hosts": "near.test", "tls": "cluster", "allow_http": True}]
+        ),
+        "plain": service("plain", 1, "host-3", routes=["plain.test"]),
+        "first": {
+            "image": "busybox:1",
+            "command": "wget -qO- http://api:8000/open",
+            "restart": "no",
+            "depends_on": {"api": {"condition": "service_healthy"}},
+            "deploy": {"mode": "replicated-job", "placement": {"constraints": ["node.hostname == host-3"]}},
+            "x-fairway": {"http": {"mesh": True}},
+        },
+    }
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _app(edge):
+    edge.deploy("mesh", services())
+    yield
+    edge.cluster.let_go("mesh")
+
+
+def call(edge, caller, url, method="GET", **headers):
+    passed = {f"Pass-{name.replace('_', '-')}": value for name, value in headers.items()}
+    return edge.get(f"http://{caller}.test/", method=method, headers={"X-Call": url, **passed})
+
+
+def identity(reply):
+    return reply["headers"]["x-forwarded-client-cert"].rpartition(";URI=spiffe://")[2].partition("/")[2]
+
+
+def test_a_callee_knows_its_caller_by_certificate(edge):
+    (near,) = edge.cluster.serving("mesh/near")
+    reply = call(edge, "front", "http://api:8000/open/a", x_forwarded_client_cert="URI=forged", x_fairway_source=near)
+    assert identity(reply) == "default/mesh/front"
+    assert "forged" not in str(reply["headers"]) and "x-fairway" not in str(reply["headers"])
+    assert identity(call(edge, "near", "http://api:8000/")) == "default/mesh/near"
+    assert identity(edge.get("http://front.test/", via="host-3")) == "ingress"
+
+
+def test_the_first_call_of_a_new_task_succeeds(edge):
+    assert edge.cluster.ended_task("mesh/first")["status"]["exit_code"] == 0
+    edge.until(lambda: "default/mesh/first" in edge.cluster.fairway("logs", "mesh/first").stdout, "its log shows it")
+
+
+def test_every_address_of_a_service_leads_through_the_mesh(edge):
+    prefix, vip = edge.cluster.json("status")["cluster"]["network"]["ipv6_prefix"], edge.cluster.vip("mesh/api")
+    for address in (vip, *edge.cluster.serving("mesh/api")):
+        for host in (address, f"[{ipv6_of(prefix, address)}]"):
+            replies = [call(edge, "front", f"http://{host}:8000/open") for _ in range(10)]
+            assert set(map(identity, replies)) == {"default/mesh/front"}
+            assert len({each["task"] for each in replies}) == (2 if address == vip else 1)
+            assert call(edge, "plain", f"http://{host}:8000/open").body == b"ConnectionRefusedError"
+
+
+def test_rules_and_network_policies_hold(edge):
+    for method, path in [("POST", "/open"), ("GET", "/opened"), ("GET", "/open/../a"), ("GET", "/open/..%2Fa")]:
+        assert call(edge, "front", f"http://api:8000{path}", method).status == 403, path
+    assert call(edge, "front", f"http://{edge.cluster.vip('mesh/near')}:8000/").status == 403
+    assert call(edge, "near", "http://front:8000/").status == 200
+    assert "x-forwarded-client-cert" not in call(edge, "near", "http://plain:8000/")["headers"]
+
+
+def test_a_deadline_is_passed_on(edge):
+    def left_ms(**headers):
+        return int(call(edge, "near", "http://api:8000/", **headers)["headers"]["x-envoy-expected-rq-timeout-ms"])
+
+    assert 9_000 < left_ms() <= 20_000
+    assert left_ms(x_envoy_expected_rq_timeout_ms=9_000) <= 9_000
+    assert call(edge, "near", "http://api:8000/", x_envoy_expected_rq_timeout_ms=100, x_sleep=15).status == 504
+
+
+def test_a_change_of_rules_cuts_no_websocket(edge):
+    edge.wait_for_tls("near.test")
+    with edge.websocket("near.test") as socket:
+        edge.deploy("mesh", services(allow=[]))
+        edge.until(lambda: call(edge, "near", "http://api:8000/").status == 403, "nobody may call")
+        socket.send("still here")
+        assert socket.recv(SECONDS_MAX) == "still here"
