@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from net.proxy.model import full_name
 from proto.http_pb2 import Route, RouteTls
 from proto.objects_pb2 import Frontend
+from spec.http.routes import precedence
 from spec.http.service import hosts_of, route_name
 
 
@@ -32,13 +33,7 @@ def route_table(services: Iterable[Frontend]) -> dict[str, list[Entry]]:
         for index, route in enumerate(service.http.routes):
             for host in hosts_of(route):
                 table.setdefault(host, []).append(Entry(service, route, route_name(route, index)))
-    return {host: sorted(table[host], key=_precedence) for host in sorted(table)}
-
-
-def _precedence(entry: Entry) -> tuple[int, ...]:
-    route = entry.route
-    path = (not route.exact_path, not route.path_pattern, -len(route.path.rstrip("/")))
-    return (*path, not route.methods, -len(route.headers), -len(route.query))
+    return {host: sorted(table[host], key=lambda entry: precedence(entry.route)) for host in sorted(table)}
 
 
 def tls_of(entries: Sequence[Entry]) -> RouteTls | None:

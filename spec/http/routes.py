@@ -263,7 +263,8 @@ CALLS = (
     Field("adaptive_concurrency", "adaptive_concurrency", Flag(), "Answer 503 when more requests only add latency"),
     Field("access_log", "access_log", Flag(), "Log requests for `fairway route logs`"),
 )
-_OF_FORWARDING = (
+MATCHING = ("hosts", "host", "path", "exact_path", "path_pattern", "methods", "headers", "query")
+OF_FORWARDING = (
     *("port", "backends", "mirrors", "rewrite", "request_headers", "timeout", "idle_timeout", "retries"),
     *("grpc_web", "transcode"),
 )
@@ -275,7 +276,7 @@ def forwards(route: Any) -> bool:
 
 
 def _check_route(route: Any, at: At) -> None:
-    for key in () if forwards(route) else ROUTE.given(route, _OF_FORWARDING):
+    for key in () if forwards(route) else ROUTE.given(route, OF_FORWARDING):
         at[key].refuse("has no effect with redirect or respond")
     if route.HasField("redirect") and not _REDIRECT.given(
         route.redirect, parts := ("scheme", "host", "port", "path", "prefix")
@@ -353,6 +354,12 @@ def match_of(route: Any) -> tuple[object, ...]:
     headers = frozenset((name.lower(), value) for name, value in route.headers.items())
     path = (route.path.rstrip("/"), route.exact_path, route.path_pattern)
     return (*path, frozenset(route.methods), headers, frozenset(route.query.items()))
+
+
+def precedence(route: Any) -> tuple[int, ...]:
+    """Of the routes of a host name, the lowest is tried first."""
+    path = (not route.exact_path, not route.path_pattern, -len(route.path.rstrip("/")))
+    return (*path, not route.methods, -len(route.headers), -len(route.query))
 
 
 def match_text(route: Any) -> str:
