@@ -142,6 +142,8 @@ def used_parts(root: Node) -> Node:
         if (http := service.at("x-fairway", "http")) is not None:
             for kind in ("configs", "secrets"):
                 used[kind].update(_texts(http))  # spec/ knows which of them are names, and reads no other file
+            if http.get("from_gateway") is not None:  # its listeners may name any
+                used["secrets"].update(root.entries("secrets"))
     found = root.without(*used, "models")
     for kind, names in used.items():
         parts = {name: each for name, each in root.entries(kind).items() if name in names}

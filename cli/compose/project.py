@@ -14,6 +14,7 @@ from cli.compose import model
 from cli.compose.local_mounts import collect
 from cli.compose.model import Choices, Model
 from cli.compose.problems import ComposeRefused
+from cli.compose.routes.importing import with_routes
 from cli.compose.tree import spelled
 from cli.shipping.mounts import LocalMount
 from proto import control_pb2
@@ -70,6 +71,7 @@ def _findings(read: Model) -> Findings:
 
 
 def _project(read: Model, findings: Findings | None = None) -> Project:
+    read = with_routes(read)
     findings = findings or _findings(read)
     app = read_app(read.data, findings, read.values)
     mounts = list(collect(app, read, findings))

@@ -30,8 +30,8 @@ def deploy_of(app: App, key: str, spec: Part, nodes: Iterable[Part]) -> Part:
     labels = without_namespaces(spec.get("Labels"), PREFIXES)
     if any(name.startswith("traefik.") for name in labels):
         app.note(
-            f"{key} has labels for Traefik, which reads them from Docker. Move the routes to Traefik's own "
-            "configuration file."
+            f"{key} has labels for Traefik, which reads them from Docker. Set x-fairway.http.from_labels: true "
+            "to make routes of them, and remove Traefik."
         )
     endpoint = spec.get("EndpointSpec") or {}
     put(

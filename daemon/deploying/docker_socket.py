@@ -6,7 +6,12 @@ GENERAL = "it shows Docker's containers, and none of Fairway's"
 # Part of an image's name -> what serves the same end.
 _ADVICE: tuple[tuple[tuple[str, ...], str], ...] = (
     (
-        ("traefik", "nginx-proxy", "docker-gen", "docker-proxy", "letsencrypt", "acme-companion", "swag"),
+        ("traefik", "caddy-docker-proxy"),
+        "leave the service out and set x-fairway.http.from_labels on those with labels for it, "
+        "or name the services in the proxy's own configuration",
+    ),
+    (
+        ("nginx-proxy", "docker-gen", "docker-proxy", "letsencrypt", "acme-companion", "swag"),
         "name the services in the proxy's own configuration; each is found by its name",
     ),
     (

@@ -23,7 +23,7 @@ from spec.http.routes import (
     match_of,
     match_text,
 )
-from spec.kinds import Choice, Flag, Integer, Text, Texts
+from spec.kinds import Choice, Flag, Integer, Own, Text, Texts
 from spec.problems import At, Path
 from spec.table import Field, Part, Parts, Table
 
@@ -85,6 +85,11 @@ def _shown(route: Route) -> str:
     return f"{','.join(hosts_of(route))} {match_text(route)}"
 
 
+def _imported(*types: str) -> Own:
+    """cli/compose/routes replaces these keys by routes before the table reads the service."""
+    return Own(lambda value, http, at: at.refuse("is only known in Compose files"), schema={"type": [*types, "object"]})
+
+
 TABLE = Checked(
     Field("port", "port", PORT, "Port on which the tasks serve HTTP. Only a change of this key replaces them"),
     Field("protocol", "http2", Choice({"http": False, "h2c": True, "grpc": True}), "`http` (default), `h2c` or `grpc`"),
@@ -94,6 +99,15 @@ TABLE = Checked(
         Parts(ROUTE, count_max=ROUTES_MAX, short="hosts", shown=_shown, what="routes"),
         "Requests from outside",
         label="route",
+    ),
+    Field(
+        "from_labels",
+        "",
+        _imported("boolean", "string"),
+        "[Import routes](route-import.md) from Traefik or Caddy labels",
+    ),
+    Field(
+        "from_gateway", "", _imported("string"), "[Import routes](route-import.md) from a file of `HTTPRoute` objects"
     ),
     Field("mesh", "mesh", _Mesh(MESH, short="allow"), "Join the [mesh](mesh.md)"),
     Field("balance", "balance", Choice(_BALANCES), "`round-robin` (default), `least-request`, `ring-hash` or `maglev`"),

@@ -1,0 +1,157 @@
+"""Rules of another proxy to routes that give each request the same rule, or a refusal. Pure.
+
+Other proxies have an order of their own, keep HTTP and HTTPS apart, and try wildcards after a host name's own rules.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Any
+
+from cli.compose.routes.source import Source, node_of
+from cli.compose.tree import Node, plain
+from proto.http_pb2 import Route
+from spec.http.matching import names_covering
+from spec.http.routes import precedence
+from spec.http.service import ANY_HOST
+
+RULES_MAX = 2_000  # of an app, counted for each host name and scheme
+Keys = dict[str, Any]  # of a route, as in a Compose file
+
+
+@dataclass(frozen=True)
+class Rule:
+    at: Source
+    service: str
+    name: str
+    host: str
+    match: Route
+    keys: Keys  # what happens to the request
+    rank: tuple[Any, ...]  # the other proxy tries the lowest first
+    tls: Node | None = None  # None: for HTTP; else for HTTPS
+    not_for: frozenset[str] = frozenset()  # names below a wildcard `host`
+    inherited: bool = True  # by names below a wildcard `host` that have rules of their own
+
+    @cached_property
+    def effect(self) -> Any:
+        return self.service, self.match, plain(node_of(self.keys, self.at.node.place))
+
+    @property
+    def only_upgrades(self) -> bool:
+        to = self.effect[2].get("redirect")
+        return isinstance(to, dict) and {"port": 443, **to, "status": 0} == {
+            "scheme": "https",
+            "port": 443,
+            "status": 0,
+        }
+
+
+def bounded(rules: Iterator[Rule]) -> list[Rule]:
+    """Raises Refused."""
+    found = list(itertools.islice(rules, RULES_MAX + 1))
+    if len(found) > RULES_MAX:
+        raise found[-1].at.refusal(f"leads to more than {RULES_MAX} rules, counted for each host name and scheme")
+    return found
+
+
+def arranged(rules: Sequence[Rule]) -> dict[str, list[Node]]:
+    """Routes by service. Raises Refused."""
+    ranked = sorted(rules, key=lambda each: each.rank)
+    ranked = [replace(each, rank=(index,)) for index, each in enumerate(ranked)]
+    hosts = dict.fromkeys(each.host for each in ranked)
+    placed = bounded(each for host in hosts for each in _of_host(host, ranked))
+    placed.sort(key=lambda each: each.rank)
+    routes: dict[str, dict[str, Node]] = {}
+    for _, alike in itertools.groupby(placed, lambda each: (each.name, each.effect, each.host == ANY_HOST)):
+        first, *others = alike
+        own = routes.setdefault(first.service, {})
+        stem = re.sub("[^a-z0-9]+", "-", first.name.lower())[:56].strip("-") or "route"
+        names = itertools.chain([stem], (f"{stem}-{number}" for number in itertools.count(2)))
+        name = next(each for each in names if each not in own)
+        own[name] = _route(first, name, [each.host for each in (first, *others) if each.host != ANY_HOST])
+    return {service: list(own.values()) for service, own in routes.items()}
+
+
+def _route(rule: Rule, name: str, hosts: list[str]) -> Node:
+    match = rule.match
+    keys: Keys = {key: getattr(match, key) or None for key in ("path", "exact_path", "path_pattern")}
+    keys |= {"methods": list(match.methods), "headers": dict(match.headers), "query": dict(match.query)}
+    return node_of({"name": name, "hosts": hosts, **keys, **rule.keys}, rule.at.node.place)
+
+
+def _of_host(host: str, ranked: Sequence[Rule]) -> Iterator[Rule]:
+    covering = set(names_covering(host))
+    rules = [each for each in ranked if each.host in covering and not each.not_for & covering]
+    rules = [each for each in rules if each.inherited or each.host == host]
+    http, https = (_reached(host, [each for each in rules if bool(each.tls) == tls]) for tls in (False, True))
+    both = [each.effect for each in http] == [each.effect for each in https]
+    if both or (https and all(each.only_upgrades for each in http)):
+        http = []
+    apart = bool(http and https) or any(each.only_upgrades for each in http)  # which would loop on HTTPS
+    own_tls = next((each.tls for each in rules if each.tls and each.host == host), None)
+    for rule in (*http, *https):
+        tls = rule.tls if rule.host == host else own_tls or rule.tls
+        keys: Keys = {"tls": tls, "allow_http": both or (apart and not rule.tls)}
+        if apart:
+            keys["headers"] = {**rule.match.headers, "x-forwarded-proto": "https" if rule.tls else "http"}
+        yield replace(rule, host=host, keys=rule.keys | keys)
+
+
+def _reached(host: str, rules: Sequence[Rule]) -> list[Rule]:
+    kept: list[tuple[Any, Rule]] = []
+    for rule in rules:
+        if hiding := next((each for _, each in kept if _includes(each.match, rule.match)), None):
+            if rule.host == host and hiding.at is not rule.at:
+                rule.at.warn(f"has no effect for {host} where {hiding.name} takes the same requests first")
+            continue
+        order = (precedence(rule.match), rule.service)
+        for other_order, other in kept:
+            if order < other_order and other.at is not rule.at and _may_overlap(other.match, rule.match):
+                raise rule.at.refusal(
+                    f"must come after {other.name} for {host}, but Fairway would try it first; write both as routes"
+                )
+        kept.append((order, rule))
+    return [rule for _, rule in kept]
+
+
+def _start(match: Route) -> str:
+    """What each of its paths begins with, once a slash is added to it."""
+    if not match.path_pattern:
+        return f"{match.exact_path or match.path.rstrip('/')}/"
+    literal = re.match(r"\^?((?:[\w/-](?![*?{]))*)", match.path_pattern)
+    return (literal[1] if literal and "|" not in match.path_pattern else "") or "/"
+
+
+def _includes(wide: Route, narrow: Route) -> bool:
+    if wide.exact_path or wide.path_pattern:
+        paths = (wide.exact_path, wide.path_pattern) == (narrow.exact_path, narrow.path_pattern)
+    else:
+        paths = _start(narrow).startswith(_start(wide))
+    return (
+        paths
+        and (not wide.methods or set() < set(narrow.methods) <= set(wide.methods))
+        and all(narrow.headers.get(name) == value for name, value in wide.headers.items())
+        and all(narrow.query.get(name) == value for name, value in wide.query.items())
+    )
+
+
+def beside(prefix: str) -> Route:
+    """The paths that begin with `prefix` and are not below it: /admin.php for /admin."""
+    return Route(path_pattern=re.escape(prefix).replace(r"\-", "-") + "[^/].*")
+
+
+def _may_overlap(one: Route, other: Route) -> bool:
+    short, long = sorted((one, other), key=lambda each: len(_start(each)))
+    start = _start(short)
+    return (
+        _start(long).startswith(start)
+        and not (short.exact_path and len(_start(long)) > len(start))
+        and not (short.path_pattern == beside(start).path_pattern and _start(long).startswith(f"{start}/"))
+        and not (one.methods and other.methods and set(one.methods).isdisjoint(other.methods))
+        and all(other.headers.get(name, value) == value for name, value in one.headers.items())
+        and all(other.query.get(name, value) == value for name, value in one.query.items())
+    )

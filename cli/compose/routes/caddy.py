@@ -1,0 +1,155 @@
+"""The sites in the labels of caddy-docker-proxy as rules. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+
+from cli.compose.routes.arranging import Keys, Rule
+from cli.compose.routes.source import NO_EQUIVALENT, Labels, Source
+from cli.compose.tree import Node
+from proto.http_pb2 import Route
+from spec.http.routes import CLUSTER_ISSUER, LETS_ENCRYPT, precedence
+from spec.http.service import ANY_HOST
+
+_ADDRESS = re.compile(r"(?:(https?)://)?([a-z0-9*._-]*)(?::(80|443))?")
+_UPSTREAM = re.compile(r"(?:(/\S*|\*) +)?(?:\{\{ *upstreams(?: +http)?(?: +(\d+))? *\}\}|(?:http://)?([\w-]+):(\d+))")
+_LOCAL = (".localhost", ".local", ".internal", ".home.arpa")
+_STATUSES = {None: 302, "temporary": 302, "permanent": 301}
+
+
+class Caddy:
+    """The labels of a whole app: Caddy joins the sites that have the same address."""
+
+    def __init__(self, labels: Mapping[str, Labels]) -> None:
+        self._sites = {
+            service: {name: site for name, site in each.groups().items() if re.fullmatch(r"caddy(_\d+)?", name)}
+            for service, each in labels.items()
+        }
+        self._shared: dict[tuple[str, bool], Keys] = {}
+
+    def rules(self, service: str, options: Source, http: Keys) -> Iterator[Rule]:
+        for name, site in self._sites.pop(service).items():
+            with site.strictly():
+                addresses, shared = _addresses(site, options), _of_site(site)
+                for host, tls in addresses:
+                    if self._shared.setdefault((host, bool(tls)), shared) != shared:
+                        raise site.at.refusal(f"needs the same header and encode labels as the other sites of {host}")
+                handlers = list(_handlers(site, http))
+                if not handlers and not site.left and not site.at.findings.refused:
+                    raise site.at.refusal("needs reverse_proxy or redir")
+                for at, step, match, keys in handlers:
+                    for host, tls in addresses:
+                        rank = (step, *precedence(match))
+                        yield Rule(at, service, name, host, match, shared | keys, rank, tls, inherited=False)
+
+    def warn_of_the_rest(self) -> None:
+        for service, sites in self._sites.items():
+            for site in sites.values():
+                label = site.take("")
+                named = {found[2] for each in _words(label) if (found := _ADDRESS.match(each))}
+                if named & {host for host, _ in self._shared}:  # it may hold their guard
+                    label.refusal(f"is part of an imported site; set x-fairway.http.from_labels of {service} too")
+                else:
+                    label.warn(f"has no effect: {service} lacks x-fairway.http.from_labels")
+
+
+def _words(label: Source) -> list[str]:
+    return label.text("").lower().replace(",", " ").split()
+
+
+def _addresses(site: Labels, options: Source) -> list[tuple[str, Node | None]]:
+    label, internal = site.take(""), site.take("tls")
+    if internal.text("internal") != "internal":
+        raise internal.refusal("must be internal; from_labels.tls chooses another issuer or a secret")
+    if not _words(label):
+        raise label.refusal("needs the address of a site; global options have no equivalent")
+    found: list[tuple[str, Node | None]] = []
+    for address in _words(label):
+        parts = _ADDRESS.fullmatch(address)
+        if not parts or (parts[1], parts[3]) in (("http", "443"), ("https", "80")):
+            raise label.refusal(f"has {address}, which is not a host name for HTTP on port 80 or HTTPS on port 443")
+        issuer = CLUSTER_ISSUER if internal or f".{parts[2]}".endswith(_LOCAL) else LETS_ENCRYPT
+        tls = options["tls"].whole() or Node(issuer, label.node.place)
+        found.append((parts[2] or ANY_HOST, None if parts[1] == "http" or parts[3] == "80" else tls))
+    return found
+
+
+def _directives(labels: Labels, name: str) -> list[Labels]:
+    """Numbers before and after a name only order directives and keep them apart."""
+    keys = dict.fromkeys(key.partition(".")[0] for key in labels.left)
+    return [labels.below(key) for key in keys if re.fullmatch(rf"(\d+_)?{name}(_\d+)?", key)]
+
+
+def _of_site(site: Labels) -> Keys:
+    encode = site.take("encode")
+    if set(_words(encode)) - {"gzip", "zstd"}:
+        encode.refusal("must be gzip, zstd or both")
+    return {"compress": bool(encode), "response_headers": _changes(site, "header")}
+
+
+def _changes(labels: Labels, directive: str) -> Keys | None:
+    changes: Keys = {}
+    for block in _directives(labels, directive):
+        for key, label in block.left.items():
+            line = f"{key} {label.text('')}".strip()
+            if re.fullmatch(r"-\w[\w-]*", line):
+                changes.setdefault("remove", []).append(line[1:])
+            elif parts := re.fullmatch(r'(\+?)(\w[\w-]*) +(?:"([^"{\\]*)"|([^\s"`{]+))', line):
+                values = changes.setdefault("add" if parts[1] else "set", {})
+                if parts[2].lower() in values:
+                    label.refusal(f"names {parts[2]} a second time")
+                values[parts[2].lower()] = parts[4] or parts[3]
+            else:
+                label.refusal("must be NAME VALUE, +NAME VALUE or -NAME, without matchers and placeholders")
+    return changes or None
+
+
+def _handlers(site: Labels, http: Keys) -> Iterator[tuple[Source, int, Route, Keys]]:
+    """With their steps in Caddy's order of directives."""
+    if label := site.take("redir"):
+        yield label, 0, Route(), _redirect(label)
+    for name in ("handle", "handle_path"):
+        for block in _directives(site, name):
+            with block.strictly():
+                match = _match(block.take("").text(""), block.at)
+                strip = {"rewrite": {"prefix": "/"}} if name == "handle_path" else {}
+                proxies = list(_proxies(block, http))
+                if not block.left and [inner for _, inner, _ in proxies] != [Route()]:
+                    raise block.at.refusal("needs one reverse_proxy, without a path of its own")
+                yield from ((at, 1, match, keys | strip) for at, _, keys in proxies)
+    yield from ((at, 2, match, keys) for at, match, keys in _proxies(site, http))
+
+
+def _proxies(labels: Labels, http: Keys) -> Iterator[tuple[Source, Route, Keys]]:
+    for block in _directives(labels, "reverse_proxy"):
+        with block.strictly():
+            label = block.take("")
+            if not (parts := _UPSTREAM.fullmatch(label.text("").strip())):
+                raise label.refusal("must be [PATH] {{upstreams PORT}} or [PATH] SERVICE:PORT")
+            keys: Keys = {"request_headers": _changes(block, "header_up")}
+            if parts[3]:
+                keys["backends"] = [{"service": parts[3], "port": parts[4]}]
+            else:
+                keys["port"] = Node(parts[2] or 80, label.node.place)
+                http.setdefault("port", keys["port"])
+            yield label, _match(parts[1] or "", label), keys
+
+
+def _match(path: str, at: Source) -> Route:
+    if path in ("", "*", "/*"):
+        return Route()
+    if not re.fullmatch(r"/[^*\s]*\*?", path):
+        raise at.refusal(f"uses the matcher {path}, which {NO_EQUIVALENT}")
+    if not path.endswith("*"):
+        return Route(exact_path=path)
+    if not path.endswith("/*"):
+        at.warn(f"takes {path[:-1]} and the paths below it, but no longer such as {path[:-1]}x")
+    return Route(path=path[:-1])
+
+
+def _redirect(label: Source) -> Keys:
+    if not (parts := re.fullmatch(r"(https?)://([\w.-]+)(?::(\d+))?\{uri\}(?: +(\w+))?", label.text().strip())):
+        raise label.refusal("must be SCHEME://HOST{uri} [STATUS]")
+    status = _STATUSES.get(parts[4], parts[4])
+    return {"redirect": {"scheme": parts[1], "host": parts[2], "port": parts[3], "status": status}}

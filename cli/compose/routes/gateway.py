@@ -1,0 +1,161 @@
+"""A file of HTTPRoute and Gateway objects as rules: which route is attached to which listener. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from cli.compose.routes.arranging import Keys, Rule, bounded
+from cli.compose.routes.gateway_rule import keys_of, local_name, match_of
+from cli.compose.routes.source import NO_EQUIVALENT, Source, node_of
+from cli.compose.tree import Node
+from proto.http_pb2 import Route
+from spec.http.matching import names_covering
+from spec.http.routes import precedence
+from spec.http.service import ANY_HOST, HTTP_PORT, HTTPS_PORT
+
+GROUP = "gateway.networking.k8s.io"
+_BOOKKEEPING = ("labels", "uid", "resourceVersion", "generation", "creationTimestamp", "managedFields", "finalizers")
+
+
+@dataclass(frozen=True)
+class Listener:
+    name: str
+    host: str
+    tls: Node | None
+    namespace: str = ""  # of the routes that it admits; empty: any
+
+    @property
+    def port(self) -> str:
+        return str(HTTPS_PORT if self.tls else HTTP_PORT)
+
+
+Gateways = Mapping[tuple[str, str], Sequence[Listener]]  # by namespace and name
+
+
+def gateway_rules(documents: Sequence[Source], service: str, tls: Node | None) -> list[Rule]:
+    """`tls`: in place of the listeners' certificates. Raises Refused."""
+    objects: dict[str, dict[tuple[str, str], Source]] = {"HTTPRoute": {}, "Gateway": {}}
+    for document in documents:
+        document["kind"].text()
+        if objects[document["kind"].word(*objects)].setdefault(_identity(document), document) is not document:
+            raise document["metadata"]["name"].refusal("is the name of an earlier object")
+    gateways = {}
+    for key, document in objects["Gateway"].items():
+        with document.strictly():
+            document["spec"]["gatewayClassName"].text("")
+            gateways[key] = [_listener(each, key[0], tls) for each in document["spec"]["listeners"].elements()]
+    if len(gateways) < len(objects["Gateway"]):
+        return []
+    rules = bounded(_of_routes(objects["HTTPRoute"], gateways, service, tls))
+    taken = {each.host for each in rules}
+    # A listener without routes still keeps its host name from those of a wildcard.
+    empty = {host: each for each in rules for host in sorted(each.not_for - taken) if each.host in names_covering(host)}
+    return rules + [
+        Rule(each.at, service, "none", host, Route(), {"respond": 404}, (2,), each.tls) for host, each in empty.items()
+    ]
+
+
+def _identity(document: Source) -> tuple[str, str]:
+    document["apiVersion"].word(f"{GROUP}/v1", f"{GROUP}/v1beta1")
+    metadata = document["metadata"]
+    for each in (document["status"], *(metadata[key] for key in _BOOKKEEPING)):
+        each.whole()
+    annotations = metadata["annotations"]
+    for key in metadata.node.entries("annotations"):  # some controllers take their guards from these
+        if not key.startswith(("kubectl.kubernetes.io/", "meta.helm.sh/")):
+            annotations[key].refusal(NO_EQUIVALENT)
+    annotations.whole()
+    return metadata["namespace"].text("default"), metadata["name"].text()
+
+
+def _listener(given: Source, namespace: str, tls: Node | None) -> Listener:
+    if given["protocol"].word("HTTP", "HTTPS") == "HTTP":
+        tls = None
+    else:
+        given["tls"]["mode"].word("Terminate")
+        secrets = given["tls"]["certificateRefs"]
+        names = [local_name(each, "Secret", namespace) for each in secrets.elements()]
+        if tls is None and len(names) != 1:
+            raise secrets.refusal("must name one secret")
+        tls = tls or node_of({"certificate": names[0]}, secrets.node.place)
+    allowed = given["allowedRoutes"]
+    for each in allowed["kinds"].elements():
+        each["kind"].word("HTTPRoute")
+        each["group"].word(GROUP)
+    admits = namespace if allowed["namespaces"]["from"].word("Same", "All") == "Same" else ""
+    listener = Listener(given["name"].text(), given["hostname"].text(ANY_HOST).lower(), tls, admits)
+    given["port"].word(listener.port)
+    return listener
+
+
+def _of_routes(
+    routes: Mapping[tuple[str, str], Source], gateways: Gateways, service: str, tls: Node | None
+) -> Iterator[Rule]:
+    for (namespace, name), route in routes.items():
+        with route.strictly():
+            if namespace != next(iter(routes))[0]:
+                raise route["metadata"].refusal("has another namespace than the first route; use an app for each")
+            spec, age = route["spec"], route["metadata"]["creationTimestamp"].text("~")  # without one, the newest
+            places = list(_attachments(spec, namespace, gateways, tls))
+            for rule in spec["rules"].elements() or [spec.empty()]:
+                with rule.strictly():
+                    keys, label = keys_of(rule, namespace), f"{name}-{rule['name'].text('')}".rstrip("-")
+                    for match in map(match_of, rule["matches"].elements() or [rule.empty()]):
+                        for asked, host, listener, others in places:
+                            rank = ("*" in asked, -len(asked) * ("*" in asked), *precedence(match), age, name)
+                            yield Rule(
+                                rule, service, label, host, match, _on(listener, keys), rank, listener.tls, others
+                            )
+
+
+def _on(listener: Listener, keys: Keys) -> Keys:
+    """A redirect leaves out the default port only where it knows its scheme."""
+    to = keys.get("redirect")
+    if to is None or to.get("scheme") or not to.get("port") or to.get("port").text != listener.port:
+        return keys
+    return keys | {"redirect": to.with_entries({"scheme": Node("https" if listener.tls else "http", to.place)})}
+
+
+def _attachments(
+    spec: Source, namespace: str, gateways: Gateways, tls: Node | None
+) -> Iterator[tuple[str, str, Listener, frozenset[str]]]:
+    """(the route's host name, what the listener leaves of it, the listener, the names of narrower listeners)"""
+    names = [each.text().lower() for each in spec["hostnames"].elements()] or [ANY_HOST]
+    served = set()
+    for parent in spec["parentRefs"].elements() or [spec["parentRefs"].empty()]:
+        chosen, listeners = _parent(parent, namespace, gateways, tls)
+        for listener in chosen:
+            wider = names_covering(listener.host)
+            others = frozenset(each.host for each in listeners if each.port == listener.port).difference(wider)
+            for name in names:
+                host = listener.host if name in wider else name
+                if listener.host in names_covering(host) and others.isdisjoint(names_covering(host)):
+                    served.add(name)
+                    yield name, host, listener, others
+    if not served:
+        raise spec["hostnames"].refusal("has no host name that its listeners serve")
+    for name in sorted(set(names) - served):
+        spec["hostnames"].warn(f"has {name}, which none of its listeners serves")
+
+
+def _parent(
+    parent: Source, namespace: str, gateways: Gateways, tls: Node | None
+) -> tuple[Sequence[Listener], Sequence[Listener]]:
+    """(the listeners that it names, all of their Gateway)"""
+    parent["kind"].word("Gateway")
+    parent["group"].word(GROUP)
+    key = (parent["namespace"].text(namespace), parent["name"].text(""))
+    section, port = parent["sectionName"].text(""), parent["port"].text("")
+    if not gateways and not section and not port:
+        if tls is None:
+            parent.warn("is served as plain HTTP; for HTTPS, add the Gateway to the file or set from_gateway.tls")
+        return [Listener("", ANY_HOST, tls)], []
+    if key not in gateways:
+        raise parent.refusal(f"needs the Gateway {'/'.join(key)} in this file" if parent else "is missing")
+    named = [each for each in gateways[key] if section in ("", each.name) and port in ("", each.port)]
+    if not named:
+        raise parent.refusal(f"names no listener of the Gateway {key[1]}")
+    if not (chosen := [each for each in named if each.namespace in ("", namespace)]):
+        raise parent.refusal(f"names no listener that admits routes of the namespace {namespace}")
+    return chosen, gateways[key]

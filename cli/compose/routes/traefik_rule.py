@@ -1,0 +1,105 @@
+"""The `rule` of a Traefik router (versions 2 and 3) as alternatives of a host name and a match. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+
+from cli.compose.routes.source import NO_EQUIVALENT
+from proto.http_pb2 import Route
+from spec.http.service import ANY_HOST
+
+CHARACTERS_MAX, ALTERNATIVES_MAX, DEPTH_MAX = 8192, 256, 16
+_TOKEN = re.compile(r'`[^`]*`|"[^"\\]*"|\w+|&&|\|\||\S')
+_SINGLE = {"host": "host", "method": "method", "path": "exact_path", "pathprefix": "path", "pathregexp": "path_pattern"}
+_Alternatives = list[list[tuple[str, str, str]]]  # each has conditions: (key, name, value)
+
+
+def matches_of(rule: str) -> list[tuple[str, Route]]:
+    """Raises ValueError."""
+    if len(rule) > CHARACTERS_MAX:
+        raise ValueError(f"has more than {CHARACTERS_MAX} characters")
+    tokens = deque([*_TOKEN.findall(rule), "the end"])
+    found = _expression(tokens, 0)
+    _expect(tokens, "the end")
+    return [_match(each) for each in found]
+
+
+def _skip(tokens: deque[str], token: str) -> bool:
+    return tokens[0] == token and bool(tokens.popleft())
+
+
+def _expect(tokens: deque[str], token: str) -> None:
+    if not _skip(tokens, token):
+        raise ValueError(f"is not a rule: expected {token}, found {tokens[0]}")
+
+
+def _expression(tokens: deque[str], depth: int) -> _Alternatives:
+    found: _Alternatives = []
+    product: _Alternatives = [[]]
+    while True:
+        term = _term(tokens, depth)
+        if len(found) + len(product) * len(term) > ALTERNATIVES_MAX:
+            raise ValueError(f"has more than {ALTERNATIVES_MAX} alternatives")
+        product = [left + right for left in product for right in term]
+        if not _skip(tokens, "&&"):
+            found, product = found + product, [[]]
+            if not _skip(tokens, "||"):
+                return found
+
+
+def _term(tokens: deque[str], depth: int) -> _Alternatives:
+    if depth > DEPTH_MAX:
+        raise ValueError(f"has more than {DEPTH_MAX} levels of brackets")
+    if tokens[0] == "!":
+        raise ValueError(f"uses !, which {NO_EQUIVALENT}")
+    name = tokens.popleft() if tokens[0].isalpha() else ""
+    _expect(tokens, "(")
+    found = _matcher(name, _arguments(tokens)) if name else _expression(tokens, depth + 1)
+    _expect(tokens, ")")
+    return found
+
+
+def _arguments(tokens: deque[str]) -> list[str]:
+    found: list[str] = []
+    while not found or _skip(tokens, ","):
+        if tokens[0][0] not in '`"' or len(tokens[0]) < 3:
+            raise ValueError(f"is not a rule: expected a value in backticks, found {tokens[0]}")
+        found.append(tokens.popleft()[1:-1])
+    return found
+
+
+def _matcher(name: str, values: list[str]) -> _Alternatives:
+    kind = name.lower()
+    if kind in _SINGLE:
+        return [[(_SINGLE[kind], "", each)] for each in values]
+    if kind in ("header", "headers") and len(values) == 2:
+        return [[("headers", values[0].lower(), values[1])]]
+    if kind == "query" and all("=" in each and "{" not in each for each in values):
+        return [[("query", *each.partition("=")[::2]) for each in values]]
+    if kind == "query" and len(values) == 2 and "=" not in values[0]:
+        return [[("query", values[0], values[1])]]
+    raise ValueError(f"uses {name}({', '.join(values)}), which {NO_EQUIVALENT}")
+
+
+def _match(conditions: list[tuple[str, str, str]]) -> tuple[str, Route]:
+    host, match = ANY_HOST, Route()
+    if len({("path" if "path" in key else key, name) for key, name, _ in conditions}) < len(conditions):
+        raise ValueError("has two conditions on the same part of a request, joined by &&")
+    for key, name, value in conditions:
+        if key == "host":
+            host = value.lower().removesuffix(".")
+        elif key == "method":
+            match.methods.append(value.upper())
+        elif key in ("headers", "query"):
+            getattr(match, key)[name] = value
+        else:
+            setattr(match, key, _whole_path(value) if key == "path_pattern" else value)
+    return host, match
+
+
+def _whole_path(pattern: str) -> str:
+    """Traefik searches the path; a route's pattern must match all of it."""
+    if pattern.startswith("(?i)"):
+        return f".*(?i:{pattern[4:]}).*"
+    return f"{pattern}.*" if pattern.startswith("^") and "|" not in pattern else f".*(?:{pattern}).*"
