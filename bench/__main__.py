@@ -23,6 +23,7 @@ from bench import (
     schedule,
     start,
 )
+from bench.ingress import measure as ingress
 from bench.raft import measure as raft
 from bench.table import Report
 from lab.layout import LabError
@@ -36,6 +37,10 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "dns": ("queries a second and latency for local names, beside dnsmasq and unbound", dns.measure),
     "overlay": ("throughput and round trips between hosts: plain, encrypted, bare", overlay.measure),
     "balance": ("a service's VIP beside direct connections, and beside HAProxy in TCP mode", balance.measure),
+    "ingress": (
+        "routes beside HAProxy, nginx, Caddy and a bare Envoy; the mesh; how soon a change works",
+        ingress.measure,
+    ),
     "endpoints": (
         "how soon a killed container is gone from every balancer; 1,000 services of 10 tasks on one host",
         endpoints.measure,
@@ -55,7 +60,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     ),
     "idle": ("memory and CPU of fairwayd, idle and with 50 tasks, beside dockerd", idle.measure),
 }
-SIDES = ("fairway", "swarm", "containerd", "runc", "etcd", "dnsmasq", "unbound", "haproxy")
+SIDES = ("fairway", "swarm", "containerd", "runc", "etcd", "dnsmasq", "unbound", "haproxy", "nginx", "caddy", "envoy")
 
 
 def main() -> int:

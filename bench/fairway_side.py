@@ -13,7 +13,7 @@ from types import TracebackType
 import grpc
 
 from bench.process_cost import shims_beside
-from bench.programs import ROOT, output_of
+from bench.programs import ROOT, output_of, wait
 from lab.cluster import Lab
 from lab.host import program_folder
 from lab.images import ARCHITECTURE
@@ -149,12 +149,17 @@ class FairwaySide:
         lines = [line for line in file.read_text().splitlines() if not line.startswith(setting)]
         lines.insert(lines.index("[containerd]") + 1, f"{setting}{at_once}")
         file.write_text("\n".join(lines) + "\n")
-        before = self._lab.restart_daemon("host-1")
-        deadline = time.monotonic() + REMOVAL_SECONDS_MAX
-        while self._lab.process_ids("host-1").get("fairwayd", before) == before or not self._schedulable():
-            if time.monotonic() > deadline:
-                raise LabError(f"fairwayd did not come back within {REMOVAL_SECONDS_MAX:.0f} s")
-            time.sleep(POLL_SECONDS)
+        self.restart_daemons()
+
+    def restart_daemons(self) -> None:
+        """Of all hosts, so that they read their settings again."""
+        before = {host: self.lab.restart_daemon(host) for host in self.lab.hosts()}
+
+        def are_back() -> bool:
+            anew = all(self.lab.process_ids(host).get("fairwayd", pid) != pid for host, pid in before.items())
+            return anew and self._schedulable()
+
+        wait(are_back, "fairwayd is back", REMOVAL_SECONDS_MAX, POLL_SECONDS)
 
     def _schedulable(self) -> bool:
         try:

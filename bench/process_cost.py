@@ -25,10 +25,15 @@ def pss_mb(pids: Sequence[int]) -> float:
 
 def shims_beside(pid: int) -> list[int]:
     """Shims of containerd in the same PID namespace as a process."""
+    return programs_beside(pid, "containerd-shim")
+
+
+def programs_beside(pid: int, name: str) -> list[int]:
+    """Processes whose names begin with `name`, in the same PID namespace as a process."""
     found = []
     for inner in namespace_pids(mark(pid)).values():
         with contextlib.suppress(OSError):
-            if Path(f"/proc/{inner}/comm").read_text().startswith("containerd-shim"):
+            if Path(f"/proc/{inner}/comm").read_text().startswith(name):
                 found.append(inner)
     return found
 
@@ -42,14 +47,18 @@ def kernel_mb() -> float:
 
 def cpu_seconds(pids: Sequence[int]) -> float:
     """User and system time of the processes until now, without their children's."""
-    ticks = 0
+    return sum(user_and_kernel_seconds(pids))
+
+
+def user_and_kernel_seconds(pids: Sequence[int]) -> tuple[float, float]:
+    user = kernel = 0
     for pid in pids:
         try:
             fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         except OSError:
             continue
-        ticks += int(fields[11]) + int(fields[12])
-    return ticks / os.sysconf("SC_CLK_TCK")
+        user, kernel = user + int(fields[11]), kernel + int(fields[12])
+    return user / os.sysconf("SC_CLK_TCK"), kernel / os.sysconf("SC_CLK_TCK")
 
 
 def cpu_percent(groups: Sequence[Sequence[int]], seconds: float) -> list[float]:

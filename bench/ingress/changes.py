@@ -1,0 +1,70 @@
+"""From the change of one route among many to its effect on every host."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import grpc
+
+from bench.fairway_side import FairwaySide
+from bench.ingress.load import Way
+from bench.programs import WAIT_SECONDS_MAX, wait
+from lab.layout import LabError
+from proto import control_pb2, control_pb2_grpc
+
+ROUTES = 200
+SECONDS_MAX = 80.0  # of all changes; the report says how many there were
+POLL_SECONDS = 0.005
+_HEADER = "x-change"
+
+
+def change_times(
+    side: FairwaySide, app: control_pb2.AppSpec, hosts: Sequence[Way], count: int
+) -> dict[str, list[float]]:
+    """Milliseconds until the last host answers by the new route: from the "commit" and from the start of the "call".
+
+    The commit counts from the leader's proposal, so it includes replication."""
+    routes = app.services["near"].http.routes
+    while len(routes) < ROUTES:
+        routes.add(hosts=[f"site-{len(routes)}.test"])
+    found: dict[str, list[float]] = {"commit": [], "call": []}
+    deadline = time.monotonic() + SECONDS_MAX
+    with (
+        grpc.insecure_channel(f"unix:{side.lab.socket('host-1')}") as channel,
+        ThreadPoolExecutor(len(hosts)) as threads,
+    ):
+        control = control_pb2_grpc.ControlStub(channel)
+        for number in range(count + 1):
+            route = routes[number % ROUTES]
+            route.response_headers.set[_HEADER] = str(number)
+            watching = [threads.submit(_seen_at, each, route.hosts[0], str(number)) for each in hosts]
+            called = time.time()
+            try:
+                reply = control.DeployApp(control_pb2.DeployAppRequest(app=app), timeout=WAIT_SECONDS_MAX)
+            except grpc.RpcError as error:
+                raise LabError(f"change {number} failed: {error}") from error
+            seen, proposed = max(each.result() for each in watching), reply.app.meta.updated_unix_ms / 1000
+            if not called - 0.001 <= proposed <= seen:
+                raise LabError(f"change {number} has a time outside its call; was the clock set?")
+            if number:  # the first one adds the routes
+                found["commit"].append((seen - proposed) * 1000)
+                found["call"].append((seen - called) * 1000)
+                if time.monotonic() > deadline:
+                    break
+    return found
+
+
+def _seen_at(way: Way, host: str, value: str) -> float:
+    with closing(way.connect(host)) as connection:
+
+        def changed() -> bool:
+            connection.request("GET", "/")
+            response = connection.getresponse()
+            response.read()
+            return response.status == 200 and response.getheader(_HEADER) == value
+
+        wait(changed, f"change {value} at {way.address}", poll_seconds=POLL_SECONDS)
+        return time.time()

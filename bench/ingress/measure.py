@@ -1,0 +1,180 @@
+"""One lab of three hosts; all proxies in host-1's network, before the same backend, in short turns.
+
+FAIRWAY_BENCH_SHORT=1 only shows that the benchmark works.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+import os
+import statistics
+import sys
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+from bench.fairway_side import IMAGE, FairwaySide
+from bench.ingress.changes import POLL_SECONDS, ROUTES, change_times
+from bench.ingress.load import CONNECTIONS, Way, figures, profile
+from bench.ingress.peers import BACKEND, BACKEND_PORT, HOST_NAME, NAMES, peer_command
+from bench.process_cost import programs_beside
+from bench.programs import running, wait
+from bench.table import Report, Row, quotient
+from cli.compose.project import parse
+from lab import debian_packages
+from lab.cluster import Lab
+from lab.images import base_root
+from lab.layout import CACHE, LabError
+from lab.oci_archive import RootFilesystem
+from spec.http.service import HTTP_PORT, PROXY_PROGRAM
+
+RUNS, SECONDS, CHANGES = (1, 2, 5) if os.environ.get("FAIRWAY_BENCH_SHORT") else (5, 2, 200)
+HAPROXY_SHARE_MIN, CHANGE_MS_MAX = 0.9, 300
+START_SECONDS_MAX = 90.0
+PROFILES = CACHE / "ingress-profiles"
+FIGURES = {
+    "rate": ("throughput", "requests/s"),
+    "p50": ("latency, p50", "ms"),
+    "p99": ("latency, p99", "ms"),
+    "user": ("proxy CPU, user", "µs/request"),
+    "kernel": ("proxy CPU, kernel", "µs/request"),
+    "memory": ("proxy memory", "MB"),
+}
+Found = dict[str, list[dict[str, float]]]  # the figures of each run, by way
+
+
+def measure(sides: Sequence[str]) -> Report:
+    cores = sorted(os.sched_getaffinity(0))
+    others = ",".join(map(str, cores[:-1] or cores))  # for wrk and the backend; the last is the proxy's
+    report = Report("ingress", f"HTTP/1.1 with keep-alive, {CONNECTIONS} connections, 1 KiB from nginx")
+    PROFILES.mkdir(parents=True, exist_ok=True)
+    with FairwaySide(_image(), host_count=3) as side, tempfile.TemporaryDirectory(prefix="fairway-peers-") as folder:
+        lab = side.lab
+        _use_one_thread(side)
+        side.deploy("ingress", _app(others))
+        hosts = [Way(lab.client_namespace(lab.client()), lab.address(each), HTTP_PORT) for each in lab.hosts()]
+        wait(lambda: all(each.answers() for each in hosts), "every host serves the route", START_SECONDS_MAX)
+        with _proxies(side, hosts[0], [each for each in NAMES if each in sides], Path(folder)) as ways:
+            _pin(ways.values(), cores[-1:])
+            found = _turns(ways, others)
+            for name in (each for each in ("fairway", "envoy", "haproxy") if each in ways):
+                shares = profile(ways[name], SECONDS, others, PROFILES / f"{name}.txt")
+                report.notes.append(f"Profile of {NAMES.get(name, 'Fairway')}: {shares}.")
+            _pin(ways.values(), cores)
+        found |= _turns(_between_tasks(side), others)
+        times = change_times(side, parse(_app(others), "ingress.yaml", Path(folder), {}).spec, hosts, CHANGES)
+    report.rows = [*_load_rows(found), *_change_rows(times)]
+    report.notes += [
+        f"Profiles by function are in {PROFILES}.",
+        f"{RUNS} turns of {SECONDS} s. Each proxy has one thread, on a core without wrk and backend. Memory is PSS,",
+        "so Envoy's program counts in parts: all Envoys of this machine share it.",
+        "Mesh: from a task to another host through two proxies, on any core. Plain: the same call without proxies.",
+        f"{len(times['call'])} changes; each host is asked every {POLL_SECONDS * 1000:.0f} ms.",
+    ]
+    return report
+
+
+def _image() -> RootFilesystem:
+    root, tree = base_root(), debian_packages.unpacked("nginx", ["nginx"])
+    debian_packages.add_program(root, tree / "usr/sbin/nginx", "usr/bin/nginx", tree)
+    root.add_text("etc/nginx.conf", BACKEND)
+    return root
+
+
+def _app(cores: str) -> str:
+    def service(host: str, **http: object) -> dict[str, object]:
+        return {
+            "image": IMAGE,
+            "command": "nginx -e stderr -c /etc/nginx.conf",
+            "entrypoint": ["taskset", f"{sum(1 << int(each) for each in cores.split(',')):x}"],
+            "deploy": {"placement": {"constraints": [f"node.hostname == {host}"]}},
+            "x-fairway": {"http": {"port": BACKEND_PORT, **http}},
+        }
+
+    services = {
+        "near": service("host-1", routes=[HOST_NAME]),
+        "caller": service("host-1", mesh=True),
+        "mesh": service("host-2", mesh=True),
+        "plain": service("host-2"),
+    }
+    return json.dumps({"name": "ingress", "services": services})
+
+
+def _use_one_thread(side: FairwaySide) -> None:
+    for host in side.lab.hosts():
+        with (side.lab.paths.host_state(host) / "etc/fairwayd.toml").open("a") as file:
+            file.write("\n[proxy]\nthreads = 1\n")
+    side.restart_daemons()
+
+
+def _envoy(lab: Lab, host: str) -> list[int]:
+    if not (found := programs_beside(lab.process_ids(host)["fairwayd"], PROXY_PROGRAM)):
+        raise LabError(f"no proxy runs on {host}")
+    return found
+
+
+def _pin(ways: Iterable[Way], cores: Sequence[int]) -> None:
+    for pid in (each for way in ways for each in way.pids):
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with contextlib.suppress(ProcessLookupError):
+                os.sched_setaffinity(int(thread.name), cores)
+
+
+@contextlib.contextmanager
+def _proxies(side: FairwaySide, host: Way, peers: Sequence[str], folder: Path) -> Iterator[dict[str, Way]]:
+    way = partial(Way, host.network, host.address)
+    ways = {"fairway": way(HTTP_PORT, _envoy(side.lab, "host-1"))}
+    backend = next(each.address for each in side.tasks("ingress") if each.service == "near")
+    enter = ["nsenter", f"--net=/proc/{side.lab.process_ids('host-1')['fairwayd']}/ns/net"]
+    with contextlib.ExitStack() as stack:
+        for port, name in enumerate(peers, start=8081):
+            log = folder / f"{name}.log"
+            process = stack.enter_context(running([*enter, *peer_command(name, port, backend, folder)], log))
+            ways[name] = way(port, [process.pid])
+            try:
+                wait(ways[name].answers, f"{name} answers")
+            except LabError as error:
+                raise LabError(f"{error}: {log.read_text(errors='replace')[-500:]}") from None
+        yield ways
+
+
+def _between_tasks(side: FairwaySide) -> dict[str, Way]:
+    lab, tasks = side.lab, {each.service: each for each in side.tasks("ingress")}
+    network = Path(f"/proc/{lab.process_ids('host-1')['fairwayd']}/root/run/fairway/netns/{tasks['caller'].meta.id}")
+    pids = {"mesh": _envoy(lab, "host-1") + _envoy(lab, "host-2"), "plain": []}
+    ways = {name: Way(network, tasks[name].vip, BACKEND_PORT, pids[name]) for name in pids}
+    wait(lambda: all(each.answers() for each in ways.values()), "tasks reach each other")
+    return ways
+
+
+def _turns(ways: Mapping[str, Way], cores: str) -> Found:
+    found: Found = {name: [] for name in ways}
+    for name, way in ways.items():
+        figures(name, way, 1, cores)  # warms it up
+    for run in range(RUNS):
+        for name, way in ways.items():
+            found[name].append(figures(name, way, SECONDS, cores))
+        print(f"{', '.join(ways)}: run {run + 1} of {RUNS} is done", file=sys.stderr, flush=True)
+    return found
+
+
+def _load_rows(found: Found) -> Iterator[Row]:
+    for title, own, peers in (("ingress", "fairway", NAMES), ("mesh mTLS", "mesh", {"plain": "plain"})):
+        for figure, (what, unit) in FIGURES.items():
+            for peer, name in peers.items():
+                ours, theirs = ([run[figure] for run in found.get(each, ())] for each in (own, peer))
+                ratio = quotient(ours, theirs)
+                bar = f"at least {HAPROXY_SHARE_MIN}" if (figure, peer) == ("rate", "haproxy") else ""
+                met = ratio >= HAPROXY_SHARE_MIN if bar and ratio is not None else None
+                yield Row(f"{title}: {what}", unit, ours, name, theirs, "", ratio, bar, met)
+
+
+def _change_rows(times: Mapping[str, list[float]]) -> Iterator[Row]:
+    for start, values in times.items():
+        what, p99 = f"{ROUTES} routes: {start} to effect", sorted(values)[math.ceil(len(values) * 0.99) - 1]
+        bar, met = (f"under {CHANGE_MS_MAX}", p99 < CHANGE_MS_MAX) if start == "commit" else ("", None)
+        yield Row(f"{what}, p50", "ms", [statistics.median(values)], "", [], "", None)
+        yield Row(f"{what}, p99", "ms", [p99], "", [], "", None, bar, met)
