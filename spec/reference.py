@@ -12,6 +12,8 @@ from spec.balance import BALANCE
 from spec.devices import DEVICES
 from spec.forms import form_of
 from spec.health import HEALTH
+from spec.http.routes import ROUTE
+from spec.http.service import HTTP, MESH, TABLE
 from spec.jobs import KIND
 from spec.lifecycle import LIFECYCLE
 from spec.mounts import MOUNTS
@@ -35,7 +37,7 @@ _SAME = "As in Docker"
 _SECTIONS: dict[str, tuple[Field, ...]] = {
     "Scheduling and scaling": (*KIND, *PLACEMENT, *SCALING),
     "Health and updates": (*HEALTH, *LIFECYCLE, *ROLLOUT),
-    "Network": (*network.NETWORK, *SINGLE_TASK, *BALANCE),
+    "Network": (*network.NETWORK, *SINGLE_TASK, *BALANCE, HTTP),
     "Storage": MOUNTS,
     "Resources and devices": (*RESOURCES, container.DEVICES, *DEVICES, *container.KERNEL),
     "Permissions and isolation": (*container.RIGHTS, *SHARING),
@@ -49,6 +51,9 @@ def parts() -> dict[str, list[str]]:
         "options of a run": _options(maintenance.RUN),
         "options of a schedule": _options(maintenance.CALENDAR),
         "keys": _keys(),
+        "keys of http": _described((field.key, field) for field in TABLE.fields),
+        "keys of a route": _described(ROUTE.rows()),
+        "keys of mesh": _described(row for row in MESH.rows() if row[0].startswith("allow")),
         "missing keys": _table([(f"`{key}`", f"{why[0].upper()}{why[1:]}") for key, why in sorted(HINTS.items())]),
     }
 
@@ -57,6 +62,10 @@ def _options(form: Table) -> list[str]:
     """Of the command that creates an object."""
     rows = [f"| `--{field.key}` | {field.about} |" for field in form.fields if field.key != "name"]
     return ["| option | description |", "| --- | --- |", *rows]
+
+
+def _described(rows: Iterable[tuple[str, Field]]) -> list[str]:
+    return _table([(f"`{key}`", field.about) for key, field in rows if field.about])
 
 
 def _keys() -> list[str]:
