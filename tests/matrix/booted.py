@@ -31,6 +31,7 @@ services:
     init: true
     healthcheck: {{test: [CMD, "true"], interval: 2s}}
     deploy: {{replicas: 6}}
+    x-fairway: {{http: {{port: 8000, routes: [{{path: /}}]}}}}
 """
 PINNED = """
 name: pinned
@@ -94,6 +95,7 @@ class Booted(Servers):
             result = finish()
         assert result["sent"] and not result["failed"], (step, result["reasons"])
         assert moves or self.processes() == before, (step, before, self.processes())
+        self.wait(lambda: all("hello" in self.fetch(host, 80) for host in self.hosts), "each host serves the route")
         same = "" if moves else f", the same {sum(map(len, before))} container processes"
         print(f"  {step}: {time.monotonic() - began:.0f} s, 0 of {result['sent']} requests failed{same}", flush=True)
 

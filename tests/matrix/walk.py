@@ -53,6 +53,10 @@ services:
     ports: ["{port}:8000"]
     stop_grace_period: 1s
     deploy: {{replicas: 2}}
+  member:
+    image: static-web:1
+    stop_grace_period: 1s
+    x-fairway: {{http: {{port: 8000, mesh: true, routes: [{{path: /}}]}}}}
 """
 
 
@@ -162,6 +166,10 @@ def _use(servers: Servers) -> None:
         for host in servers.hosts:
             servers.wait(lambda host=host: "hello" in servers.fetch(host, OUR_PORT), "the service answers")
         servers.others_answer("deploy" if version == 1 else "update")
+    for host in servers.hosts:  # from inside: ufw keeps port 80 closed, and must let the mesh pass
+        ask = "exec 3<>/dev/tcp/127.0.0.1/80; printf 'GET / HTTP/1.0\\r\\nHost: a\\r\\n\\r\\n' >&3; cat <&3"
+        servers.wait(lambda host=host, ask=ask: "hello" in servers.shell(host, ask), "the route answers")
+    assert "hello" in servers.shell(first, "fairway exec member -- wget -qO- http://member:8000/")
     servers.on_each(_update)
     for host in servers.hosts:
         servers.wait(lambda host=host: "hello" in servers.fetch(host, OUR_PORT), "the service answers")
