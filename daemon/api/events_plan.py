@@ -8,6 +8,7 @@ from daemon.orchestration.services.secrets import kind_word
 from daemon.orchestration.state.services import follows_hosts, is_job
 from daemon.orchestration.state.tasks import ending
 from proto import objects_pb2 as objects
+from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule
 from raft.schema import CREATED, REMOVED, UPDATED, kind_of_table
 from raft.store import Change, ChangeBatch
@@ -49,6 +50,10 @@ def _words(change: Change) -> list[Words]:
         case "schedules" if isinstance(before, MaintenanceSchedule) and isinstance(after, MaintenanceSchedule):
             missed = after.missed_count > before.missed_count
             return [("missed" if missed else "opened", after.last_result, missed)]
+        case "certificates" if isinstance(before, Certificate) and isinstance(after, Certificate):
+            if after.problem and not before.problem:
+                return [("failed", after.problem, True)]
+            return [("issued", f"by {after.issuer}", False)] if after.chain_pem != before.chain_pem else []
         case "task_files":
             version = cast(objects.TaskFile, after or before).version
             return [(CREATED if before is None else REMOVED, f"version {version}", False)]

@@ -119,4 +119,6 @@ def spec_once(spec: objects.ServiceSpec) -> objects.ServiceSpec:
     once.container.healthcheck.test.append("NONE")
     if spec.HasField("policy"):
         once.policy.CopyFrom(spec.policy)
+    if spec.http.HasField("mesh"):
+        once.http.mesh.SetInParent()
     return once

@@ -18,7 +18,7 @@ EJECT_MS = 10_000
 REQUESTS_MAX = 10_000
 RETRIES_ALWAYS = 32  # at once, whatever the budget
 MILLION = 1_000_000
-CANARY = "canary"  # metadata of endpoints, and of requests that choose
+CANARY, ADDRESS = "canary", "address"  # metadata of endpoints, and of requests that choose
 COUNTERS = "counters"
 _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
@@ -43,19 +43,31 @@ def cluster_of(parts: Parts, target: Frontend, port: int = 0, caller: Frontend |
 
 
 def addressed_task(parts: Parts, target: Frontend, caller: Frontend) -> str:
-    """For calls in the mesh that are made to the address of one task."""
+    """For calls in the mesh that are made to the address of one task. Between proxies it is always IPv4."""
     name = f"{full_name(caller)}>{full_name(target)}/task"
-    parts.clusters[name] = _through_mesh(parts, name, target, caller) | _as_addressed(MESH_IN_PORT)
+    tasks = [
+        {
+            "endpoint": {"address": socket_address(address, MESH_IN_PORT)},
+            "metadata": {"filter_metadata": {"envoy.lb": {ADDRESS: parts.both_families(address)}}},
+        }
+        for address in sorted(each.address for each in parts.desired.endpoints.get(target.service_id, ()))
+    ]
+    parts.clusters[name] = _through_mesh(parts, name, target, caller) | {
+        "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": tasks}]},
+        "lb_subset_config": {"subset_selectors": [{"keys": [ADDRESS]}], "list_as_any": True},
+    }
     return name
 
 
 def local_task(parts: Parts, target: Frontend) -> str:
     """For calls that another proxy has sent to a task of this host."""
     name = f"mesh>{full_name(target)}"
-    plain = _plain(name, target.http) | {
-        "circuit_breakers": _breakers(Http())
-    }  # the callers' proxies have applied them
-    parts.clusters[name] = plain | _as_addressed(target.http.port)
+    parts.clusters[name] = _plain(name, target.http) | {
+        "circuit_breakers": _breakers(Http()),  # the callers' proxies have applied those of the service
+        "type": "ORIGINAL_DST",
+        "lb_policy": "CLUSTER_PROVIDED",
+        "original_dst_lb_config": {"upstream_port_override": target.http.port},
+    }
     return name
 
 
@@ -70,14 +82,6 @@ def counters(parts: Parts) -> str:
         "outlier_detection": {"consecutive_5xx": 5, "max_ejection_percent": 100, "base_ejection_time": "10s"},
     }
     return COUNTERS
-
-
-def _as_addressed(port: int) -> Json:
-    return {
-        "type": "ORIGINAL_DST",
-        "lb_policy": "CLUSTER_PROVIDED",
-        "original_dst_lb_config": {"upstream_port_override": port},
-    }
 
 
 def _plain(name: str, http: Http, idle_ms: int = 0) -> Json:

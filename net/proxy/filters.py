@@ -35,16 +35,22 @@ def per_route(filters: Sequence[Json], **configs: Json) -> Json:
     return {"typed_per_filter_config": {http_filter(CHAIN)["name"]: chain, **configs}}
 
 
-def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend]) -> Json:
+def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], *last: Json) -> Json:
     """In the order in which a request passes them. Raises Lacking."""
     route = entry.route
     parts.files(*files_of_route(route))
-    filters = [*_on_responses(parts, route), *_guards(parts, entry), *_on_requests(parts, entry, targets)]
+    filters = [*_on_responses(parts, route), *_guards(parts, entry), *_on_requests(parts, entry, targets), *last]
     return per_route(filters, **({"envoy.filters.http.cors": _cors(route.cors)} if route.HasField("cors") else {}))
 
 
 def with_headers(headers: dict[str, str]) -> Json:
     return http_filter("header_mutation.v3.HeaderMutation", mutations={"request_mutations": syntax.replaced(headers)})
+
+
+def choosing_tasks(header: str, key: str) -> Json:
+    """Those whose metadata `key` has the header's value."""
+    rule = {"header": header, "on_header_present": {"metadata_namespace": "envoy.lb", "key": key}}
+    return http_filter("header_to_metadata.v3.Config", request_rules=[rule])
 
 
 def allowing(policies: Sequence[Json]) -> Json:
@@ -222,8 +228,7 @@ def _on_requests(parts: Parts, entry: Entry, targets: Sequence[Frontend]) -> Ite
         }
         yield http_filter("adaptive_concurrency.v3.AdaptiveConcurrency", gradient_controller_config=controller)
     for name in sorted({each.http.canary_header for each in targets} - {""}):
-        rule = {"header": name, "on_header_present": {"metadata_namespace": "envoy.lb", "key": CANARY}}
-        yield http_filter("header_to_metadata.v3.Config", request_rules=[rule])
+        yield choosing_tasks(name, CANARY)
     if name := next(filter(None, (each.http.sticky_cookie for each in targets)), ""):
         state = extension("http.stateful_session.cookie.v3.CookieBasedSessionState", cookie={"name": name, "path": "/"})
         yield http_filter("stateful_session.v3.StatefulSession", session_state=state)

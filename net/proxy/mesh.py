@@ -12,8 +12,8 @@ from collections.abc import Sequence
 
 from net.model import MESH_IN_PORT, MESH_OUT_PORT
 from net.proxy import routes, syntax
-from net.proxy.clusters import addressed_task, local_task
-from net.proxy.filters import allowing, per_route, with_headers
+from net.proxy.clusters import ADDRESS, addressed_task, local_task
+from net.proxy.filters import allowing, choosing_tasks, filters_of, per_route, with_headers
 from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
 from net.proxy.model import INGRESS, mesh_port, spiffe_id
 from net.proxy.parts import Lacking, Parts
@@ -89,6 +89,7 @@ def _outgoing(parts: Parts, local: Sequence[Frontend], target: Frontend) -> list
             balanced.append(made)
             if "route" in made:
                 made = made | {"route": made["route"] | {"cluster": addressed_task(parts, target, caller)}}
+                made |= filters_of(parts, calls_of(target), [], choosing_tasks(syntax.TARGET, ADDRESS))
             addressed.append(made)
     tasks = sorted(each.address for each in parts.desired.endpoints.get(target.service_id, ()))
     return [

@@ -19,6 +19,7 @@ from net.proxy.table import route_table
 CLUSTERS, LISTENERS = "clusters", "listeners"
 ADMIN_SOCKET = "sockets/admin"
 CONNECTIONS_MAX = 100_000
+HANG_TIME_MAX = "120s"  # of a thread; then Envoy ends, and the daemon starts it again
 LATENCY_BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 3_600_000)
 # RE2 takes linear time; the default of 100 refuses a list of a dozen addresses.
 RUNTIME = {"layers": [{"name": "fixed", "static_layer": {"re2.max_program_size.error_level": 32_768}}]}
@@ -70,6 +71,7 @@ def bootstrap(settings: ProxySettings) -> Json:
         },
         "dynamic_resources": {"cds_config": parts.source(CLUSTERS), "lds_config": parts.source(LISTENERS)},
         "layered_runtime": RUNTIME,
+        "watchdogs": {name: {"kill_timeout": HANG_TIME_MAX} for name in ("main_thread_watchdog", "worker_watchdog")},
         "overload_manager": {"resource_monitors": [connections]},
         "stats_config": {
             "use_all_default_tags": False,

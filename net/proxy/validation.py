@@ -34,7 +34,16 @@ def refusal(desired: DesiredProxy, settings: ProxySettings) -> str:
     with os.fdopen(os.memfd_create("routes"), "w") as file:  # it holds secrets
         json.dump({"static_resources": static, "layered_runtime": RUNTIME}, file)
         file.flush()
-        options = ["--mode", "validate", "--log-level", "off", "--config-path", f"/dev/fd/{file.fileno()}"]
+        options = [
+            "--mode",
+            "validate",
+            "--log-level",
+            "critical",
+            "--log-format",
+            "%v",
+            "--config-path",
+            f"/dev/fd/{file.fileno()}",
+        ]
         done = subprocess.run(
             [*unprivileged(settings), program_of(settings), *options],
             pass_fds=[file.fileno()],

@@ -80,11 +80,16 @@ def test_a_certificate_is_renewed_when_its_issuer_says_so(edge, pebble):
     pebble.issuer("advising", advises=True)
     pebble.advice.append(-1)
     edge.serve({"hosts": name, "tls": "advising"})
-    edge.until(lambda: 2.9 < (stored(edge, name)["renew_unix_ms"] / 1000 - time.time()) / 86_400 < 3.1, "asked again")
-    logs = "".join(edge.lab.paths.log(host, "fairwayd").read_text() for host in HOSTS)
-    assert logs.count(f"has issued a certificate for {name}") == 2
-    served = lambda: ssl.DER_cert_to_PEM_cert(edge.certificate(name, trust=pebble.trust))  # noqa: E731
-    edge.until(lambda: served() in stored(edge, name)["chain_pem"], "the second one is served")
+
+    def second_is_served():
+        logs = "".join(edge.lab.paths.log(host, "fairwayd").read_text() for host in HOSTS)
+        served = ssl.DER_cert_to_PEM_cert(edge.certificate(name, trust=pebble.trust))
+        return logs.count(f"issued a certificate for {name}") >= 2 and served in stored(edge, name)["chain_pem"]
+
+    edge.until(second_is_served, "it is renewed at once")
+    later = new_name(edge, pebble)
+    edge.serve({"hosts": later, "tls": "advising"})
+    edge.until(lambda: 2.9 < (stored(edge, later)["renew_unix_ms"] / 1000 - time.time()) / 86_400 < 3.1, "in 3 days")
 
 
 def test_a_failed_order_is_reported_and_tried_again_with_a_new_issuer(edge, pebble):

@@ -24,7 +24,7 @@ trust = grpc.ssl_channel_credentials(open(sys.argv[2], "rb").read())
 options = [("grpc.ssl_target_name_override", "site.test"), ("grpc.enable_http_proxy", 0)]
 with grpc.secure_channel(sys.argv[1], trust, options) as channel:
     stub, asked = health_pb2_grpc.HealthStub(channel), health_pb2.HealthCheckRequest()
-    print(stub.Check(asked, timeout=30).status, next(stub.Watch(asked, timeout=30)).status)
+    print(stub.Check(asked, timeout=30).status, next(stub.Watch(asked, timeout=30)).status)  # noqa: T201
 """
 
 

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.leases import FLOATING_PREFIX
+from daemon.orchestration.state.routes import serves_ingress
 from daemon.orchestration.state.tasks import serving
 from proto import objects_pb2 as objects
 
@@ -33,10 +34,13 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
             counts[held[address].holder_id] += 1
     for address in sorted(wanted):
         lease = held.get(address)
-        if not counts or (lease is not None and lease.holder_id in counts):
+        services = filter(None, (draft.store.get(objects.Service, each) for each in wanted[address]))
+        routed = any(each.spec.http.routes for each in services)
+        able = [node_id for node_id in counts if not routed or serves_ingress(nodes[node_id])]
+        if not able or (lease is not None and lease.holder_id in able):
             continue
         ready = _ready_tasks(draft, wanted[address])
-        best = min(counts, key=lambda node_id: (-ready.get(node_id, 0), counts[node_id], nodes[node_id].meta.name))
+        best = min(able, key=lambda node_id: (-ready.get(node_id, 0), counts[node_id], nodes[node_id].meta.name))
         counts[best] += 1
         if lease is not None:
             draft.edit(lease).holder_id = best

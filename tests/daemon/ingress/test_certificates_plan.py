@@ -1,0 +1,55 @@
+"""When certificates are ordered, reported and forgotten."""
+
+from __future__ import annotations
+
+from daemon.api.events_plan import events_of
+from daemon.ingress import certificates_plan as plan
+from proto.http_pb2 import Certificate, Issuer
+from raft.transaction import TransactionBuilder
+from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.ingress.apps import app_with
+
+DAY_MS = 86_400_000
+
+
+def listed(model, *routes):
+    model.deploy(app_with(*routes))
+    if len(builder := plan.plan_certificates(model.store, model.now_unix_ms, model.new_id)):
+        model.apply(builder)
+    return [Certificate.FromString(each.SerializeToString()) for each in model.store.table(Certificate)]
+
+
+def test_failed_orders_stay_within_five_an_hour_and_are_told_once():
+    model = ClusterModel()
+    for _ in range(60):
+        (certificate,), (issuer,) = listed(model, {"hosts": "a.test", "tls": "letsencrypt"}), model.store.table(Issuer)
+        if plan.is_due(certificate, issuer, model.now_unix_ms):
+            plan.note_failure(certificate, "no", model.now_unix_ms)
+            model.apply(TransactionBuilder().update(certificate))
+        model.now_unix_ms += 60_000
+    assert certificate.failures == 5
+    told = [each for batch in model.batches for each in events_of(batch) if each.kind == "certificate"]
+    assert [(each.action, each.subject, each.warning) for each in told] == [("failed", "a.test", True)]
+
+
+def test_a_certificate_outlives_its_route_until_it_expires():
+    model, route = ClusterModel(), {"hosts": "a.test", "tls": "letsencrypt"}
+    (certificate,), (issuer,) = listed(model, route), model.store.table(Issuer)
+    certificate.not_after_unix_ms, certificate.issued_by = 6 * DAY_MS, issuer.directory
+    model.apply(TransactionBuilder().update(certificate))
+    assert [each.issuer for each in listed(model)] == [""]
+    (again,) = listed(model, route)
+    assert [plan.is_due(again, issuer, day * DAY_MS) for day in (3, 4)] == [False, True]
+    assert plan.is_due(again, Issuer(directory="https://another.test/"), 0)
+    model.now_unix_ms = 7 * DAY_MS
+    assert not listed(model)
+
+
+def test_an_issuer_that_cannot_be_reached_is_a_problem_from_half_of_the_lifetime():
+    certificate = Certificate(not_after_unix_ms=6 * DAY_MS)
+    for day, problem in [(2, ""), (3, "unreachable")]:
+        plan.note_advice(certificate, None, "unreachable", day * DAY_MS)
+        assert certificate.problem == problem
+    plan.note_advice(certificate, 99 * DAY_MS, "", 3 * DAY_MS)
+    assert not certificate.problem
+    assert certificate.renew_unix_ms < certificate.not_after_unix_ms

@@ -1,0 +1,65 @@
+"""A wrong route, certificate or rule is refused with its file and line."""
+
+from __future__ import annotations
+
+import pytest
+
+from cli.compose import project
+from cli.compose.problems import ComposeRefused
+from tests.ingress.authorities import own_pem
+
+FILE = """\
+name: shop
+secrets: {s: {file: content}}
+configs: {c: {file: content}}
+services:
+  web:
+    image: web
+    x-fairway:
+      http:
+        port: 80
+        %s
+"""
+PEM, KEY_BEGINS = own_pem("a.test"), "-----BEGIN P"
+TLS = "routes: [{hosts: a.test, tls: {certificate: s}}]"
+REFUSED = {
+    "is not a host name": ("routes: ['https://a.test']", ""),
+    "are reserved": ("routes: [{hosts: API.fairway., tls: cluster}]", ""),
+    "takes the same requests": ("routes: [{path: /a}, {path: /a/}]", ""),
+    "cannot be combined with path": ("routes: [{path: /a, exact_path: /b}]", ""),
+    "lookaround": ("routes: [{path_pattern: '/(?!a)'}]", ""),
+    "control character": ('routes: [{request_headers: {set: {A: "b\\r\\nC: d"}}}]', ""),
+    "has no effect with redirect": ("routes: [{redirect: {host: b.test}, timeout: 1s}]", ""),
+    "not a service of the app": ("routes: [{backends: [api]}]", ""),
+    "did you mean auth": ("routes: [{auht: {basic: s}}]", "a:b"),
+    "needs basic, jwt or external": ("routes: [{auth: {basic: }}]", ""),
+    "allow_from is empty": ("routes: [{allow_from: []}]", ""),
+    "list the origins": ("routes: [{cors: {origins: '*', credentials: true}}]", ""),
+    "must name an issuer": ("routes: [{hosts: a.test, tls: true}]", ""),
+    "does not define under configs": ("routes: [{respond: {status: 200, page: s}}]", "sesame"),
+    "cannot check": ("routes: [{auth: {basic: s}}]", "anna:$2y$05$sesame"),
+    "JSON Web Key Set": ("routes: [{auth: {jwt: s}}]", "sesame"),
+    "needs a private key": (TLS, PEM.partition(KEY_BEGINS)[0]),
+    "does not belong": (TLS, own_pem("a.test").partition(KEY_BEGINS)[0] + PEM),
+    "is not valid for a.test": (TLS, own_pem("*.a.test")),
+    "not a service of the app with mesh": ("mesh: {allow: [{from: wbe}]}", ""),
+    "paths is empty": ("mesh: {allow: [{from: web, paths: []}]}", ""),
+}
+
+
+@pytest.mark.parametrize("said", REFUSED)
+def test_refused(tmp_path, said):
+    line, content = REFUSED[said]
+    (tmp_path / "content").write_text(content)
+    with pytest.raises(ComposeRefused, match=f"compose.yaml:10: .*{said}") as refused:
+        project.parse(FILE % line, "compose.yaml", tmp_path, {})
+    assert "sesame" not in str(refused.value)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_certificate_is_read_as_people_save_it_and_no_task_gets_it(tmp_path, encoding):
+    chain, begins, key = PEM.partition(KEY_BEGINS)
+    (tmp_path / "content").write_text(f"Bag Attributes\n{begins}{key}{chain}", encoding, newline="\r\n")
+    app = project.parse(FILE % TLS, "compose.yaml", tmp_path, {}).spec
+    assert [each.name for each in app.files] == ["shop_s"]
+    assert not app.services["web"].container.files
