@@ -103,7 +103,7 @@ def _of_host(host: str, ranked: Sequence[Rule]) -> Iterator[Rule]:
 
 def _reached(host: str, rules: Sequence[Rule]) -> list[Rule]:
     kept: list[tuple[Any, Rule]] = []
-    for rule in rules:
+    for rule in _without_widening(rules):
         if hiding := next((each for _, each in kept if _includes(each.match, rule.match)), None):
             if rule.host == host and hiding.at is not rule.at:
                 rule.at.warn(f"has no effect for {host} where {hiding.name} takes the same requests first")
@@ -116,6 +116,19 @@ def _reached(host: str, rules: Sequence[Rule]) -> list[Rule]:
                 )
         kept.append((order, rule))
     return [rule for _, rule in kept]
+
+
+def _without_widening(rules: Sequence[Rule]) -> Iterator[Rule]:
+    """A route for /open/ takes /open too. Where a later rule guards that path, it must not reach the service."""
+    for index, rule in enumerate(rules):
+        if len(path := rule.match.path) > 1 and path.endswith("/"):
+            bare = Route(
+                exact_path=path[:-1], methods=rule.match.methods, headers=rule.match.headers, query=rule.match.query
+            )
+            guarded = (each for each in rules[index + 1 :] if each.keys.keys() & {"auth", "allow_from"})
+            if any(_may_overlap(each.match, bare) for each in guarded):
+                yield replace(rule, match=bare, keys={"redirect": {"path": path, "status": 307}})
+        yield rule
 
 
 def _start(match: Route) -> str:

@@ -162,6 +162,11 @@ def test_a_guard_keeps_all_paths_that_it_had(rule):
     assert {path: bool(taken(found, path).allow_from) for path in guarded} == guarded
 
 
+def test_an_exception_from_a_guard_does_not_grow():
+    found = routes(SITE, USES, LAN, f"{R}.b.rule=Host(`a.test`) && PathPrefix(`/open/`)")
+    assert [taken(found, path).redirect.path for path in ("/open", "/open/")] == ["/open/", ""]
+
+
 def test_a_guard_with_priority_still_hides_a_longer_path():
     assert taken(
         routes(SITE, USES, LAN, f"{R}.a.priority=99", f"{R}.b.rule=Host(`a.test`) && Path(`/x`)"), "/x"
