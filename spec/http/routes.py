@@ -25,18 +25,30 @@ _NOT_IN_RE2 = re.compile(r"(?<!\\)(?:\(\?<?[=!]|\(\?P=|\\[1-9])")
 
 
 class Checked(Table):
-    """`needs`: keys that must be given. `apart`: groups of keys that exclude each other. `rule`: (message, place)."""
+    """`needs`: keys that must be given. `apart`: groups of keys that exclude each other. `rule`: (message, place).
+    `guards`: keys that must not be empty, as the message cannot tell that from absent, which allows all."""
 
     def __init__(
         self,
         *fields: Field,
         needs: tuple[str, ...] = (),
         apart: tuple[tuple[str, ...], ...] = (),
+        guards: tuple[str, ...] = (),
         rule: Callable[[Any, At], None] | None = None,
     ) -> None:
         super().__init__(*fields)
-        self._needs, self._apart, self._rule = needs, apart, rule
+        self._needs, self._apart, self._guards, self._rule = needs, apart, guards, rule
         self._by_key = {field.key: field for field in fields}
+
+    def read(self, value: Any, message: Any, at: At) -> None:
+        for key in self._guards if isinstance(value, dict) else ():
+            said = value.get(key, True)
+            if said in (None, [], {}) or (isinstance(said, dict) and None in said.values()):
+                below = [each.path[1] for each in self.fields if each.key.startswith(f"{key}.")]
+                at[key].refuse(
+                    f"needs {one_of(below)}, with a value" if below else "is empty; leave it out to allow all"
+                )
+        super().read(value, message, at)
 
     def given(self, message: Any, keys: tuple[str, ...]) -> list[str]:
         return [key for key in keys if value_of(message, self._by_key[key].target) is not None]
@@ -345,6 +357,7 @@ ROUTE: Checked = Checked(
         ("port", "backends"),
         ("auth.basic", "auth.jwt"),
     ),
+    guards=("auth", "allow_from"),
     rule=_check_route,
 )
 

@@ -41,6 +41,7 @@ _RULE = Checked(
     Field("methods", "methods", METHODS, "Default: all"),
     Field("paths", "paths", Texts(PATH, count_max=64), "Path prefixes; default: all"),
     needs=("from",),
+    guards=("methods", "paths"),
 )
 MESH = Table(
     Field("allow", "allow", Parts(_RULE, count_max=64, short="from"), "Allowed calls; default: all of members"),
