@@ -38,7 +38,7 @@ def test(options: argparse.Namespace) -> int:
         raise CommandFailed(f"test {options.url}", str(error), EXIT_USAGE) from error
     headers = {name.strip().lower(): value.strip() for name, value in (each.split(":", 1) for each in options.header)}
     query = dict(reversed(parse_qsl(url.query, keep_blank_values=True)))
-    request = Request(options.method.upper(), url.path, headers, query)
+    request = Request(options.method.upper(), url.path, headers | {"x-forwarded-proto": url.scheme}, query)
     every, names = _routes(options), names_covering(url.hostname.removesuffix("."))
     views = next(filter(None, ([view for view in every if view.host == name] for name in names)), [])
     skipped: list[dict[str, str]] = []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.orchestration.state.endpoints import endpoint_of, frontends
-from net.proxy.table import Entry, route_table, tls_of
+from net.proxy.table import Entry, certified_as, route_table, tls_of
 from proto import http_pb2 as http
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -11,9 +11,10 @@ from spec.http.routes import forwards
 
 
 def list_routes(store: Store) -> list[http.RouteView]:
-    views = []
-    for host, entries in route_table(frontends(store)).items():
-        tls, issued = tls_of(entries), store.table(http.Certificate).unique("name", host)
+    views, table = [], route_table(frontends(store))
+    for host, entries in table.items():
+        name = certified_as(table, host)
+        tls, issued = tls_of(table.get(name, ())), store.table(http.Certificate).unique("name", name)
         for entry in entries:
             view = http.RouteView(name=entry.name, host=host, route=entry.route, backends=_backends(store, entry))
             view.route.ClearField("hosts")

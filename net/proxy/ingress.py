@@ -10,7 +10,7 @@ from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
 from net.proxy.model import INGRESS, SecretName
 from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import CLIENT_ADDRESS, Json, answer, extension, header, header_is
-from net.proxy.table import Entry, tls_of
+from net.proxy.table import Entry, certified_as, tls_of
 from proto import http_pb2 as http
 from spec.http.matching import refuses_ambiguous_paths
 from spec.http.service import HTTP_PORT, HTTPS_PORT
@@ -21,10 +21,10 @@ _TO_HTTPS = {"redirect": {"https_redirect": True, "response_code": "PERMANENT_RE
 
 
 def ingress_routes(parts: Parts, table: Table) -> Json:
-    alike: dict[tuple[str, ...], list[str]] = {}  # host names with the same routes share their limits
+    alike: dict[tuple[bool, tuple[str, ...]], list[str]] = {}  # host names with the same routes share their limits
     for host, entries in table.items():
-        alike.setdefault(tuple(each.name for each in entries), []).append(host)
-    hosts = [_virtual_host(parts, names, table[names[0]]) for names in alike.values()]
+        alike.setdefault((bool(certified_as(table, host)), tuple(each.name for each in entries)), []).append(host)
+    hosts = [_virtual_host(parts, names, table[names[0]], secure) for (secure, _), names in alike.items()]
     told = [header("x-forwarded-for", CLIENT_ADDRESS), header("x-real-ip", CLIENT_ADDRESS)]
     told.append(header("x-forwarded-host", "%REQ(:authority)%"))
     return routes.route_configuration(
@@ -37,8 +37,7 @@ def ingress_routes(parts: Parts, table: Table) -> Json:
     )
 
 
-def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry]) -> Json:
-    secure = tls_of(entries) is not None
+def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], secure: bool) -> Json:
     listed = [
         {"match": {"path": ACME_PATH + each.key_authorization.partition(".")[0]}, **answer(200, each.key_authorization)}
         for each in filter(None, map(parts.desired.certificates.get, names))

@@ -6,7 +6,7 @@ parameters.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from net.proxy.model import full_name
@@ -39,3 +39,9 @@ def route_table(services: Iterable[Frontend]) -> dict[str, list[Entry]]:
 def tls_of(entries: Sequence[Entry]) -> RouteTls | None:
     """Of a host name."""
     return next((each.route.tls for each in entries if each.route.HasField("tls")), None)
+
+
+def certified_as(table: Mapping[str, Sequence[Entry]], host: str) -> str:
+    """The name whose certificate a host name is served with: itself, or a wildcard. Empty where there is none."""
+    names = (host,) if host.startswith("*") else (host, f"*.{host.partition('.')[2]}")
+    return next((name for name in names if tls_of(table.get(name, ())) is not None), "")

@@ -35,6 +35,8 @@ def _routes(edge):
     edge.serve(
         {"tls": "cluster", "compress": True},
         {"path": "/plain", "allow_http": True},
+        {"hosts": "*.site.test", "tls": "cluster"},
+        {"hosts": "own.site.test", "backends": ["other"]},
         {
             "path": f"/{HEALTH}",
             "backends": ["rpc"],
@@ -57,6 +59,12 @@ def test_http_leads_to_https_with_http2(edge):
     )
     assert edge.get("/", headers={"X-Forwarded-Proto": "https"}).status == 308
     assert edge.get("/plain").status == 200
+
+
+def test_a_wildcard_certificate_covers_names_with_routes_of_their_own(edge):
+    edge.wait_for_tls("own.site.test")
+    assert edge.get("http://own.site.test/").status == 308
+    assert edge.get("https://own.site.test/")["name"] == "other"
 
 
 def test_http3(edge):

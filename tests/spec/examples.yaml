@@ -253,6 +253,63 @@ services:
     ipc: host
     deploy: {mode: global}
 
+  routed:
+    image: shop-api
+    networks: {default: null}
+    x-fairway:
+      http:
+        port: 8000
+        protocol: grpc
+        from_labels: null  # the command line replaces these two by routes
+        from_gateway: null
+        balance: maglev
+        hash_by: "header:X-User"
+        sticky_cookie: task
+        zone_first: true
+        canary_header: X-Canary
+        pool: {max_connections: 10, max_waiting: 10, max_requests: 10, max_requests_per_connection: 10, idle_timeout: 4s}
+        retry_budget: 10%
+        eject: {after_errors: 5, for: 30s}
+        mesh:
+          allow: [{from: "shop/*", methods: GET, paths: /api}]
+          <<: &calls
+            timeout: 10s
+            idle_timeout: 1m
+            retries: {attempts: 1, statuses: 503, methods: GET, timeout: 2s, back_off: 50ms}
+            max_body_size: 1m
+            rate_limit: {requests: 10, per: 1m, burst: 20, by: client, scope: cluster}
+            min_success_rate: 90%
+            adaptive_concurrency: true
+            access_log: true
+        routes:
+          - <<: *calls
+            name: api
+            hosts: a.example.com
+            path: /api
+            methods: GET
+            headers: {X-Version: 2}
+            query: {v: 2}
+            tls: {issuer: cluster}
+            allow_http: true
+            allow_from: 192.0.2.0/24
+            backends: [{service: routed, port: 8001, weight: 2, request_headers: {set: {A: b}, add: {C: d}, remove: E}}]
+            mirrors: [{service: routed, share: 5%}]
+            rewrite: {host: inner, prefix: /}
+            request_headers: {remove: Cookie}
+            response_headers: {remove: Server}
+            auth:
+              jwt: {keys: outside, issuer: us, audiences: shop, claims: {X-User: sub}}
+              external: {service: routed, path: /verify, headers: X-Role}
+            cors: {origins: "https://example.com", methods: PUT, headers: A, expose: B, credentials: true, max_age: 1h}
+            compress: true
+            error_pages: [{statuses: 503, page: site}]
+            grpc_web: true
+            transcode: {descriptors: outside, services: shop.Orders}
+          - {host: b.example.com, port: 8002, tls: {certificate: outside, key: outside}, auth: {basic: outside}}
+          - {exact_path: /old, redirect: {scheme: https, port: 8443, path: /new, status: 301}}
+          - {path_pattern: "/v[0-9]", respond: {status: 410, text: gone}}
+          - {respond: {status: 503, page: site}}
+
   report:
     image: shop-report
     networks: {default: null}
@@ -271,5 +328,7 @@ volumes:
   films: {driver_opts: {type: nfs, o: "addr=198.51.100.9,ro", device: ":/films"}}
 secrets:
   key: {environment: KEY}
+  outside: {external: true}
 configs:
   site: {content: "server {}"}
+  outside: {external: true}

@@ -47,7 +47,7 @@ def test_every_row_has_an_example() -> None:
     for section, table in TABLES.items():
         parts = EXAMPLES[section].values()
         for path, field in table.rows():
-            for key in (path, *field.also):
+            for key in (path, *(path.removesuffix(field.key) + each for each in field.also)):
                 row = (id(field), key if field.also else "")
                 if any(True for part in parts for _ in below(part, key)):
                     shown.add(row)
