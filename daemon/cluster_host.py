@@ -29,6 +29,7 @@ from daemon.agent.reports import Reports
 from daemon.agent.shipped_agent import ShippedAgent
 from daemon.agent.task_files import TaskFolders
 from daemon.agent.task_host import ContainerHost
+from daemon.agent.task_notes import TaskNotes
 from daemon.agent.unchanged_volumes import watch_unchanged
 from daemon.agent.volume_agent import VolumeAgent
 from daemon.agent.volume_import import VolumeImports
@@ -259,6 +260,7 @@ class ClusterHost:
             view,
             reports,
             config.host.state_folder / "host-state.pb",
+            TaskNotes(task_folders(config).notes),
             self._address,
             now_unix_ms,
             config.timing.withdraw_wait_ms_max,

@@ -6,6 +6,7 @@ are stopped and removed, once a leader's complete state was seen.
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 from collections import deque
 from collections.abc import Callable, Collection
@@ -21,7 +22,9 @@ from daemon.agent.load_agent import LoadAgent
 from daemon.agent.log_agent import LogAgent
 from daemon.agent.network_agent import LEADER_WAIT_S_MAX, NetworkAgent
 from daemon.agent.reports import Reports
+from daemon.agent.step_plan import ENDED
 from daemon.agent.task_host import ended
+from daemon.agent.task_notes import TaskNotes
 from daemon.agent.task_runner import TaskHost, TaskRunner
 from daemon.agent.volume_agent import VolumeAgent
 from daemon.errors import Kind, Refused
@@ -59,6 +62,7 @@ class Agent:
         view: HostView,
         reports: Reports,
         view_path: Path,
+        notes: TaskNotes,
         address: Callable[[], str],
         now_unix_ms: Callable[[], int],
         withdraw_wait_ms_max: int,
@@ -73,6 +77,7 @@ class Agent:
         self._reports = reports
         self._clock = ClockWatch(reports)
         self._view_path = view_path
+        self._notes = notes
         self._address = address
         self._now_unix_ms = now_unix_ms
         self._withdraw_wait_ms_max = withdraw_wait_ms_max
@@ -228,7 +233,7 @@ class Agent:
         self._reconcile()
 
     def _reconcile(self) -> None:
-        """A runner for every task of the view and every container that nobody claims. No I/O."""
+        """A runner for every task of the view and every container that nobody claims. Never waits."""
         if not self._containers_known or self._nursery is None or self._leaving:
             return
         if not self.view.complete and not self._saved_counts:
@@ -261,7 +266,12 @@ class Agent:
             self._now_unix_ms,
             self._withdraw_wait_ms_max,
         )
-        runner.observe(self._containers.get(task.meta.id))
+        container = self._containers.get(task.meta.id)
+        if (end := self._notes.end(task.meta.id)) is not None:
+            runner.status.CopyFrom(end)
+        elif container is not None and container.state == "stopped" and self._notes.unstarted(task.meta.id):
+            container = dataclasses.replace(container, state="created")
+        runner.observe(container)
         self._runners[task.meta.id] = runner
         self._nursery.start_soon(self._run_task, runner)
 
@@ -275,6 +285,8 @@ class Agent:
             self._logs.changed()
 
     def _reported(self, runner: TaskRunner) -> None:
+        if runner.status.state in ENDED and not runner.gone and runner.task.desired == objects.DESIRED_STATE_RUNNING:
+            self._notes.note_end(runner.task.meta.id, runner.status)
         self._reports.task(runner.task.meta.id, runner.status, runner.gone, self._now_unix_ms())
         self.view.note_status(runner.task.meta.id, runner.status)
 
@@ -311,7 +323,7 @@ class Agent:
 
     async def _note_exit(self, container_id: str) -> None:
         runner = self._runners.get(container_id)
-        if runner is None:
+        if runner is None or self._notes.unstarted(container_id):  # a half-made one has made room for the next try
             return
         try:
             with trio.move_on_after(EXIT_LOOK_S_MAX):
@@ -328,6 +340,7 @@ class Agent:
             state = self.view.to_state()
             try:
                 await trio.to_thread.run_sync(host_view.save, state, self._view_path)
+                self._notes.keep_ends(self._runners.keys() | {task.meta.id for task in self.view.tasks})
             except OSError as error:
                 logger.warning("the state of this host cannot be saved: %s", error)
             await trio.sleep(SAVE_INTERVAL_S)

@@ -20,6 +20,7 @@ from daemon.agent.shared_namespaces import joined_by, network_maker, network_own
 from daemon.agent.shipped_agent import ShippedAgent
 from daemon.agent.task_files import TaskFolders
 from daemon.agent.task_hooks import TaskHooks
+from daemon.agent.task_notes import TaskNotes
 from daemon.agent.task_probes import TaskProbes
 from daemon.agent.task_runner import Readiness, TaskFailure
 from daemon.host.view import HostView
@@ -85,6 +86,7 @@ class ContainerHost:
         self._shipped = shipped
         self._view = view
         self._folders = folders
+        self._notes = TaskNotes(folders.notes)
         self._attachments = attachments
         self._guard = guard
         self._hooks = TaskHooks(runtime, folders.notes)
@@ -110,6 +112,7 @@ class ContainerHost:
             raise TaskFailure(str(error), exit_code) from error
 
     async def _try_start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
+        self._notes.note_making(task.meta.id)
         await self._images.ensure(task.image_digest, task.spec.container.image, progress)
         await wait_for_owner(task, self._view, self._runtime, progress)
         request = await self._request(task, await self._shipped.prepare(task, progress))
@@ -123,6 +126,7 @@ class ContainerHost:
             await self._runtime.create(request)
         if task.spec.container.attached:
             await self._attachments.wait_attached(task.meta.id)
+        self._notes.note_starting(task.meta.id)
         return await self._runtime.start(task.meta.id)
 
     async def _request(self, task: objects.Task, shipped: Mapping[str, Path]) -> ContainerRequest:
@@ -142,7 +146,6 @@ class ContainerHost:
                 task.app, around.dns_search, around.dns_options, own_servers=bool(around.dns_servers)
             )
         extra_hosts = [*around.extra_hosts, *(spec.extra_hosts if owner is not task else ())]
-        (self._folders.notes / task.meta.id).mkdir(parents=True, exist_ok=True)
         files = task_files.write(
             self._folders.files / task.meta.id,
             names or resolv_conf(around),
