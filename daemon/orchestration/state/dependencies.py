@@ -51,7 +51,7 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
         if other is None or other.removing:
             continue  # taken out of the app: nothing to wait for
         tasks = tasks_of(other.meta.id)
-        if there and _switched_off(other, tasks):
+        if (there and _switched_off(other, tasks)) or (_goes_back(service) and _outdated(dependency, other, tasks)):
             continue
         if reason := _reason(service, dependency, other, tasks):
             return reason
@@ -64,6 +64,18 @@ def _deployed_now(service: objects.Service) -> bool:
     if is_job(service.spec) or rollout.generation != service.generation:
         return True
     return not rollout.released and not rollout.back_to
+
+
+def _goes_back(service: objects.Service) -> bool:
+    return bool(service.rollout.back_to) and service.rollout.generation == service.generation
+
+
+def _outdated(dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
+    """The condition was written for another kind of service: a server never completes, and what has completed never
+    becomes healthy."""
+    if dependency.condition == objects.Dependency.CONDITION_COMPLETED:
+        return not is_job(other.spec) and other.spec.restart.condition == objects.RestartPolicy.CONDITION_ANY
+    return any(succeeded(task) and task.generation == other.generation for task in tasks)
 
 
 def _switched_off(other: objects.Service, tasks: Sequence[objects.Task]) -> bool:

@@ -381,3 +381,23 @@ def test_whatever_fails_no_version_goes_before_its_migration_and_data_have_one_h
                 if ended(task) and task.status.state == objects.TASK_STATE_EXITED
             )
             model.now_unix_ms += 600
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("was_job", [True, False])
+def test_a_way_back_does_not_wait_for_what_its_dependency_no_longer_does(kind: int, was_job: bool) -> None:
+    model = ClusterModel()
+    model.completes = lambda task: task.spec.restart == NONE
+    job, server = shop(1, kind, replicas=0), shop(2, kind, replicas=0)
+    server.services["migrate"].CopyFrom(service_spec(1))
+    server.services["migrate"].restart.condition = objects.RestartPolicy.CONDITION_ANY
+    server.services["web"].depends_on[0].condition = Dependency.CONDITION_HEALTHY
+    first, last = (job, server) if was_job else (server, job)
+    for app in (first, app_spec(web=service_spec(0)), last):
+        model.deploy(app)
+        model.settle()
+    back = control.SteerRolloutRequest(action=control.SteerRolloutRequest.ROLL_BACK, to_revision=1)
+    model.apply(plan_steer(model.store, model.service("web"), back, model.now_unix_ms)[1])
+    model.apply(plan_scale(model.store, model.service("web"), 1)[1])
+    model.settle()
+    assert versions(model.serving("web")) == {"1" if was_job else "2"}
