@@ -197,6 +197,7 @@ class BackupConfig:
     passphrase_file: str = _setting(
         "", check.absolute_path_or_empty, "file whose first line is the passphrase; readable only by root"
     )
+    encrypt: bool = _setting(False, check.either, "encrypt the whole file with the passphrase")
 
 
 @dataclass(frozen=True)

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TextIO
+from typing import BinaryIO, TextIO
 
 from cli import contexts
 from cli.connection import connect, connect_local
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
-from proto import backup_file, control_pb2, passphrase
+from proto import backup_envelope, backup_file, control_pb2, passphrase
 from proto.backup_pb2 import BackupSeal
 
 CALL_SECONDS_MAX = 3600.0
@@ -34,11 +35,14 @@ def create(options: argparse.Namespace) -> int:
             replies = connect(options).stream(
                 asked, lambda control: control.CreateBackup(request, timeout=CALL_SECONDS_MAX)
             )
+            envelope = backup_envelope.Envelope(file, seal, request.sealing_key) if options.encrypt else None
             for reply in replies:
-                file.write(reply.data)
+                (envelope or file).write(reply.data)
+            if envelope is not None:
+                envelope.finish()
             file.flush()
             os.fsync(file.fileno())
-        contents = _verified(asked, unfinished)
+        contents = _verified(asked, unfinished, request.sealing_key)
         unfinished.replace(path)
     except OSError as error:
         raise CommandFailed(asked, f"{error.strerror or error}") from error
@@ -51,13 +55,11 @@ def create(options: argparse.Namespace) -> int:
 def verify(options: argparse.Namespace) -> int:
     asked = f"verify {options.file}"
     path = Path(options.file)
-    contents = _verified(asked, path)
-    if options.passphrase_file:
-        seal = contents.header.seal
-        key = _key(asked, options.passphrase_file, seal)
+    contents, key = _contents_and_key(asked, path, options.passphrase_file)
+    if key:
         try:
-            passphrase.unsealed(seal, key, contents.header.cluster_id)
-            with path.open("rb") as file:
+            passphrase.unsealed(contents.header.seal, key, contents.header.cluster_id)
+            with _opened(path, key) as file:
                 backup_file.check_author(file, contents.header, key)
         except passphrase.WrongPassphrase as error:
             raise CommandFailed(asked, f"the file is whole, but {error}") from error
@@ -69,8 +71,7 @@ def verify(options: argparse.Namespace) -> int:
 
 def restore(options: argparse.Namespace) -> int:
     asked = f"restore {options.file}"
-    contents = _verified(asked, Path(options.file))
-    key = _key(asked, options.passphrase_file, contents.header.seal)
+    _, key = _contents_and_key(asked, Path(options.file), options.passphrase_file)
     plan = _send(options, asked, key, plan_only=True)
     if options.plan:
         return _show_plan(options, plan.plan, f"Restoring {options.file} would")
@@ -123,7 +124,7 @@ def _send(options: argparse.Namespace, asked: str, key: bytes, plan_only: bool) 
 
 def _messages(first: control_pb2.RestoreRequest, path: str) -> Iterator[control_pb2.RestoreRequest]:
     yield first
-    with Path(path).open("rb") as file:
+    with _opened(Path(path), first.sealing_key) as file:
         while data := file.read(CHUNK_BYTES):
             yield control_pb2.RestoreRequest(data=data)
 
@@ -156,10 +157,34 @@ def _store_context(reply: control_pb2.RestoreReply) -> str:
 # ---- files --------------------------------------------------------------------------------------
 
 
-def _verified(asked: str, path: Path) -> backup_file.BackupContents:
+def _contents_and_key(asked: str, path: Path, passphrase_file: str) -> tuple[backup_file.BackupContents, bytes]:
+    """Of a file that is whole. The key is empty without a passphrase."""
+    with _reading(asked, path), path.open("rb") as file:
+        seal = backup_envelope.read_seal(file)
+    if seal is None:
+        contents = _verified(asked, path, b"")
+        return contents, _key(asked, passphrase_file, contents.header.seal) if passphrase_file else b""
+    if not passphrase_file:
+        raise CommandFailed(asked, "the backup is encrypted; add --passphrase-file", EXIT_USAGE)
+    key = _key(asked, passphrase_file, seal)
+    return _verified(asked, path, key), key
+
+
+def _verified(asked: str, path: Path, key: bytes) -> backup_file.BackupContents:
+    with _reading(asked, path), _opened(path, key) as file:
+        return backup_file.verify(file)
+
+
+@contextlib.contextmanager
+def _opened(path: Path, key: bytes) -> Iterator[BinaryIO]:
+    with path.open("rb") as file:
+        yield file if backup_envelope.read_seal(file) is None else backup_envelope.decrypted(file, key)
+
+
+@contextlib.contextmanager
+def _reading(asked: str, path: Path) -> Iterator[None]:
     try:
-        with path.open("rb") as file:
-            return backup_file.verify(file)
+        yield
     except OSError as error:
         raise CommandFailed(asked, f"{error.strerror or error}") from error
     except backup_file.BackupBroken as error:

@@ -22,6 +22,7 @@ from daemon.config import BackupConfig
 from daemon.errors import Kind, Refused
 from daemon.identity.atomic_files import sync_folder
 from daemon.identity.identity import Identity
+from proto.backup_envelope import Envelope
 from proto.passphrase import WrongPassphrase, new_seal, passphrase_of, sealing_key
 from raft.member import Member
 
@@ -94,11 +95,14 @@ class ScheduledBackups:
         unfinished = path.with_name(f".{path.name}.unfinished")
         try:
             with await trio.to_thread.run_sync(_created, unfinished) as file:
+                envelope = Envelope(file, seal, key) if self._config.encrypt else None
                 async with contextlib.aclosing(
                     backup_pieces(self._member, self._identity, self._archives, seal, key, now_unix_ms)
                 ) as pieces:
                     async for piece in pieces:
-                        await trio.to_thread.run_sync(file.write, piece)
+                        await trio.to_thread.run_sync((envelope or file).write, piece)
+                if envelope is not None:
+                    await trio.to_thread.run_sync(envelope.finish)
                 await trio.to_thread.run_sync(file.flush)
                 await trio.to_thread.run_sync(os.fsync, file.fileno())
             unfinished.replace(path)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import Any
 import grpc
 import pytest
 
-from proto import control_pb2, objects_pb2, passphrase
+from proto import backup_file, control_pb2, objects_pb2, passphrase
 from proto.backup_pb2 import BackupHeader
 from raft.backup import backup_of
 from raft.store import Store
@@ -164,3 +165,23 @@ def test_recover_asks_before_it_acts(server: ControlServer, fairway: Fairway) ->
     assert all(request.plan_only for request in server.asked("Recover"))
     assert "done" in fairway("recover", "--yes").out
     assert server.asked("Recover")[-1].last_index == 17  # what was agreed to, and nothing else
+
+
+def test_an_encrypted_backup_tells_nothing_without_its_passphrase(
+    server: ControlServer, fairway: Fairway, made: Path, secret: str
+) -> None:
+    path, sent = made.with_name("encrypted"), io.BytesIO()
+
+    def restore(requests: Iterator[control_pb2.RestoreRequest], context: grpc.ServicerContext) -> Any:
+        sent.writelines(request.data for request in requests)
+        sent.seek(0)
+        return control_pb2.RestoreReply(plan=plan())
+
+    server.on("Restore", restore)
+    assert fairway("backup", "create", str(path), "--passphrase-file", secret, "--encrypt").code == 0
+    assert b"tenants" in made.read_bytes() and b"tenants" not in path.read_bytes()
+    assert fairway("backup", "verify", str(path)).code == 2
+    assert fairway("restore", str(path), "--passphrase-file", secret, "--plan").code == 0
+    assert backup_file.verify(sent).counts == {"tenants": 1}
+    Path(secret).write_text("another passphrase\n")
+    assert "the passphrase is not" in fairway("backup", "verify", str(path), "--passphrase-file", secret).err
