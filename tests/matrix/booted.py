@@ -22,6 +22,7 @@ from tests.system.cluster import Cluster, steady_load
 APT = "DEBIAN_FRONTEND=noninteractive apt-get -y --no-install-recommends"
 STEP_SECONDS_MAX = 600
 DRAIN_SECONDS_MAX = 40  # longer than the unit's limits for stop and watchdog
+LIMIT_BYTES = 64 << 20
 APP = f"""
 name: site
 services:
@@ -146,6 +147,19 @@ def restart(hosts: Booted) -> None:
     assert "Last stop" not in hosts.shell("host-1", "fairway node show host-2")
 
 
+def keep_limits(hosts: Booted) -> None:
+    """The control groups of tasks lie beside systemd's units, which must leave them alone."""
+    hosts.deploy(f"{PINNED}    mem_limit: {LIMIT_BYTES}\n")
+    read = "cd /sys/fs/cgroup; cat memory.max || cat memory/memory.limit_in_bytes"
+    for action in ("daemon-reload", "daemon-reexec", "restart containerd", "restart fairwayd"):
+        hosts.shell("host-3", f"systemctl {action}")
+        hosts.wait_whole()
+        assert int(hosts.shell("host-3", f"fairway exec pinned/pinned -- sh -c '{read}' 2>/dev/null")) == LIMIT_BYTES
+    hosts.shell("host-1", "fairway rm pinned")
+    hosts.wait(lambda: len(hosts.json("ls")) == 1, "the app is gone")
+    print("  a task keeps its memory limit while systemd reloads and the daemons restart")
+
+
 def go_back(hosts: Booted) -> None:
     for name, path, words in (
         ("damaged", builds.damaged(), "is damaged"),
@@ -236,4 +250,4 @@ def purge(hosts: Booted) -> None:
     print("  remove keeps the host's place in the cluster; purge leaves no file, container or rule")
 
 
-STEPS = (install, restart, go_back, upgrade, raise_level, shut_down, crash, reboot, purge)
+STEPS = (install, restart, keep_limits, go_back, upgrade, raise_level, shut_down, crash, reboot, purge)
