@@ -22,7 +22,7 @@ from daemon.host.description import fairway_version
 from daemon.identity.identity import IdentityBroken
 from daemon.systemd import notify
 from net.errors import NetworkError
-from proto import grpc_trio
+from proto import grpc_trio, umask
 from raft.errors import MemberFault
 
 SWITCH_SECONDS = 0.0005  # the raft thread waits no longer for a main thread that computes
@@ -50,6 +50,7 @@ def main() -> int:
         return 0
     if os.geteuid() != 0:
         return _fail("fairwayd must run as root: it makes network namespaces, mounts and containers", 1)
+    os.umask(umask.PRIVATE)
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
     os.environ.setdefault("GRPC_SSL_CIPHER_SUITES", TLS_CIPHERS)
     # Else gRPC writes a line for each handshake that fails, as every second with a host whose certificate has expired.

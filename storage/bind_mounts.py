@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from proto.umask import usual_umask
 from storage.errors import NotAllowed, NotFound
 
 CONFIGURATION_KEY = "storage.allowed_bind_mounts"
@@ -92,6 +93,7 @@ def allowed_source(
     return CheckedSource(resolved, info.st_dev, info.st_ino, not writable)
 
 
+@usual_umask()
 def _make_folder(source: str, resolved: Path) -> int:
     """A descriptor of the folder, made with what lacks above it. It follows no link: `resolved` had none, so one that
     is there now leads elsewhere. Raises NotFound."""

@@ -19,6 +19,7 @@ from proto.copy_rules import CopyRefused
 from proto.shipped_files import OWNER_ID, TOP
 from proto.shipped_pb2 import ShippedEntry
 from proto.tar_in import Unpacking
+from proto.umask import usual_umask
 from storage.beneath import open_folder
 from storage.errors import InvalidMount, NoSpace
 from storage.trees import read_all
@@ -97,6 +98,7 @@ def _contents(folder: Path) -> dict[bytes, tuple[ShippedEntry.Kind.ValueType, by
         os.close(root)
 
 
+@usual_umask()
 def _unpack(layer: IO[bytes], folder: Path, owner: Owner) -> None:
     root = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 

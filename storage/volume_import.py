@@ -10,6 +10,7 @@ from pathlib import Path
 
 from proto.copy_rules import CopyRefused
 from proto.tar_in import Incoming, Unpacking
+from proto.umask import usual_umask
 from storage.errors import InvalidMount, NoSpace, StorageFailure
 
 BESIDE = ".data.importing"
@@ -18,6 +19,7 @@ _END_BYTES = 1024  # two blocks of zeros: https://www.gnu.org/software/tar/manua
 _CHUNK_BYTES = 128 << 10
 
 
+@usual_umask()
 def unpack_beside(path: Path, incoming: Incoming) -> Unpacking:
     """Unpacks an archive of a folder beside the volume's data at `path`, with owners, modes and times; blocking.
     Raises StorageFailure, and then nothing of it is left."""

@@ -19,6 +19,7 @@ import trio
 
 from proto.objects_pb2 import Mount
 from proto.shipped_pb2 import KeptFile, ShippedFiles, ShippedTree
+from proto.umask import usual_umask
 from storage import following, mount_plan, volume_import
 from storage.beneath import opened_folder
 from storage.bind_mounts import HARMLESS, CheckedSource, allowed_source, is_docker_socket, is_harmless
@@ -255,6 +256,7 @@ class LocalVolumes:
         return path
 
 
+@usual_umask()
 def _make_folder(path: Path, volume: LocalVolume) -> None:
     if path.is_dir() and not volume.task_id:
         return
@@ -309,6 +311,7 @@ def _within(path: Path, need: mount_plan.VolumeNeed) -> CheckedSource:
         ) from None
 
 
+@usual_umask()
 def _make_within(path: Path, need: mount_plan.VolumeNeed) -> None:
     """Missing folders on the way to the subpath, with the owner of what they are in. Links are not followed."""
     root = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

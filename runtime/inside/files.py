@@ -14,6 +14,7 @@ from proto.copy_rules import CopyRefused, Goal, Present, goal_of
 from proto.hands_pb2 import CopySource, CopyTarget
 from proto.tar_in import Incoming, Unpacking
 from proto.tar_out import Packing
+from proto.umask import usual_umask
 from runtime.in_root import open_in_root
 from runtime.inside.file_owner import creating_as
 from runtime.oci.id_map import IdMap
@@ -60,7 +61,7 @@ class ContainerFiles:
         os.close(open_folder([]))
         unpacking = Unpacking(open_folder, owner, keep_special_bits=True)
         first = target.source.name if target.HasField("source") else None
-        with creating_as(*owner(0, 0)):
+        with usual_umask(), creating_as(*owner(0, 0)):
             unpacking.unpack(incoming, first, goal.name)
         return unpacking
 

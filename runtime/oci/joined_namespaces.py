@@ -18,6 +18,7 @@ from typing import Any
 
 import trio
 
+from proto.umask import usual_umask
 from runtime.errors import CannotStart
 from runtime.model import BindMount, ContainerRequest
 from runtime.oci import mount_trees as trees
@@ -133,6 +134,7 @@ class Joined:
             path = f"/proc/{process_id}/ns/{_FILES.get(kind, kind)}"
             self._descriptors[kind] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
 
+    @usual_umask()
     def _take_shm(self) -> None:
         assert self._folder is not None
         self._folder.mkdir(parents=True, mode=0o711, exist_ok=True)

@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 import trio
 
 from proto import containerd_pb2 as api
+from proto.umask import usual_umask
 from runtime.errors import InvalidRequest, MissingFeature
 from runtime.model import BindMount, ContainerRequest
 from runtime.oci import id_mapped_mounts as mapped
@@ -207,6 +208,7 @@ class Stage:
             ) from error
         return target
 
+    @usual_umask()
     def _new_folder(self, kind: str) -> Path:
         folder = self._folder / f"{kind}{self._count}"
         self._count += 1

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import stat
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import trio
 
 from daemon.agent import task_files
 from daemon.agent.network_view import NetworkView
@@ -19,8 +21,11 @@ from daemon.leader.report_plan import plan_reports
 from daemon.orchestration.state.permissions import LOG_RECEIVER, Asker, asks, refused
 from net.firewall.chains import fixed_chains
 from proto import objects_pb2 as objects
+from proto import umask
 from proto.container_rules import annotation_problem
 from proto.host_pb2 import HostReport, HostState
+from storage.mount_plan import VolumeNeed
+from storage.volumes import LocalVolumes
 from tests.daemon.cluster_model import ClusterModel
 
 
@@ -81,6 +86,19 @@ def test_state_is_roots_alone_whatever_the_umask(tmp_path: Path) -> None:
     assert stat.S_IMODE(state.stat().st_mode) == 0o700
     host_view.save(HostState(), state / "host-state.pb")
     assert stat.S_IMODE((state / "host-state.pb").stat().st_mode) == 0o600
+
+
+def test_volumes_are_open_to_the_users_of_tasks_under_the_daemons_umask(tmp_path: Path) -> None:
+    before = os.umask(umask.PRIVATE)
+    try:
+        with umask.usual_umask():
+            (tmp_path / "for a task").mkdir()
+        (tmp_path / "own").mkdir()
+        (mount,) = trio.run(LocalVolumes(tmp_path / "volumes").prepare, "t", "shop", [VolumeNeed("", "/data")], {})
+    finally:
+        os.umask(before)
+    made = (tmp_path / "for a task", tmp_path / "own", mount.source)
+    assert [stat.S_IMODE(path.stat().st_mode) for path in made] == [0o755, 0o700, 0o755]
 
 
 def test_files_that_a_task_may_write_to_are_not_in_memory(tmp_path: Path) -> None:
