@@ -180,11 +180,14 @@ class InitialiseRequest(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     NETWORK_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
+    STRICT_FIELD_NUMBER: _builtins.int
     cluster_name: _builtins.str
     node_name: _builtins.str
     """empty: host name"""
     address: _builtins.str
     """empty: the address of the default route's interface"""
+    strict: _builtins.bool
+    """no tokens in the reply, strict ones later, and every limit of `Allow`"""
     @_builtins.property
     def network(self) -> _nodes_pb2.NetworkSettings:
         """empty fields: defaults"""
@@ -199,10 +202,11 @@ class InitialiseRequest(_message.Message):
         address: _builtins.str = ...,
         network: _nodes_pb2.NetworkSettings | None = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        strict: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_name", b"cluster_name", "labels", b"labels", "network", b"network", "node_name", b"node_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_name", b"cluster_name", "labels", b"labels", "network", b"network", "node_name", b"node_name", "strict", b"strict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -726,11 +730,14 @@ class CreateTokenRequest(_message.Message):
     ROLE_FIELD_NUMBER: _builtins.int
     VALID_MS_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
+    STRICT_FIELD_NUMBER: _builtins.int
     USES_MAX_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     role: _nodes_pb2.NodeRole.ValueType
     valid_ms: _builtins.int
     name: _builtins.str
+    strict: _builtins.bool
+    """as JoinToken's; by default for one host, and a voter's for an hour"""
     uses_max: _builtins.int
     """0: any number"""
     @_builtins.property
@@ -741,12 +748,13 @@ class CreateTokenRequest(_message.Message):
         role: _nodes_pb2.NodeRole.ValueType = ...,
         valid_ms: _builtins.int = ...,
         name: _builtins.str = ...,
+        strict: _builtins.bool = ...,
         uses_max: _builtins.int = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["labels", b"labels", "name", b"name", "role", b"role", "uses_max", b"uses_max", "valid_ms", b"valid_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["labels", b"labels", "name", b"name", "role", b"role", "strict", b"strict", "uses_max", b"uses_max", "valid_ms", b"valid_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -758,7 +766,9 @@ class CreateTokenReply(_message.Message):
 
     TOKEN_FIELD_NUMBER: _builtins.int
     TEXT_FIELD_NUMBER: _builtins.int
+    VALID_MS_FIELD_NUMBER: _builtins.int
     text: _builtins.str
+    valid_ms: _builtins.int
     @_builtins.property
     def token(self) -> _nodes_pb2.JoinToken: ...
     def __init__(
@@ -766,10 +776,11 @@ class CreateTokenReply(_message.Message):
         *,
         token: _nodes_pb2.JoinToken | None = ...,
         text: _builtins.str = ...,
+        valid_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["text", b"text", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["text", b"text", "token", b"token", "valid_ms", b"valid_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

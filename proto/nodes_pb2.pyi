@@ -213,12 +213,15 @@ class Cluster(_message.Message):
     REBALANCE_FIELD_NUMBER: _builtins.int
     REBALANCING_FIELD_NUMBER: _builtins.int
     PERMISSIONS_FIELD_NUMBER: _builtins.int
+    STRICT_FIELD_NUMBER: _builtins.int
     CONFINED_FIELD_NUMBER: _builtins.int
     ca_certificate_pem: _builtins.bytes
     ca_private_key_sealed: _builtins.bytes
     """AES-256-GCM under the cluster key, which only voters hold"""
     feature_level: _builtins.int
     """of commands and objects that are in use; 0 means 1; never falls (raft/features.py)"""
+    strict: _builtins.bool
+    """all of its join tokens are strict"""
     confined: _builtins.bool
     """tasks have Fairway's AppArmor profile unless they name one; clusters of 0.1.0: false"""
     @_builtins.property
@@ -247,11 +250,12 @@ class Cluster(_message.Message):
         rebalance: _budgets_pb2.RebalanceSettings | None = ...,
         rebalancing: _budgets_pb2.Rebalancing | None = ...,
         permissions: _abc.Iterable[_permissions_pb2.Permission] | None = ...,
+        strict: _builtins.bool = ...,
         confined: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "meta", b"meta", "network", b"network", "rebalance", b"rebalance", "rebalancing", b"rebalancing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "strict", b"strict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -899,6 +903,7 @@ class JoinToken(_message.Message):
     EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
     REVOKED_FIELD_NUMBER: _builtins.int
     USED_COUNT_FIELD_NUMBER: _builtins.int
+    STRICT_FIELD_NUMBER: _builtins.int
     USES_MAX_FIELD_NUMBER: _builtins.int
     USED_BY_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
@@ -908,6 +913,8 @@ class JoinToken(_message.Message):
     expires_unix_ms: _builtins.int
     revoked: _builtins.bool
     used_count: _builtins.int
+    strict: _builtins.bool
+    """a host may give itself only labels that begin with "self." """
     uses_max: _builtins.int
     """hosts that may join with it; 0: any number"""
     @_builtins.property
@@ -931,13 +938,14 @@ class JoinToken(_message.Message):
         expires_unix_ms: _builtins.int = ...,
         revoked: _builtins.bool = ...,
         used_count: _builtins.int = ...,
+        strict: _builtins.bool = ...,
         uses_max: _builtins.int = ...,
         used_by: _abc.Iterable[_builtins.str] | None = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "labels", b"labels", "meta", b"meta", "revoked", b"revoked", "role", b"role", "secret_sha256", b"secret_sha256", "used_by", b"used_by", "used_count", b"used_count", "uses_max", b"uses_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "labels", b"labels", "meta", b"meta", "revoked", b"revoked", "role", b"role", "secret_sha256", b"secret_sha256", "strict", b"strict", "used_by", b"used_by", "used_count", b"used_count", "uses_max", b"uses_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -49,6 +49,7 @@ CLUSTER: tuple[Command, ...] = (
             repeated(
                 "--trusted-cidr", metavar="CIDR", help="external network that may reach tasks directly; may be repeated"
             ),
+            flag("--strict", help="limit capabilities, profiles and log receivers, and make all join tokens strict"),
             flag("--no-context", help="do not store the operator's certificate in a context"),
             OUTPUT,
         ),
@@ -209,7 +210,7 @@ CLUSTER: tuple[Command, ...] = (
             option(
                 "--role", choices=["voter", "worker"], default="voter", help="role of hosts that join with the token"
             ),
-            option("--valid", metavar="DURATION", default="24h", help="how long the token is valid (default 24h)"),
+            option("--valid", metavar="DURATION", help="how long the token is valid (default 24h)"),
             option(
                 "--uses",
                 metavar="N",
@@ -224,6 +225,7 @@ CLUSTER: tuple[Command, ...] = (
                 default=[],
                 help="set a label on hosts that join with the token; may be repeated",
             ),
+            flag("--strict", help="hosts may set only self.* labels; by default one use, and 1h for a voter"),
             option("--name", default="", help="name of the token"),
             QUIET,
             OUTPUT,

@@ -36,21 +36,29 @@ def init(options: argparse.Namespace) -> int:
             encryption=ENCRYPTIONS[options.encryption],
         ),
         labels=labels_of(options.label),
+        strict=options.strict,
     )
     daemon = connect_local(options)
     warn_about_host(daemon)
     reply = daemon.local("make a cluster", lambda local: local.Initialise(request, timeout=MEMBERSHIP_SECONDS_MAX))
+    if options.strict and reply.voter_token:
+        output.warn("the cluster is not strict: this host's fairwayd is too old for --strict")
     context = "" if options.no_context else _store_context(options.name, reply)
     if options.output == "json":
         output.print_json({**output.plain(reply), "context": context})
         return EXIT_OK
     host = reply.address.rpartition(":")[0] or reply.address
     print(f"The cluster {options.name} is up; this host is its first node.")
-    print("\nTo add up to four voters (3 or 5 in total), run on each host:\n")
-    print(f"  fairway join {host} --token {reply.voter_token}")
-    print("\nTo add workers, run on each host:\n")
-    print(f"  fairway join {host} --token {reply.worker_token}")
-    print("\nThe token for voters is valid for an hour, the other for a day; 'fairway token create' creates new ones.")
+    if reply.voter_token:
+        print("\nTo add up to four voters (3 or 5 in total), run on each host:\n")
+        print(f"  fairway join {host} --token {reply.voter_token}")
+        print("\nTo add workers, run on each host:\n")
+        print(f"  fairway join {host} --token {reply.worker_token}")
+        print(
+            "\nThe token for voters is valid for an hour, the other for a day; 'fairway token create' creates new ones."
+        )
+    else:
+        print("To add a host, create a token for it: fairway token create --role voter (or worker)")
     if context:
         print(
             f"The context {context} is stored here. To copy it to another machine, "

@@ -8,32 +8,38 @@ import time
 from cli.commands.cluster import labels_of
 from cli.connection import CALL_SECONDS_MAX, connect
 from cli.failure import EXIT_OK
+from cli.feature_level import require_level
 from cli.moments import option_duration_ms
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
 
+_LIMITS_LEVEL = 3
+_VALID_MS_OF_OLD_DAEMONS = 24 * 3_600_000
 _ROLES = {"voter": objects_pb2.NODE_ROLE_VOTER, "worker": objects_pb2.NODE_ROLE_WORKER}
 
 
 def create(options: argparse.Namespace) -> int:
     request = control_pb2.CreateTokenRequest(
         role=_ROLES[options.role],
-        valid_ms=option_duration_ms("--valid", options.valid),
+        valid_ms=0 if options.valid is None else option_duration_ms("--valid", options.valid),
         name=options.name,
         uses_max=options.uses,
         labels=labels_of(options.label),
+        strict=options.strict,
     )
-    reply = connect(options).call(
-        "create a token", lambda control: control.CreateToken(request, timeout=CALL_SECONDS_MAX)
-    )
+    cluster = connect(options)
+    if request.strict or request.uses_max or request.labels:
+        require_level(cluster, "create a token", _LIMITS_LEVEL, "--strict, --uses and --label")
+    reply = cluster.call("create a token", lambda control: control.CreateToken(request, timeout=CALL_SECONDS_MAX))
     if options.output == "json":
         output.print_json(output.plain(reply))
     elif options.quiet:
         print(reply.text)
     else:
         print(f"{reply.text}\n")
-        hosts = f" and {words.plural(options.uses, 'host')}" if options.uses else ""
-        print(f"Good for {words.duration(request.valid_ms)}{hosts}; it is not shown again. On the new host:\n")
+        hosts = f" and {words.plural(reply.token.uses_max, 'host')}" if reply.token.uses_max else ""
+        valid_ms = reply.valid_ms or request.valid_ms or _VALID_MS_OF_OLD_DAEMONS
+        print(f"Good for {words.duration(valid_ms)}{hosts}; it is not shown again. On the new host:\n")
         print(f"  fairway join ADDRESS --token {reply.text}")
     return EXIT_OK
 

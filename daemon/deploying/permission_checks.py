@@ -8,7 +8,21 @@ from collections.abc import Iterator, Sequence
 from daemon.deploying.docker_socket import socket_advice
 from daemon.errors import Kind, Refused
 from daemon.orchestration.state import constraints
-from daemon.orchestration.state.permissions import PATHS, Ask, Asker, asks, confines, covers, permissions_of, refused
+from daemon.orchestration.state.permissions import (
+    ALL_CAPABILITIES,
+    CAPABILITY,
+    LIMITED,
+    PATHS,
+    WORDS,
+    Ask,
+    Asker,
+    applies,
+    asks,
+    confines,
+    covers,
+    permissions_of,
+    refused,
+)
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.container_rules import UNCONFINED
@@ -17,6 +31,8 @@ from storage.bind_mounts import is_docker_socket, is_harmless
 
 DEFAULT_TENANT = "default"
 SHOWN_MAX = 50
+# Their power does not end at the namespaces of a container (capabilities(7)).
+HOST_CAPABILITIES = (ALL_CAPABILITIES, "SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "DAC_READ_SEARCH", "BPF")
 
 
 def check_permissions(store: Store, app: control.AppSpec) -> None:
@@ -79,6 +95,17 @@ def _best(
             return "", []
         found.append((node.meta.name, lacking))
     return min(found, key=lambda one: len(one[1]))
+
+
+def unlimited_warnings(store: Store, spec: objects.ServiceSpec, asker: Asker) -> Iterator[str]:
+    """What reaches into the host, and is granted only because no operator has decided about it."""
+    asked = [ask for ask in asks(spec.container) if ask.kind in LIMITED]
+    if not asked:
+        return
+    decided = {each.kind for each in permissions_of(store) if applies(each, asker, each.node_id)}
+    for ask in asked:
+        if ask.kind not in decided and (ask.kind != CAPABILITY or ask.value in HOST_CAPABILITIES):
+            yield f"it may {ask.words}, as may every service until `fairway allow limit {WORDS[ask.kind]}`"
 
 
 def permission_warnings(spec: objects.ServiceSpec) -> Iterator[str]:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from daemon.deploying.permission_checks import DEFAULT_TENANT, permission_warnings
+from daemon.deploying.permission_checks import DEFAULT_TENANT, permission_warnings, unlimited_warnings
 from daemon.orchestration.state import constraints
 from daemon.orchestration.state.budget import bounded, budget_text, required_slots
 from daemon.orchestration.state.images import find_image, missing_image
+from daemon.orchestration.state.permissions import Asker
 from daemon.orchestration.state.services import follows_hosts, is_job, volume_of
 from daemon.orchestration.state.tasks import named_volumes
 from proto import control_pb2 as control
@@ -76,6 +77,7 @@ def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
             "its task moves to another host: give the volume a name to keep it"
         )
     yield from permission_warnings(spec)
+    yield from unlimited_warnings(store, spec, Asker(app.tenant or DEFAULT_TENANT, app.name, name))
     yield from _of_budget(spec)
     yield from _of_dependencies(app, spec)
 

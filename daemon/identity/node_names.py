@@ -11,6 +11,7 @@ LABEL_CHARACTERS_MAX = 256
 
 # Labels that only operators and tokens give: constraints that guard something can rely on them.
 TRUSTED_PREFIX = "trusted."
+OWN_PREFIX = "self."  # the only labels that a host may give itself with a strict token
 
 _NAME = re.compile(r"[a-z0-9](?:[a-z0-9.-]*[a-z0-9])?")
 _LABEL_KEY = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._/-]*[A-Za-z0-9])?")
@@ -49,9 +50,10 @@ def labels_error(labels: Mapping[str, str]) -> str | None:
     return None
 
 
-def own_labels_error(labels: Mapping[str, str]) -> str | None:
+def own_labels_error(labels: Mapping[str, str], strict: bool = False) -> str | None:
     """None where a host may say `labels` of itself."""
-    taken = next((key for key in labels if key.startswith(TRUSTED_PREFIX)), None)
+    refused = (key for key in labels if key.startswith(TRUSTED_PREFIX) or (strict and not key.startswith(OWN_PREFIX)))
+    taken = next(refused, None)
     if taken is not None:
         return (
             f"a host cannot give itself the label {taken!r}: use `fairway token create --label`, or "

@@ -26,6 +26,7 @@ from daemon.ids import new_id
 from daemon.joining.join_plan import host_network
 from daemon.leader.encryption_plan import state_at_start
 from daemon.orchestration.state.leases import LeasePool
+from daemon.orchestration.state.permissions import LIMITED
 from proto import control_pb2
 from proto import objects_pb2 as objects
 from proto.store_pb2 import Transaction, TransactionResult
@@ -72,6 +73,8 @@ def initialise(
         encryption=state_at_start(settings, now_unix_ms),
         feature_level=FEATURE_LEVEL,
         confined=True,
+        strict=request.strict,
+        permissions=_all_limits(now_unix_ms) if request.strict else (),
     )
     certificate = load_certificate(authority.sign_node(key.public_key(), cluster_id, now_unix_ms))
     node = first_node(config, key.public_key(), validity_unix_ms(certificate)[1])
@@ -81,15 +84,23 @@ def initialise(
     voter_token, voter_text = _token(authority, objects.NODE_ROLE_VOTER, now_unix_ms)
     worker_token, worker_text = _token(authority, objects.NODE_ROLE_WORKER, now_unix_ms)
     mac = tunnel_mac(node.meta.id)
-    transaction = _first_transaction(cluster, node, (voter_token, worker_token), mac, now_unix_ms)
+    first_tokens = () if request.strict else (voter_token, worker_token)
+    transaction = _first_transaction(cluster, node, first_tokens, mac, now_unix_ms)
     membership = Membership(cluster_id, cluster_name, node.meta.id, node_name, True, address)
     folder, ca = config.identity_folder, authority.certificate
     identity = Identity(folder, membership, key, certificate, ca, cluster_key)
     reply = first_operator(authority, cluster_id, now_unix_ms)
     reply.node_id = node.meta.id
     reply.address = place_text(address, config.api.port)
-    reply.voter_token, reply.worker_token = voter_text, worker_text
+    if first_tokens:
+        reply.voter_token, reply.worker_token = voter_text, worker_text
     return NewCluster(identity, transaction, reply)
+
+
+def _all_limits(now_unix_ms: int) -> list[objects.Permission]:
+    return [
+        objects.Permission(kind=kind, limit=True, actor="local/init", since_unix_ms=now_unix_ms) for kind in LIMITED
+    ]
 
 
 def first_node(config: Config, key: keys.PublicKey, certificate_expires_unix_ms: int) -> objects.Node:

@@ -55,7 +55,7 @@ def plan_join(
     problem = tokens.check(token, request.token_secret, now_unix_ms, node_id)
     if problem is not None or token is None:
         raise Refused(problem or "the join token is not known", Kind.DENIED)
-    _check_request(store, cluster, request)
+    _check_request(store, cluster, request, token.strict)
     about = request.description
     old = too_old(store, request.name, about.feature_level, about.fairway_version)
     if old:
@@ -123,9 +123,11 @@ def _lease_network(
     return host_network(block, ordinal, tunnel_mac(node_id))
 
 
-def _check_request(store: Store, cluster: objects.Cluster, request: host_pb2.JoinRequest) -> None:
+def _check_request(store: Store, cluster: objects.Cluster, request: host_pb2.JoinRequest, strict: bool) -> None:
     problem = (
-        node_name_error(request.name) or own_labels_error(request.labels) or unicast_address_error(request.address)
+        node_name_error(request.name)
+        or own_labels_error(request.labels, strict)
+        or unicast_address_error(request.address)
     )
     ports = {"API": request.api_port, "raft": request.raft_port, "join": request.join_port}
     for what, port in ports.items():

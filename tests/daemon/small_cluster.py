@@ -39,10 +39,12 @@ def config_in(folder: Path, name: str = "", address: str = "") -> Config:
 class SmallCluster:
     """`store` holds what `fairway init` commits; `register` is what the leader does for a joining host."""
 
-    def __init__(self, folder: Path, name: str = "first", begun_unix_ms: int | None = None) -> None:
+    def __init__(
+        self, folder: Path, name: str = "first", begun_unix_ms: int | None = None, strict: bool = False
+    ) -> None:
         self.config = config_in(folder, name)
         self.store = Store()
-        request = control_pb2.InitialiseRequest(cluster_name="test", address=ADDRESS)
+        request = control_pb2.InitialiseRequest(cluster_name="test", address=ADDRESS, strict=strict)
         begun = begun_unix_ms if begun_unix_ms is not None else now_unix_ms()
         new = initialise(self.config, request, objects.NodeDescription(hostname=name), begun, tunnel_mac)
         self.reply = new.reply

@@ -9,12 +9,12 @@ from daemon.api.control import views
 from daemon.api.event_log import EventLog
 from daemon.clock import now_unix_ms
 from daemon.commands.nodes import plan_remove_node, plan_update_node
+from daemon.commands.tokens import token_terms
 from daemon.context import VoterContext
 from daemon.doctor.raft_status import hand_over
 from daemon.errors import Kind, Refused
 from daemon.identity import tokens
 from daemon.identity.certificates import ca_fingerprint, load_certificate
-from daemon.identity.node_names import labels_error
 from daemon.ids import new_id
 from daemon.leader.writer import swapped
 from daemon.rpc.caller import Caller
@@ -25,9 +25,6 @@ from raft.errors import NotServed
 from raft.features import COMPOSE_LEVEL
 from raft.schema import without_secrets
 from raft.transaction import TransactionBuilder
-
-TOKEN_VALID_MS_DEFAULT = 24 * 3600 * 1000
-TOKEN_VALID_MS_MAX = 365 * 24 * 3600 * 1000
 
 
 async def remove_node(context: VoterContext, request: control.RemoveNodeRequest, actor: str) -> control.RemoveNodeReply:
@@ -97,27 +94,17 @@ class ControlCluster:
         return await remove_node(self._context, request, caller.actor)
 
     async def create_token(self, request: control.CreateTokenRequest, caller: Caller) -> control.CreateTokenReply:
-        if request.role not in (objects.NODE_ROLE_VOTER, objects.NODE_ROLE_WORKER):
-            raise Refused("a token is for the role voter or worker")
-        valid_ms = request.valid_ms or TOKEN_VALID_MS_DEFAULT
-        if not 0 < valid_ms <= TOKEN_VALID_MS_MAX:
-            raise Refused("a token is valid for at least a millisecond and at most 365 days")
-        if request.uses_max > tokens.USERS_KEPT_MAX:
-            raise Refused(
-                f"a token lets at most {tokens.USERS_KEPT_MAX} hosts in by number; leave the number out for any"
-            )
-        if problem := labels_error(request.labels):
-            raise Refused(problem)
         cluster = next(iter(self._context.store.table(objects.Cluster)))
+        now = now_unix_ms()
+        terms = token_terms(cluster, request, now)
         fingerprint = ca_fingerprint(load_certificate(cluster.ca_certificate_pem))
-        token, text = tokens.create(new_id(), request.name, request.role, now_unix_ms() + valid_ms, fingerprint)
-        token.uses_max = request.uses_max
-        token.labels.update(request.labels)
+        token, text = tokens.create(new_id(), request.name, request.role, terms.expires_unix_ms, fingerprint)
+        token.MergeFrom(terms)
         builder = TransactionBuilder().create(token)
         if token.uses_max or token.labels:
             builder.needs(COMPOSE_LEVEL)  # an older leader would let any number join, without the labels
         await self._context.leading().writer.commit(lambda _store, _now, _id: (builder, None), caller.actor)
-        return control.CreateTokenReply(token=token, text=text)
+        return control.CreateTokenReply(token=token, text=text, valid_ms=token.expires_unix_ms - now)
 
     async def list_tokens(self, _request: control.ListTokensRequest, _caller: Caller) -> control.ListTokensReply:
         store = await self._context.current_store()
