@@ -15,7 +15,8 @@ from daemon.errors import Kind, Refused
 from daemon.orchestration.services.secrets import missing_files
 from daemon.orchestration.state.leases import LeasePool
 from daemon.orchestration.state.ports import Changes, PortLeases, settle_vip
-from daemon.orchestration.state.services import as_tasks_see, network_of
+from daemon.orchestration.state.services import as_tasks_see, network_of, volume_of
+from daemon.orchestration.state.tasks import named_volumes
 from daemon.orchestration.state.volumes import spec_of_slot
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -142,14 +143,7 @@ def plan_revert(
     after.image_digest = revision.image_digest
     start_rollout(service, after, [f"back to revision {revision.generation}"], now_unix_ms, revision.generation)
     after.rollout.message = why[:REASON_CHARACTERS_MAX]
-    for name in after.spec.networks:
-        if network_of(store, service.meta.tenant, service.app, after.spec, name) is None:
-            raise Refused(
-                f"network {name}, which revision {revision.generation} of {service.app}/{service.meta.name} used, is "
-                "gone; deploy the older file instead",
-                Kind.NOT_POSSIBLE,
-            )
-    if missing := missing_files(store, after.spec):
+    if missing := _missing_parts(store, after):
         raise Refused(
             f"{', '.join(missing)}, which revision {revision.generation} of {service.app}/{service.meta.name} used, is "
             "gone; deploy the older file instead",
@@ -162,3 +156,13 @@ def plan_revert(
     ports.settle(changes, set())
     changes.update(after)
     return after, changes
+
+
+def _missing_parts(store: Store, service: objects.Service) -> list[str]:
+    """What its spec names and the store lacks, in words."""
+    place = (store, service.meta.tenant, service.app, service.spec)
+    return [
+        *(f"network {name}" for name in service.spec.networks if network_of(*place, name) is None),
+        *(f"volume {name}" for name in named_volumes(service.spec) if volume_of(*place, name) is None),
+        *missing_files(store, service.spec),
+    ]

@@ -20,6 +20,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
 from proto.why_pb2 import WhyRequest
+from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
 
 Dependency = objects.Dependency
@@ -401,3 +402,14 @@ def test_a_way_back_does_not_wait_for_what_its_dependency_no_longer_does(kind: i
     model.apply(plan_scale(model.store, model.service("web"), 1)[1])
     model.settle()
     assert versions(model.serving("web")) == {"1" if was_job else "2"}
+
+
+def test_there_is_no_way_back_to_a_volume_that_is_gone() -> None:
+    model = ClusterModel()
+    for spec in (with_volume(service_spec(1), "d"), service_spec(1)):
+        model.deploy(app_spec(volumes=["d"], web=spec))
+        model.settle()
+    model.apply(TransactionBuilder().delete(*model.store.table(objects.Volume)))
+    back = control.SteerRolloutRequest(action=control.SteerRolloutRequest.ROLL_BACK)
+    with pytest.raises(Refused, match="volume d, which revision 1"):
+        plan_steer(model.store, model.service("web"), back, model.now_unix_ms)
