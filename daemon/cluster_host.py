@@ -39,6 +39,7 @@ from daemon.api.leader_proxy import Forwarder
 from daemon.api.task_file_contents import read_contents
 from daemon.backup.project_files import FileArchives
 from daemon.backup.schedule import ScheduledBackups
+from daemon.chaos.on_host import HostFaults
 from daemon.clock import now_unix_ms
 from daemon.config import Config
 from daemon.context import VoterContext
@@ -366,6 +367,7 @@ class ClusterHost:
                 garbage,
                 debugging=DebugContainers(runtime, images, view, task_folders(config)),
                 volume_imports=VolumeImports(volumes, view),
+                faults=HostFaults(runtime, config.garbage.low_percent),
                 volumes=volumes,
                 maintenance=HostMaintenance(config, subject, reports, packages),
             ),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import grpc
@@ -43,6 +43,7 @@ class VoterContext:
     leadership: Leadership
     peers: Peers
     leader: Callable[[], Leader | None]
+    under_experiment: set[str] = field(default_factory=set)  # ids of services; see daemon/chaos/
 
     @property
     def store(self) -> Store:

@@ -33,6 +33,7 @@ from daemon.api.control.task_access import ControlHands
 from daemon.api.control.tasks import ControlTasks
 from daemon.api.control.volume_data import ControlVolumeData
 from daemon.api.host_api import HostApi
+from daemon.chaos.experiment import ControlChaos
 from daemon.cluster_host import ClusterHost, Parts
 from daemon.config import Config
 from daemon.doctor.raft_status import ControlRaft
@@ -286,6 +287,7 @@ class Fairwayd:
             ControlJobs(parts.voter),
             ControlTasks(parts.voter),
             ControlHands(parts.voter),
+            ControlChaos(parts.voter),
             ControlRaft(parts.voter),
             ControlEncryption(parts.voter),
             ControlPolicies(parts.voter, parts.doctor),

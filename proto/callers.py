@@ -61,7 +61,7 @@ METHODS: dict[str, dict[str, Rule]] = {
             OPERATORS,
             """
             UpdateNode RemoveNode CreateToken RevokeToken DeployApp RemoveApp CreatePart RemovePart ScaleService
-            RemoveService TriggerJob RunOnce SteerRollout Exec RestartTasks StopTask SignalTasks CopyTo Forward
+            RemoveService TriggerJob RunOnce SteerRollout Exec RestartTasks StopTask SignalTasks RunChaos CopyTo Forward
             ImportVolume LoadImage RemoveImage PullImage TagImage PruneImages CollectGarbage UpdateRegistry
             RemoveRegistry TransferLeadership UpdateEncryption ApplyPolicies RemovePolicy CreateFile
             RemoveFile CreateObject RemoveObject SetQuota RemoveQuota Allow Disallow Rebalance
@@ -81,6 +81,7 @@ METHODS: dict[str, dict[str, Rule]] = {
             changes=False,
         ),
         **_each(VOTERS, "LeaderMoved CollectGarbage Exec StopTask SignalTask CopyTo Forward ImportVolume RunProgram"),
+        **_each(VOTERS, "HoldFault"),
     },
     "grpc.health.v1.Health": _each(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),
     "grpc.reflection.v1alpha.ServerReflection": _each(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),

@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from proto import budgets_api_pb2 as proto_dot_budgets__api__pb2
+from proto import chaos_pb2 as proto_dot_chaos__pb2
 from proto import control_pb2 as proto_dot_control__pb2
 from proto import doctor_pb2 as proto_dot_doctor__pb2
 from proto import encryption_pb2 as proto_dot_encryption__pb2
@@ -692,6 +693,11 @@ class ControlStub:
                 request_serializer=proto_dot_hands__pb2.SignalTasksRequest.SerializeToString,
                 response_deserializer=proto_dot_hands__pb2.SignalTasksReply.FromString,
                 _registered_method=True)
+        self.RunChaos = channel.unary_stream(
+                '/fairway.v1.Control/RunChaos',
+                request_serializer=proto_dot_chaos__pb2.RunChaosRequest.SerializeToString,
+                response_deserializer=proto_dot_chaos__pb2.ChaosReport.FromString,
+                _registered_method=True)
         self.Inspect = channel.unary_unary(
                 '/fairway.v1.Control/Inspect',
                 request_serializer=proto_dot_hands__pb2.InspectRequest.SerializeToString,
@@ -1113,6 +1119,12 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SignalTasks(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RunChaos(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1573,6 +1585,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.SignalTasks,
                     request_deserializer=proto_dot_hands__pb2.SignalTasksRequest.FromString,
                     response_serializer=proto_dot_hands__pb2.SignalTasksReply.SerializeToString,
+            ),
+            'RunChaos': grpc.unary_stream_rpc_method_handler(
+                    servicer.RunChaos,
+                    request_deserializer=proto_dot_chaos__pb2.RunChaosRequest.FromString,
+                    response_serializer=proto_dot_chaos__pb2.ChaosReport.SerializeToString,
             ),
             'Inspect': grpc.unary_unary_rpc_method_handler(
                     servicer.Inspect,
@@ -2532,6 +2549,33 @@ class Control:
             '/fairway.v1.Control/SignalTasks',
             proto_dot_hands__pb2.SignalTasksRequest.SerializeToString,
             proto_dot_hands__pb2.SignalTasksReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RunChaos(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/fairway.v1.Control/RunChaos',
+            proto_dot_chaos__pb2.RunChaosRequest.SerializeToString,
+            proto_dot_chaos__pb2.ChaosReport.FromString,
             options,
             channel_credentials,
             insecure,

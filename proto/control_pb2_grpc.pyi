@@ -8,6 +8,7 @@ host's own Unix socket (root only). A voter that does not lead passes calls on t
 from collections import abc as _abc
 from grpc import aio as _aio
 from proto import budgets_api_pb2 as _budgets_api_pb2
+from proto import chaos_pb2 as _chaos_pb2
 from proto import control_pb2 as _control_pb2
 from proto import doctor_pb2 as _doctor_pb2
 from proto import encryption_pb2 as _encryption_pb2
@@ -347,6 +348,7 @@ class ControlStub:
     StopTask: _grpc.UnaryUnaryMultiCallable[_hands_pb2.StopTaskRequest, _hands_pb2.StopTaskReply]
     """answers when it has ended"""
     SignalTasks: _grpc.UnaryUnaryMultiCallable[_hands_pb2.SignalTasksRequest, _hands_pb2.SignalTasksReply]
+    RunChaos: _grpc.UnaryStreamMultiCallable[_chaos_pb2.RunChaosRequest, _chaos_pb2.ChaosReport]
     Inspect: _grpc.UnaryUnaryMultiCallable[_hands_pb2.InspectRequest, _hands_pb2.InspectReply]
     ReadUsage: _grpc.UnaryUnaryMultiCallable[_hands_pb2.ReadUsageRequest, _hands_pb2.ReadUsageReply]
     ListProcesses: _grpc.UnaryUnaryMultiCallable[_hands_pb2.ListProcessesRequest, _hands_pb2.ListProcessesReply]
@@ -456,6 +458,7 @@ class ControlAsyncStub(ControlStub):
     StopTask: _aio.UnaryUnaryMultiCallable[_hands_pb2.StopTaskRequest, _hands_pb2.StopTaskReply]  # type: ignore[assignment]
     """answers when it has ended"""
     SignalTasks: _aio.UnaryUnaryMultiCallable[_hands_pb2.SignalTasksRequest, _hands_pb2.SignalTasksReply]  # type: ignore[assignment]
+    RunChaos: _aio.UnaryStreamMultiCallable[_chaos_pb2.RunChaosRequest, _chaos_pb2.ChaosReport]  # type: ignore[assignment]
     Inspect: _aio.UnaryUnaryMultiCallable[_hands_pb2.InspectRequest, _hands_pb2.InspectReply]  # type: ignore[assignment]
     ReadUsage: _aio.UnaryUnaryMultiCallable[_hands_pb2.ReadUsageRequest, _hands_pb2.ReadUsageReply]  # type: ignore[assignment]
     ListProcesses: _aio.UnaryUnaryMultiCallable[_hands_pb2.ListProcessesRequest, _hands_pb2.ListProcessesReply]  # type: ignore[assignment]
@@ -718,6 +721,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _hands_pb2.SignalTasksRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_hands_pb2.SignalTasksReply, _abc.Awaitable[_hands_pb2.SignalTasksReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RunChaos(
+        self,
+        request: _chaos_pb2.RunChaosRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_chaos_pb2.ChaosReport], _abc.AsyncIterator[_chaos_pb2.ChaosReport]]: ...
 
     @_abc_1.abstractmethod
     def Inspect(

@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from proto import chaos_pb2 as proto_dot_chaos__pb2
 from proto import doctor_pb2 as proto_dot_doctor__pb2
 from proto import garbage_pb2 as proto_dot_garbage__pb2
 from proto import hands_pb2 as proto_dot_hands__pb2
@@ -95,6 +96,11 @@ class HostStub:
                 '/fairway.v1.Host/SignalTask',
                 request_serializer=proto_dot_hands__pb2.SignalTasksRequest.SerializeToString,
                 response_deserializer=proto_dot_hands__pb2.SignalTasksReply.FromString,
+                _registered_method=True)
+        self.HoldFault = channel.unary_stream(
+                '/fairway.v1.Host/HoldFault',
+                request_serializer=proto_dot_chaos__pb2.HoldFaultRequest.SerializeToString,
+                response_deserializer=proto_dot_chaos__pb2.HoldFaultReply.FromString,
                 _registered_method=True)
         self.ReadUsage = channel.unary_unary(
                 '/fairway.v1.Host/ReadUsage',
@@ -263,6 +269,12 @@ class HostServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SignalTask(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def HoldFault(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -443,6 +455,11 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.SignalTask,
                     request_deserializer=proto_dot_hands__pb2.SignalTasksRequest.FromString,
                     response_serializer=proto_dot_hands__pb2.SignalTasksReply.SerializeToString,
+            ),
+            'HoldFault': grpc.unary_stream_rpc_method_handler(
+                    servicer.HoldFault,
+                    request_deserializer=proto_dot_chaos__pb2.HoldFaultRequest.FromString,
+                    response_serializer=proto_dot_chaos__pb2.HoldFaultReply.SerializeToString,
             ),
             'ReadUsage': grpc.unary_unary_rpc_method_handler(
                     servicer.ReadUsage,
@@ -832,6 +849,33 @@ class Host:
             '/fairway.v1.Host/SignalTask',
             proto_dot_hands__pb2.SignalTasksRequest.SerializeToString,
             proto_dot_hands__pb2.SignalTasksReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def HoldFault(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/fairway.v1.Host/HoldFault',
+            proto_dot_chaos__pb2.HoldFaultRequest.SerializeToString,
+            proto_dot_chaos__pb2.HoldFaultReply.FromString,
             options,
             channel_credentials,
             insecure,

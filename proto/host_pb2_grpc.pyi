@@ -7,6 +7,7 @@ id is taken from its certificate, never from a message.
 
 from collections import abc as _abc
 from grpc import aio as _aio
+from proto import chaos_pb2 as _chaos_pb2
 from proto import doctor_pb2 as _doctor_pb2
 from proto import garbage_pb2 as _garbage_pb2
 from proto import hands_pb2 as _hands_pb2
@@ -102,6 +103,7 @@ class HostStub:
     StopTask: _grpc.UnaryUnaryMultiCallable[_hands_pb2.StopTaskRequest, _hands_pb2.StopTaskReply]
     """Of a task on the callee, by its id."""
     SignalTask: _grpc.UnaryUnaryMultiCallable[_hands_pb2.SignalTasksRequest, _hands_pb2.SignalTasksReply]
+    HoldFault: _grpc.UnaryStreamMultiCallable[_chaos_pb2.HoldFaultRequest, _chaos_pb2.HoldFaultReply]
     ReadUsage: _grpc.UnaryUnaryMultiCallable[_hands_pb2.ReadUsageRequest, _hands_pb2.ReadUsageReply]
     ListProcesses: _grpc.UnaryUnaryMultiCallable[_hands_pb2.ListProcessesRequest, _hands_pb2.ListProcessesReply]
     CopyFrom: _grpc.UnaryStreamMultiCallable[_hands_pb2.CopyFromRequest, _hands_pb2.CopyFromReply]
@@ -157,6 +159,7 @@ class HostAsyncStub(HostStub):
     StopTask: _aio.UnaryUnaryMultiCallable[_hands_pb2.StopTaskRequest, _hands_pb2.StopTaskReply]  # type: ignore[assignment]
     """Of a task on the callee, by its id."""
     SignalTask: _aio.UnaryUnaryMultiCallable[_hands_pb2.SignalTasksRequest, _hands_pb2.SignalTasksReply]  # type: ignore[assignment]
+    HoldFault: _aio.UnaryStreamMultiCallable[_chaos_pb2.HoldFaultRequest, _chaos_pb2.HoldFaultReply]  # type: ignore[assignment]
     ReadUsage: _aio.UnaryUnaryMultiCallable[_hands_pb2.ReadUsageRequest, _hands_pb2.ReadUsageReply]  # type: ignore[assignment]
     ListProcesses: _aio.UnaryUnaryMultiCallable[_hands_pb2.ListProcessesRequest, _hands_pb2.ListProcessesReply]  # type: ignore[assignment]
     CopyFrom: _aio.UnaryStreamMultiCallable[_hands_pb2.CopyFromRequest, _hands_pb2.CopyFromReply]  # type: ignore[assignment]
@@ -275,6 +278,13 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         request: _hands_pb2.SignalTasksRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_hands_pb2.SignalTasksReply, _abc.Awaitable[_hands_pb2.SignalTasksReply]]: ...
+
+    @_abc_1.abstractmethod
+    def HoldFault(
+        self,
+        request: _chaos_pb2.HoldFaultRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_chaos_pb2.HoldFaultReply], _abc.AsyncIterator[_chaos_pb2.HoldFaultReply]]: ...
 
     @_abc_1.abstractmethod
     def ReadUsage(

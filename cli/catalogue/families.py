@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cli.catalogue.apps import APPS
 from cli.catalogue.budgets import BUDGETS
+from cli.catalogue.chaos import CHAOS
 from cli.catalogue.cluster import CLUSTER
 from cli.catalogue.command import Command
 from cli.catalogue.doctor import DOCTOR
@@ -42,6 +43,7 @@ FAMILIES = {
     "registry": "manage registries and their credentials",
     "secret": "manage secrets",
     "config": "manage configs",
+    "chaos": "test how a service copes with faults",
     "quota": "manage the quotas of tenants",
     "allow": "allow tasks to use host paths, devices and privileges",
     **OBJECT_FAMILIES,
@@ -59,6 +61,7 @@ COMMANDS: tuple[Command, ...] = (
     *STORED,
     *IMAGES,
     *HANDS,
+    *CHAOS,
     *FILES,
     *MIGRATION,
     *DOCTOR,

@@ -18,6 +18,7 @@ from daemon.api.debugging import serve_debug
 from daemon.api.executing import serve_exec
 from daemon.api.host_task_access import HostHands, StopTask
 from daemon.api.task_file_contents import read_contents
+from daemon.chaos.on_host import HostFaults
 from daemon.context import VoterContext
 from daemon.doctor.host_doctor import HostDoctor
 from daemon.doctor.raft_status import own_part
@@ -38,6 +39,7 @@ from proto import leaving_pb2 as leaving
 from proto import maintenance_pb2 as maintenance
 from proto import shipped_pb2 as shipped
 from proto import volume_data_pb2 as volume_data
+from proto.chaos_pb2 import HoldFaultRequest
 from runtime.errors import NotFound
 from runtime.logs.choice import LogChoice
 from runtime.logs.logs import LogLines
@@ -69,6 +71,7 @@ class HostServices:
     attachments: Attachments = field(default_factory=Attachments)
     debugging: DebugContainers | None = None
     volume_imports: VolumeImports | None = None
+    faults: HostFaults | None = None
     volumes: LocalVolumes | None = None
     maintenance: HostMaintenance | None = None
 
@@ -126,6 +129,10 @@ class HostApi(HostHands):
 
     async def find_blobs(self, request: host.FindBlobsRequest, caller: Caller) -> host.FindBlobsReply:
         return await self._services.blobs.find(request, require_node(caller))
+
+    async def hold_fault(self, request: HoldFaultRequest, caller: Caller, send: Send) -> None:
+        assert self._services.faults is not None
+        await self._services.faults.hold(request, send)
 
     async def import_volume(self, receive: Receive, caller: Caller) -> volume_data.ImportVolumeReply:
         first: volume_data.ImportVolumeRequest | None = await receive()

@@ -8,6 +8,7 @@ batch for some tens of milliseconds. Not safe for several threads at once; its o
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import struct
 from collections.abc import Iterator, Sequence
@@ -115,6 +116,10 @@ class Netlink:
     def close(self) -> None:
         own_ports.discard(self._port)
         self._socket.close()
+
+    def duplicate(self) -> int:
+        """Another descriptor of the socket, which the caller closes."""
+        return os.dup(self._socket.fileno())
 
     def __enter__(self) -> Netlink:
         return self

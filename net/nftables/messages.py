@@ -30,6 +30,7 @@ FAMILY: int = nft.NFPROTO_INET  # of the table: IPv4 and IPv6 in one
 _SUBSYSTEM = NFNL_SUBSYS_NFTABLES << 8
 _HEADER = struct.Struct(">BBH")
 _ELEMENTS_PER_MESSAGE = 400
+_TABLE_OWNER = 2  # NFT_TABLE_F_OWNER
 _COUNTER = 1  # among nftables' kinds of objects
 
 BEGIN = Request(0x10, 0, _HEADER.pack(0, 0, NFNL_SUBSYS_NFTABLES), "begin an nftables transaction")
@@ -38,6 +39,12 @@ END = Request(0x11, 0, _HEADER.pack(0, 0, NFNL_SUBSYS_NFTABLES), "commit an nfta
 
 def _request(kind: int, flags: int, body: bytes, asked: str) -> Request:
     return Request(_SUBSYSTEM | kind, flags, _HEADER.pack(FAMILY, 0, 0) + body, asked)
+
+
+def new_owned_table(table: str) -> Request:
+    """A table that the kernel removes when the socket that made it is closed."""
+    body = text(1, table) + u32_network(2, _TABLE_OWNER)
+    return _request(nft.NFT_MSG_NEWTABLE, CREATE, body, f"make nftables table inet {table}")
 
 
 def new_plain_chain(table: str, name: str) -> Request:

@@ -1,0 +1,121 @@
+"""`chaos kill`, `partition`, `cpu` and `disk`. An experiment ends when its call does."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import signal
+import subprocess
+import time
+
+from cli.connection import connect
+from cli.failure import EXIT_FOUND_BROKEN, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.moments import option_duration_ms
+from cli.printing import output, words
+from proto.chaos_pb2 import ChaosReport, RunChaosRequest, TaskFault
+from spec.values import size_bytes
+
+CHECK_INTERVAL_S = 1.0
+CHECK_S_MAX = 5.0
+OVERTIME_S_MAX = 60.0  # of the call, beyond fault and recovery
+
+
+def kill(options: argparse.Namespace) -> int:
+    return _run(options, TaskFault(kind=TaskFault.KIND_KILL))
+
+
+def partition(options: argparse.Namespace) -> int:
+    return _run(options, TaskFault(kind=TaskFault.KIND_PARTITION))
+
+
+def cpu(options: argparse.Namespace) -> int:
+    return _run(options, TaskFault(kind=TaskFault.KIND_CPU, workers=_count("--workers", options.workers)))
+
+
+def disk(options: argparse.Namespace) -> int:
+    fault = TaskFault(kind=TaskFault.KIND_DISK, path=options.path)
+    if options.size is not None:
+        try:
+            fault.size_bytes = size_bytes(options.size)
+        except ValueError as error:
+            raise CommandFailed("--size", str(error), EXIT_USAGE) from error
+        if not fault.size_bytes:
+            raise CommandFailed("--size", "it must be more than 0", EXIT_USAGE)
+    return _run(options, fault)
+
+
+def _count(name: str, value: int) -> int:
+    if not 0 < value < 1 << 32:
+        raise CommandFailed(name, f"{value} is out of range", EXIT_USAGE)
+    return value
+
+
+def _run(options: argparse.Namespace, fault: TaskFault) -> int:
+    asked = f"experiment on {options.service}"
+    fault.duration_ms = option_duration_ms("--for", options.duration)
+    request = RunChaosRequest(
+        service=options.service,
+        fault=fault,
+        task_count=_count("--tasks", options.tasks),
+        recovery_ms_max=option_duration_ms("--recovery", options.recovery, 0),
+    )
+    if problem := _check(options.check):
+        raise CommandFailed(asked, f"{problem} before the experiment; nothing was done")
+    report, code = ChaosReport(service=options.service, fault=fault), EXIT_FOUND_BROKEN
+    try:
+        problem = _follow(options, asked, request, report)
+    except KeyboardInterrupt:
+        problem, code = "interrupted", EXIT_INTERRUPTED
+    except CommandFailed as failure:
+        if not report.tasks:
+            raise
+        problem, code = str(failure), failure.exit_code
+    if problem:
+        report.outcome, report.message = ChaosReport.OUTCOME_ABORTED, problem
+    _print_report(options, report)
+    return EXIT_OK if report.outcome == ChaosReport.OUTCOME_PASSED else code
+
+
+def _follow(options: argparse.Namespace, asked: str, request: RunChaosRequest, report: ChaosReport) -> str:
+    """Keeps `report` up to date until the experiment ends, or until the check fails: then says how."""
+    timeout_s = (request.fault.duration_ms + request.recovery_ms_max) / 1000 + OVERTIME_S_MAX
+    replies = connect(options).stream(asked, lambda control: control.RunChaos(request, timeout=timeout_s))
+    check_at_s = 0.0
+    with contextlib.closing(replies):
+        for reply in replies:
+            for task in reply.tasks[len(report.tasks) :] if options.output != "json" else ():
+                print(f"Hit:      {task.name} on {task.node}", flush=True)
+            report.CopyFrom(reply)
+            due = not report.outcome and report.tasks and time.monotonic() >= check_at_s
+            if due or report.outcome == ChaosReport.OUTCOME_PASSED:
+                if problem := _check(options.check):
+                    return problem
+                check_at_s = time.monotonic() + CHECK_INTERVAL_S
+    return ""
+
+
+def _check(command: str | None) -> str:
+    """How the operator's command has failed; empty where it has not."""
+    if not command:
+        return ""
+    nothing = subprocess.DEVNULL
+    with subprocess.Popen(["sh", "-c", command], stdin=nothing, stdout=nothing, process_group=0) as process:
+        try:
+            code = process.wait(CHECK_S_MAX)
+        except subprocess.TimeoutExpired:
+            return f"the check took more than {CHECK_S_MAX:g} s"
+        finally:
+            if process.returncode is None:
+                os.killpg(process.pid, signal.SIGKILL)
+    return f"the check exited with {code}" if code else ""
+
+
+def _print_report(options: argparse.Namespace, report: ChaosReport) -> None:
+    if options.output == "json":
+        output.print_json(output.plain(report))
+        return
+    outcome = words.enum(ChaosReport.Outcome.DESCRIPTOR, report.outcome).replace("_", " ")
+    print(f"Ready:    {report.ready_before} before, {report.ready_min} at worst, {report.ready} at the end")
+    print(f"Degraded: {report.degraded_ms / 1000:.1f} s of {report.elapsed_ms / 1000:.1f} s")
+    print(f"Outcome:  {': '.join(filter(None, [outcome, report.message]))}")

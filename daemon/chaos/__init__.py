@@ -1,0 +1,1 @@
+"""Chaos experiments: timed faults for the tasks of one service."""
