@@ -68,7 +68,7 @@ class LineJoiner:
     """The lines of a log from its records, of which a long line has several."""
 
     def __init__(self) -> None:
-        self._begun: dict[bool, LogLine] = {}  # by stream
+        self._begun: dict[bool, tuple[LogLine, bytearray]] = {}  # by stream: its first record, and all text so far
 
     def feed(self, record: bytes) -> list[LogLine]:
         """The line that ends with this record, with the time of its first one. What is longer than JOINED_BYTES_MAX
@@ -78,19 +78,21 @@ class LineJoiner:
             return []
         if record[STAMP_LENGTH + 1 :].startswith(b"note "):
             return [*self.rest(), line]
-        begun = self._begun.pop(line.standard_error, None)
-        if begun is not None:
-            begun.text += line.text
-            line = begun
-        if goes_on(record) and len(line.text) < JOINED_BYTES_MAX:
-            self._begun[line.standard_error] = line
-            return []
-        return [line]
+        stream = line.standard_error
+        if stream not in self._begun and not goes_on(record):
+            return [line]
+        _, text = self._begun.setdefault(stream, (line, bytearray()))
+        text.extend(line.text)
+        return [] if goes_on(record) and len(text) < JOINED_BYTES_MAX else [self._take(stream)]
 
     def rest(self) -> list[LogLine]:
         """Of lines whose end is not there."""
-        rest, self._begun = list(self._begun.values()), {}
-        return rest
+        return [self._take(stream) for stream in list(self._begun)]
+
+    def _take(self, stream: bool) -> LogLine:
+        line, text = self._begun.pop(stream)
+        line.text = bytes(text)
+        return line
 
 
 def goes_on(record: bytes) -> bool:
