@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import collections
 import hashlib
 import json
+import math
 import os
 import random
 import signal
@@ -18,6 +20,7 @@ from typing import Any
 import pytest
 
 from lab.cluster import Lab
+from lab.load import LoadPlan
 from tests.disorder.holders import Watch
 from tests.system.cluster import Cluster, run_in_task, steady_load
 
@@ -213,6 +216,9 @@ def test_whatever_fails_each_deploy_says_what_runs(app: App) -> None:
     cluster, seed = app.cluster, int(os.environ.get("FAIRWAY_TEST_SEED", "13"))
     choose, migrated, good = random.Random(seed), set[str](), ""
     watch = Watch(Lab.open(cluster.lab.name))  # of the containers themselves
+    web_kills: list[float] = []  # of this update, in Unix seconds
+    killed: set[str] = set()  # ids of tasks
+    requests = collections.Counter[str]()
 
     def of(service: str, *options: str) -> list[dict[str, Any]]:
         return list(cluster.json("ps", f"{app.name}/{service}", *options))
@@ -225,7 +231,14 @@ def test_whatever_fails_each_deploy_says_what_runs(app: App) -> None:
         if what == "daemon":
             cluster.restart(choose.choice(cluster.lab.hosts()))
         elif what != "nothing":
-            cluster.fairway("signal", "-s", "KILL", f"{app.name}/{what}", ok=False)
+            running, now = {task["meta"]["id"] for task in of(what) if task["status"]["ready"]}, time.time()
+            if not cluster.fairway("signal", "-s", "KILL", f"{app.name}/{what}", ok=False).returncode:
+                killed.update(running)
+            if what == "web":
+                web_kills.append(now)
+
+    def serving() -> list[str]:
+        return [version_of(task) for task in of("web") if task["status"]["ready"] and task["meta"]["id"] not in killed]
 
     def update(number: int) -> None:
         nonlocal good, migrated
@@ -248,24 +261,27 @@ def test_whatever_fails_each_deploy_says_what_runs(app: App) -> None:
             said = b" ".join(deploy.communicate(timeout=120)).decode()
         migrated |= {version_of(task) for task in of("migrate", "-a") if task["status"]["state"] == "exited"}
         assert {version_of(task) for task in of("web", "-a") if task["node_id"]} <= migrated
-        if str(number) not in migrated:  # a daemon that is killed as the migration starts or ends loses its result
-            fails |= any(task["status"]["end_unseen"] for task in of("migrate") if version_of(task) == str(number))
         assert deploy.returncode == (7 if fails else 0), (seed, number, said)
         good = good if fails else str(number)
-        cluster.wait(
-            lambda: [version_of(task) for task in of("web") if task["status"]["ready"]] == [good] * 2,
-            f"web runs version {good}",
-        )
+        cluster.wait(lambda: serving() == [good] * 2, f"web runs version {good}")
+        cluster.wait_served(f"{app.name}/web", 8000)
+
+    def update_under_load(number: int) -> None:
+        web_kills.clear()
+        with steady_load(cluster, f"http://{cluster.vip(f'{app.name}/web')}:8000/", rate=50, seconds=600) as finish:
+            update(number)
+            load = finish()
+        requests.update(answered=load["ok"], failed=load["failed"], kills_of_web=len(web_kills))
+        excused_from = min(web_kills, default=math.inf) - LoadPlan.timeout_seconds  # those under way fail too
+        assert all(each["unix_seconds"] > excused_from for each in load["failures"]), (seed, number, load["reasons"])
 
     try:
         update(1)
-        with steady_load(cluster, f"http://{cluster.vip(f'{app.name}/web')}:8000/", rate=50, seconds=3600) as finish:
-            for number in range(2, int(os.environ.get("FAIRWAY_TEST_UPDATES", "4")) + 1):
-                update(number)
-            load = finish()
+        for number in range(2, int(os.environ.get("FAIRWAY_TEST_UPDATES", "4")) + 1):
+            update_under_load(number)
     finally:
         watch.stop()
-    print(f"{len(migrated)} migrations succeeded; {load['ok']} requests answered, {load['failed']} failed")  # noqa: T201
-    assert load["ok"], "requests fail while all tasks of web are killed, but not all the time"
+    print(f"{len(migrated)} migrations succeeded; requests: {dict(requests)}")  # noqa: T201
+    assert requests["answered"]
     assert watch.most == 1, "it saw who holds the data"
     assert not watch.found
