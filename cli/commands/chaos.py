@@ -10,7 +10,7 @@ import subprocess
 import time
 
 from cli.connection import connect
-from cli.failure import EXIT_FOUND_BROKEN, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_FOUND_BROKEN, EXIT_INTERRUPTED, EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import output, words
 from proto.chaos_pb2 import ChaosReport, RunChaosRequest, TaskFault
@@ -70,7 +70,8 @@ def _run(options: argparse.Namespace, fault: TaskFault) -> int:
     except CommandFailed as failure:
         if not report.tasks:
             raise
-        problem, code = str(failure), failure.exit_code
+        code = failure.exit_code
+        problem = "the cluster stopped answering" if code == EXIT_UNREACHABLE else str(failure)
     if problem:
         report.outcome, report.message = ChaosReport.OUTCOME_ABORTED, problem
     _print_report(options, report)

@@ -40,7 +40,7 @@ class HostFaults:
                     holding = await trio.to_thread.run_sync(self._prepare, request, process_id)
                     await stack.enter_async_context(held(holding, fault.duration_ms))
             except (RuntimeFailure, NetworkError, OSError) as error:
-                raise Refused(str(error), Kind.NOT_POSSIBLE) from error
+                raise Refused(f"the fault did not begin: {error}", Kind.NOT_POSSIBLE) from error
             await send(HoldFaultReply())
             with trio.move_on_after(fault.duration_ms / 1000), contextlib.suppress(NotFound):
                 await self._runtime.wait(request.task_id)
