@@ -29,6 +29,7 @@ from daemon.agent.reports import Reports
 from daemon.agent.shipped_agent import ShippedAgent
 from daemon.agent.task_files import TaskFolders
 from daemon.agent.task_host import ContainerHost
+from daemon.agent.task_notes import TaskNotes
 from daemon.agent.unchanged_volumes import watch_unchanged
 from daemon.agent.volume_agent import VolumeAgent
 from daemon.agent.volume_import import VolumeImports
@@ -38,6 +39,7 @@ from daemon.api.leader_proxy import Forwarder
 from daemon.api.task_file_contents import read_contents
 from daemon.backup.project_files import FileArchives
 from daemon.backup.schedule import ScheduledBackups
+from daemon.chaos.on_host import HostFaults
 from daemon.clock import now_unix_ms
 from daemon.config import Config
 from daemon.context import VoterContext
@@ -267,6 +269,7 @@ class ClusterHost:
             view,
             reports,
             config.host.state_folder / "host-state.pb",
+            TaskNotes(task_folders(config).notes),
             self._address,
             now_unix_ms,
             config.timing.withdraw_wait_ms_max,
@@ -376,6 +379,7 @@ class ClusterHost:
                 garbage,
                 debugging=DebugContainers(runtime, images, view, task_folders(config)),
                 volume_imports=VolumeImports(volumes, view),
+                faults=HostFaults(runtime, config.garbage.low_percent),
                 volumes=volumes,
                 maintenance=HostMaintenance(config, subject, reports, packages),
                 traffic=proxy.traffic,
