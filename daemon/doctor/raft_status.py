@@ -20,10 +20,13 @@ from proto.grpc_trio import call
 from raft.member import Member
 
 ASK_TIMEOUT_S = 1.0
+CONNECTED_S_MAX = 5.0  # the leader dials a voter that has restarted once a second
+LOOK_S = 0.05
 
 
 async def hand_over(context: VoterContext, wanted: objects.Node | None = None) -> str:
     """Lets that voter lead, or any other; the node id of who does. Raises Refused where this leader goes on."""
+    await wait_connected(context.member, wanted.meta.id if wanted is not None else "")
     status = context.member.status()
     others = {peer.node_id: peer for peer in status.peers if peer.node_id in status.voters}
     if wanted is None:
@@ -39,6 +42,18 @@ async def hand_over(context: VoterContext, wanted: objects.Node | None = None) -
     if not leader:
         raise Refused(words, Kind.NOT_POSSIBLE)
     return leader
+
+
+async def wait_connected(member: Member, node_id: str) -> None:
+    """Until that voter is connected, or any other where `node_id` is empty, for CONNECTED_S_MAX at most. Returns at
+    once where there is no such voter."""
+    with trio.move_on_after(CONNECTED_S_MAX):
+        while True:
+            status = member.status()
+            meant = [peer for peer in status.peers if peer.node_id in status.voters and node_id in ("", peer.node_id)]
+            if not meant or any(peer.connected for peer in meant):
+                return
+            await trio.sleep(LOOK_S)
 
 
 def own_part(member: Member) -> host.RaftMember:
