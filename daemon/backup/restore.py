@@ -89,6 +89,7 @@ def restored(
     node.state_since_unix_ms = now_unix_ms
     node.description.CopyFrom(description)
     replaced = _replace_nodes(store, node, now_unix_ms)
+    _doubt_tasks(store, now_unix_ms)
     plan = restore_plan(store, header, node, replaced)
     _add_node(store, node, tunnel_mac, now_unix_ms)
     membership = Membership(cluster.meta.id, cluster.meta.name, node.meta.id, name, True, address)
@@ -115,6 +116,16 @@ def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[o
         changed.voter = False
         _apply(store, TransactionBuilder().update(changed), now_unix_ms)
     return replaced
+
+
+def _doubt_tasks(store: Store, now_unix_ms: int) -> None:
+    """What was ready when the backup was made is not, until its host says so again."""
+    for task in [task for task in store.table(objects.Task) if task.status.ready]:
+        changed = objects.Task()
+        changed.CopyFrom(task)
+        changed.status.ready = False
+        changed.status.message = "its host has not reported since the restore"
+        _apply(store, TransactionBuilder().update(changed), now_unix_ms)
 
 
 def _add_node(store: Store, node: objects.Node, tunnel_mac: Callable[[str], str], now_unix_ms: int) -> None:
