@@ -101,11 +101,13 @@ class VoterContext:
     async def pass_on(self, node_id: str, method: str, asked: Any, send: Send | None = None, **options: Any) -> Any:
         """Calls a method of the host-to-host service of a task's node, as `relay` does. Raises Refused, AioRpcError."""
         node = self.node(node_id)
-        if rule_of(host_method(method).path).changes:  # it cannot be repeated, so a read finds a dead connection first
+        channel = self.peers.channel(node.meta.id, node.address, node.api_port)
+        # A change cannot be repeated, so a read finds a dead connection first. Between two tries to connect, as after
+        # the host's restart, any call would fail at once.
+        if rule_of(host_method(method).path).changes or channel.get_state() != grpc.ChannelConnectivity.READY:
             with contextlib.suppress(grpc.aio.AioRpcError, ConnectionAbortedError):
                 read = self.host(node).ReadRaft(ReadRaftRequest(), timeout=CONNECT_S_MAX, wait_for_ready=True)
                 await call(read)  # type: ignore[arg-type]
-        channel = self.peers.channel(node.meta.id, node.address, node.api_port)
         return await relay(channel, host_method(method), asked, send, **options)
 
     def host(self, node: objects.Node) -> HostStub:

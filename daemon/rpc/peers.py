@@ -18,6 +18,7 @@ MESSAGE_BYTES_MAX = 64 << 20
 KEEPALIVE_MS = 5_000
 KEEPALIVE_TIMEOUT_MS = 3_000
 RECONNECT_BACK_OFF_MS_MAX = 1_000
+CONNECT_MS_MAX = 1_000
 
 # An idle connection to a host that has rebooted looks fine until it is used. Calls that change nothing are repeated.
 _HOST = "fairway.v1.Host"
@@ -41,7 +42,8 @@ OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.http2.ping_timeout_ms", KEEPALIVE_TIMEOUT_MS),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 100),
+    # Despite its name: how long one try may take, with the handshakes of TLS and HTTP/2.
+    ("grpc.min_reconnect_backoff_ms", CONNECT_MS_MAX),
     ("grpc.max_reconnect_backoff_ms", RECONNECT_BACK_OFF_MS_MAX),
     # Hosts of a cluster talk to each other directly, whatever the environment says.
     ("grpc.enable_http_proxy", 0),
