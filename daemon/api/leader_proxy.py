@@ -4,7 +4,7 @@ The message bytes go through unread. The leader trusts the name of the operator 
 host of this cluster can call it with a node's certificate.
 
 A host that freezes while it leads keeps its connections. A call to it is given up once another host leads, and made
-again there where that does no harm.
+again there where that does no harm. A call that cannot be made twice waits for a leader that answers.
 """
 
 from __future__ import annotations
@@ -25,13 +25,14 @@ from daemon.rpc.relay import relay
 from daemon.rpc.service import Context, Method, Receive, Send
 from proto.callers import rule_of
 from proto.grpc_trio import call
-from proto.host_pb2 import FindLeaderRequest
+from proto.host_pb2 import FindLeaderReply, FindLeaderRequest
 
 CALL_TIMEOUT_S = 60.0
 ELECTION_S_MAX = 3.0  # nobody leads for less than that, where a majority is up
 LOOK_S = 0.05
 WATCH_S = 0.25  # between looks at who leads while a call is under way
 ANSWER_S_MAX = 2.0  # of a host that works
+_SILENCE = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
 
 OVERTAKEN = (
     "the host that led has stopped answering: whether this was done is not known. Look, and ask again if it was not"
@@ -63,19 +64,24 @@ class Forwarder:
     ) -> bool:
         """False: run it here. Raises Refused where nobody leads, AioRpcError with the leader's refusal."""
         failed_s: float | None = None  # when the first try did
+        patient_until_s = trio.current_time() + ELECTION_S_MAX
         while (leader := await self._awaited_leader(_was_forwarded(context))) is not None:
+            once = not _is_repeatable(method, request)
+            if once and trio.current_time() < patient_until_s and not await self._still_leads(leader):
+                await trio.sleep(LOOK_S)
+                continue
             work = partial(self._pass_on, leader, method, caller, context, receive, send, request)
             try:
                 if await self._while_it_answers(leader, work):
                     return True
-                if not _is_repeatable(method, request):
+                if once:
                     raise Refused(OVERTAKEN, Kind.UNAVAILABLE)
             except grpc.aio.AioRpcError as error:
                 failed_s = trio.current_time() if failed_s is None else failed_s
                 late = trio.current_time() > failed_s + ELECTION_S_MAX and not self._is_overtaken(leader)
                 if error.code() != grpc.StatusCode.UNAVAILABLE:
                     raise
-                if late or not _is_repeatable(method, request):
+                if late or once:
                     if await self._answers(leader):
                         raise
                     raise Refused(OVERTAKEN, Kind.UNAVAILABLE) from None
@@ -110,12 +116,22 @@ class Forwarder:
         known = self._leader()
         return self._leads() or (known is not None and known.node_id != leader.node_id)
 
-    async def _answers(self, leader: Leader) -> bool:
-        stub = self._peers.host(leader.node_id, leader.address, leader.api_port)
+    async def _still_leads(self, leader: Leader) -> bool:
+        """By its own word: this host learns of a leader's end a moment later. A refusal is left to the call itself."""
         try:
-            await call(stub.FindLeader(FindLeaderRequest(), timeout=ANSWER_S_MAX))  # type: ignore[arg-type]
+            return (await self._ask_who_leads(leader)).node_id == leader.node_id
         except grpc.aio.AioRpcError as error:
-            return error.code() not in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
+            return error.code() not in _SILENCE
+
+    async def _ask_who_leads(self, leader: Leader) -> FindLeaderReply:
+        stub = self._peers.host(leader.node_id, leader.address, leader.api_port)
+        return await call(stub.FindLeader(FindLeaderRequest(), timeout=ANSWER_S_MAX))  # type: ignore[arg-type]
+
+    async def _answers(self, leader: Leader) -> bool:
+        try:
+            await self._ask_who_leads(leader)
+        except grpc.aio.AioRpcError as error:
+            return error.code() not in _SILENCE
         return True
 
     async def _pass_on(
@@ -152,13 +168,14 @@ class Forwarder:
                 self._lost_s = None
                 return None
             leader = self._leader()
-            elsewhere = leader is not None and leader.node_id != self._node_id
-            if elsewhere and not here_only:
-                self._lost_s = None
-                return leader
             fault, now_s = self._fault(), trio.current_time()
-            self._lost_s = now_s if self._lost_s is None else self._lost_s
-            if fault or elsewhere or now_s >= self._lost_s + ELECTION_S_MAX:
+            if leader is not None and leader.node_id != self._node_id:
+                self._lost_s = None
+                if not here_only:
+                    return leader
+            elif self._lost_s is None:
+                self._lost_s = now_s
+            if fault or self._lost_s is None or now_s >= self._lost_s + ELECTION_S_MAX:
                 raise Refused(STOPPED.format(fault=fault) if fault else NO_LEADER, Kind.UNAVAILABLE)
             await trio.sleep(LOOK_S)
 

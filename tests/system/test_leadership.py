@@ -88,3 +88,11 @@ def test_reads_go_on_while_the_leader_is_lost(cluster: Cluster) -> None:
     for _ in range(20):
         assert former in cluster.fairway("node", "ls", host=asked).stdout
     cluster.make_whole()
+
+
+def test_a_change_right_after_the_leader_was_lost_waits_for_the_next_one(cluster: Cluster) -> None:
+    former = cluster.leader()
+    asked = next(host for host in cluster.lab.hosts() if host != former)
+    cluster.lab.restart_daemon(former)
+    cluster.fairway("node", "label", asked, "waited=yes", host=asked)
+    cluster.fairway("node", "label", asked, "waited-", host=asked)

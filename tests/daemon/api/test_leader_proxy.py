@@ -87,3 +87,15 @@ def test_a_call_is_passed_on_once_and_a_fault_is_said_at_once() -> None:
         assert await refused(host) == 0
 
     run(body)
+
+
+def test_a_call_that_came_to_the_wrong_host_shortens_no_later_wait() -> None:
+    async def body() -> None:
+        host = Host()
+        host.leader = OTHER
+        await refused(host, forwarded=True)
+        await trio.sleep(60)
+        host.leader = None
+        assert await refused(host) >= ELECTION_S_MAX
+
+    run(body)
