@@ -7,6 +7,8 @@ import contextlib
 import itertools
 import logging
 import math
+import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -48,7 +50,7 @@ while True:
 def probing(cluster: Cluster, source: str, address: str) -> Iterator[Callable[[], list[tuple[float, float]]]]:
     """Connects to a task again and again from a host; the yielded function gives both times of each answer."""
     with tempfile.NamedTemporaryFile() as output:
-        process = cluster.lab.popen(source, [sys.executable, "-c", PROBE, address], stdout=output)
+        process = cluster.lab.popen(source, [sys.executable, "-c", PROBE, address], stdout=output, process_group=0)
         try:
 
             def answers() -> list[tuple[float, float]]:
@@ -57,7 +59,7 @@ def probing(cluster: Cluster, source: str, address: str) -> Iterator[Callable[[]
 
             yield answers
         finally:
-            process.kill()
+            os.killpg(process.pid, signal.SIGKILL)  # nsenter and what it runs
             process.wait()
 
 

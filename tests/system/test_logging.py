@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
 import sys
 from collections.abc import Callable
 
@@ -70,7 +72,7 @@ def test_lines_are_filtered_bounded_and_reach_a_receiver_though_the_daemon_was_k
     )
     path = cluster.folder / "received"
     with path.open("w") as file:
-        receiver = cluster.lab.popen("host-2", [sys.executable, "-c", RECEIVER], stdout=file)
+        receiver = cluster.lab.popen("host-2", [sys.executable, "-c", RECEIVER], stdout=file, process_group=0)
     try:
         cluster.wait(lambda: path.read_text().endswith(" 300\n"), "the last line is received")
         texts: list[str] = []
@@ -85,7 +87,7 @@ def test_lines_are_filtered_bounded_and_reach_a_receiver_though_the_daemon_was_k
             *numbers,
         ]
     finally:
-        receiver.kill()
+        os.killpg(receiver.pid, signal.SIGKILL)  # nsenter and what it runs
         receiver.wait()
         path.unlink()
         cluster.lab.run_in("host-2", ["rm", "-f", "/run/test-of-logging"])
