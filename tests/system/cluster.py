@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import io
+import ipaddress
 import json
 import os
 import signal
@@ -14,6 +15,7 @@ import tempfile
 import threading
 import time
 import unittest.mock
+import urllib.parse
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -23,12 +25,12 @@ from cli import contexts
 from lab import images
 from lab.cluster import Lab
 from lab.formation import FormedCluster
-from lab.layout import LabError
+from lab.layout import CLUSTER_POOLS, LabError
 
 ROOT = Path(__file__).parents[2]
 COMMAND_SECONDS_MAX = 120.0
 WAIT_SECONDS_MAX = 60.0
-POLL_SECONDS = 0.05
+POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.05, 0.3
 SHORT_LOAD_SECONDS_MAX = 5
 # Commands whose input and output are more than lines of text.
 STREAMING = frozenset(["attach", "cp", "debug", "exec", "logs", "port-forward", "run", "stats"])
@@ -180,11 +182,14 @@ class Cluster:
     def wait_served(self, service: str, port: int) -> None:
         """Waits until the balancers of every host take connections to a service's VIP: a deploy ends when its tasks are
         ready, and hosts hear of that one after the other."""
-        connect = ["timeout", "5", "bash", "-c", f"exec 3<>/dev/tcp/{self.vip(service)}/{port}"]
-        hosts = self.lab.hosts()
+        self.wait_reached(self.vip(service), port, self.lab.hosts())
+
+    def wait_reached(self, address: str, port: int, sources: Sequence[str]) -> None:
+        """Waits until each of these hosts or clients gets a connection."""
+        connect = ["timeout", "1", "bash", "-c", f"exec 3<>/dev/tcp/{address}/{port}"]
         self.wait(
-            lambda: all(self.lab.run_in(host, connect, check=False).returncode == 0 for host in hosts),
-            f"every host sends to {service}",
+            lambda: all(self.lab.run_in(source, connect, check=False).returncode == 0 for source in sources),
+            f"{address}:{port} is reached from {', '.join(sources)}",
         )
 
     def ended_task(self, service: str) -> dict[str, Any]:
@@ -233,14 +238,12 @@ class Cluster:
         return found
 
     def restart(self, host: str, number: signal.Signals = signal.SIGKILL) -> None:
-        """Another fairwayd runs on the host when this returns, and hears the majority."""
+        """Another fairwayd runs on the host when this returns, and the cluster is steady again."""
         self._story.append((time.time(), f"restart of fairwayd on {host}"))
         self.wait(lambda: "fairwayd" in self.lab.process_ids(host), f"fairwayd runs on {host}")
         before = self.lab.restart_daemon(host, number=number)
-        self.wait(
-            lambda: self.lab.process_ids(host).get("fairwayd", before) != before and self.has_quorum(host),
-            f"{host} is back",
-        )
+        self.wait(lambda: self.lab.process_ids(host).get("fairwayd", before) != before, f"{host} is back")
+        self.wait_steady()
 
     def story(self, since_unix_seconds: float) -> list[str]:
         """What was done in the cluster, each with the seconds since then."""
@@ -252,13 +255,28 @@ class Cluster:
             if not self.lab.is_on(host):
                 self.lab.start(host)
         self.lab.heal()
+        self.wait_steady()
 
-        def is_back(view: dict[str, Any]) -> bool:
-            """What the leader last heard of a host may be older than its restart; a worker says nothing of itself."""
-            node = view["node"]
-            return node["state"] == "ready" and (node["role"] == "worker" or self.has_quorum(node["meta"]["name"]))
+    def wait_steady(self) -> None:
+        """Waits until any command may be given once, through any host. What the cluster has stored of a host may be
+        older than its restart or an election, so each voter is asked itself."""
 
-        self.wait(lambda: all(is_back(view) for view in self.json("node", "ls")), "all are back")
+        def steady() -> bool:
+            nodes = [view["node"] for view in self.json("node", "ls")]
+            leaders = {self._followed_by(node["meta"]["name"]) for node in nodes if node["voter"]}
+            states = {view["node"]["meta"]["name"]: view["node"]["state"] for view in self.json("node", "ls")}
+            if len(leaders) != 1 or set(states.values()) != {"ready"}:
+                raise Failed(f"leaders: {leaders}, hosts: {states}")
+            return True
+
+        self.wait(steady, "the cluster is steady")
+
+    def _followed_by(self, host: str) -> str:
+        """The id of a voter's leader. Failed where a part of it does not work, or it does not reach all voters."""
+        own, raft = self.local_status(host), self.json("raft", "status", host=host)
+        if not own["quorum"] or own["not_working"] or raft["voters_up"] != raft["voter_count"]:
+            raise Failed(f"{host} says {own} and {raft}")
+        return str(own["leader_id"])
 
     def wait(self, condition: Callable[[], bool], what: str, seconds_max: float = WAIT_SECONDS_MAX) -> float:
         """Seconds until `condition` held; Failed, naming `what`, where it did not in time."""
@@ -271,7 +289,8 @@ class Cluster:
                 last = ""
             except (Failed, LabError, json.JSONDecodeError, LookupError, StopIteration) as error:
                 last = str(error) or repr(error)
-            time.sleep(POLL_SECONDS)
+            # Looking takes the processors from the hosts that are waited for.
+            time.sleep(min(POLL_SECONDS_MIN + (time.monotonic() - began) / 8, POLL_SECONDS_MAX))
         raise Failed(f"waited {seconds_max:.0f} s in vain: {what} {last}")
 
     def ready(self, service: str, count: int, host: str) -> bool:
@@ -319,7 +338,13 @@ def steady_load(
     cluster: Cluster, url: str, client: str = "client", rate: int = 100, seconds: int = 120
 ) -> Iterator[Callable[[], dict[str, Any]]]:
     """A load from a client's namespace, under way inside the block; the yielded function gives its result, at its end
-    by itself where it lasts no longer than a few seconds, else at once."""
+    by itself where it lasts no longer than a few seconds, else at once. It begins when every host on its way
+    knows the service."""
+    target = urllib.parse.urlsplit(url)
+    address = ipaddress.ip_address(target.hostname or "")
+    by_any_host = any(address in ipaddress.ip_network(pool) for pool in CLUSTER_POOLS)
+    sources = list(filter(cluster.lab.is_on, cluster.lab.hosts())) if by_any_host else [client]
+    cluster.wait_reached(str(address), target.port or 80, sources)
     command = [sys.executable, "-m", "lab.load", url, "--rate", str(rate), "--seconds", str(seconds), "--json"]
     with tempfile.TemporaryFile("w+") as output:
         process = cluster.lab.popen(

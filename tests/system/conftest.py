@@ -21,6 +21,9 @@ COUNTS_ALL = frozenset(
     ["budgets", "churn", "containers", "devices", "growth", "operating", "placement", "precedence", "workloads"]
 )
 SMALL_DISK_BYTES = 320 << 20
+SHARED_CLUSTERS = frozenset(["cluster", "lonely", "disaster", "grown", "mixed"])  # fixtures
+
+_of_session: list[Cluster] = []  # `cluster`, once a test has asked for it
 
 
 @pytest.fixture(scope="session")
@@ -36,6 +39,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         for image in ("static-web", "shop-api"):
             made.load_image(image)
         lab.client()
+        _of_session.append(made)
         yield made
         keep_logs(lab)
 
@@ -75,6 +79,20 @@ def _alone(request: pytest.FixtureRequest) -> None:
     name = request.path.stem.removeprefix("test_")
     if name in COUNTS_ALL and "cluster" in request.fixturenames:
         request.getfixturevalue("cluster").settle()
+
+
+@pytest.fixture(autouse=True)
+def _steady(request: pytest.FixtureRequest) -> None:
+    """No test meets what is left of a restart or an election of the one before."""
+    for name in SHARED_CLUSTERS.intersection(request.fixturenames):
+        request.getfixturevalue(name).wait_steady()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _steady_for_module() -> None:
+    """Nor do the fixtures of a module, which come before those of its first test."""
+    for made in _of_session:
+        made.make_whole()
 
 
 def unique_name() -> str:

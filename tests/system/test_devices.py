@@ -121,6 +121,7 @@ def test_a_device_is_one_tasks_own_and_another_is_shared(
     assert any(line.split() == [f"{FUSE}=fuse", "no", "speed=high", own] for line in listed)
     specify("host-1", "/etc/cdi/fuse.json", fuse())
     cluster.wait(lambda: hosts("own") == ["host-1", "host-2"], "the second task has a device of another host")
+    cluster.wait(lambda: cluster.ready(f"{app}/own", 2, "host-1"), "it runs")
     assert _opens(cluster, f"{app}/own.2", "/dev/fuse")
 
     # A file that cannot be used costs itself alone, and is named.

@@ -16,6 +16,7 @@ import grpc
 import pytest
 
 from cli.printing import output
+from lab import formation
 from lab.cluster import Lab
 from lab.layout import SWITCH_ADDRESS
 from proto import control_pb2, control_pb2_grpc
@@ -61,7 +62,7 @@ def configure(cluster: Cluster) -> None:
             file.write(SETTINGS)
         cluster.lab.restart_daemon(host)
     cluster.wait(lambda: all(is_whole(cluster, host, set(HOSTS)) for host in HOSTS), "three hosts vote")
-    cluster.wait(lambda: all(v["node"]["state"] == "ready" for v in cluster.json("node", "ls")), "all are ready")
+    cluster.wait_steady()
 
 
 def status(cluster: Cluster, host: str) -> dict[str, Any]:
@@ -237,7 +238,7 @@ def test_a_host_may_change_its_address(disaster: Cluster) -> None:
 
 def test_a_voter_that_is_gone_is_replaced_and_told_when_it_returns(disaster: Cluster) -> None:
     newcomer = disaster.lab.add_host()
-    disaster.wait(lambda: disaster.lab.socket(newcomer).exists(), "the new host is there")
+    formation.wait_for_daemon(disaster.lab.socket(newcomer), newcomer, lambda: None)
     token = disaster.fairway("token", "create", "-q").stdout.strip()
     address = disaster.lab.address("host-1")
     join(disaster, newcomer, address, token)
@@ -311,6 +312,7 @@ def test_a_backup_is_restored_on_a_fresh_host_and_an_old_one_joins_it(disaster: 
     disaster.wait(
         lambda: {app["app"]["meta"]["name"] for app in disaster.json("ls", host=fresh)} == {"site"}, "the app is known"
     )
+    assert not any(task["status"]["ready"] for task in disaster.tasks("web", fresh)), "no host has said so"
 
     def has_files() -> bool:
         """By then nobody else is there who could have given them to the fresh host."""

@@ -52,7 +52,6 @@ def test_no_request_fails_while_encryption_comes_changes_its_keys_and_goes(plain
         assert sending(site) > first
         before = processes(site)
         site.restart("host-2")
-        site.wait(lambda: all(v["node"]["state"] == "ready" for v in site.json("node", "ls")), "host-2 is back")
         site.wait(lambda: site.json("net", "encryption", "status")["settled"], "it settled")
         assert processes(site) == before
         site.fairway("net", "encryption", "set", "none", "--timeout", "60s")

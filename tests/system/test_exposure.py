@@ -167,7 +167,7 @@ services:
     gone = whole.wait(lambda: ask(whole, FLOATING, 8095) is not None, "another host answers")
     assert gone < MOVE_SECONDS_MAX
     assert first not in holders(whole)
-    whole.lab.start(first)
+    whole.make_whole()
     whole.wait(lambda: whole.ready(f"{app}/who", 3, left), "all tasks are ready")
     # A host that is cut off gives it up by itself, before another has it.
     whole.wait(lambda: len(holders(whole)) == 1, "one host holds the address")

@@ -78,7 +78,7 @@ def test_a_voter_whose_disk_fails_stops_and_comes_back_with_a_sound_one(site: Cl
             site.fairway("node", "label", host, "disk=failing", host=left, ok=False)
             site.wait(lambda: FAULT in site.local_status(host)["message"], f"{host} says that its disk fails")
             site.wait(lambda: site.has_quorum(left) and site.leader(left) != host, "the others have a leader")
-            site.fairway("token", "create", "-q", host=left)  # changes are made without it
+            site.fairway("node", "label", host, "disk=failed", host=left)  # changes are made without it
             site.wait(lambda: FAULT in site.lab.paths.log(host, "fairwayd").read_text(), "its log says so")
 
             def stopped() -> bool:
@@ -91,7 +91,6 @@ def test_a_voter_whose_disk_fails_stops_and_comes_back_with_a_sound_one(site: Cl
         assert FAULT in site.local_status(host)["message"]
         before = term_and_vote(site, host)
         site.restart(host)
-        site.wait(lambda: all(v["node"]["state"] == "ready" for v in site.json("node", "ls")), "all are ready")
         result = finish()
     assert containers <= running(site, host)
     site.fairway("node", "label", host, "disk-")

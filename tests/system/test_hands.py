@@ -38,6 +38,7 @@ def test_tasks_are_signalled_stopped_and_restarted_through_any_host(cluster: Clu
     first = {task["meta"]["name"]: task["meta"]["id"] for task in cluster.tasks(f"{app}/box")}
     said = cluster.fairway("stop", f"{app}/box.1", "--time", "100ms", host="host-3").stdout
     assert said.startswith(f"{app}/box.1 has stopped (exit code 137); by its restart policy another one follows")
+    cluster.ended_task(f"{app}/box")  # its host has answered itself, and tells the cluster a moment later
     cluster.wait(lambda: cluster.ready(f"{app}/box", 2, "host-1"), "another one has followed")
     second = {task["meta"]["name"]: task["meta"]["id"] for task in cluster.tasks(f"{app}/box")}
     assert second["box.1"] != first["box.1"] and second["box.2"] == first["box.2"]

@@ -14,7 +14,7 @@ import pytest
 from daemon.identity.authority import cluster_of, open_authority
 from daemon.identity.certificates import NODE_LIFETIME_DAYS
 from daemon.identity.identity import Identity
-from lab import images
+from lab import formation, images
 from lab.cluster import Lab
 from lab.host import program_folder
 from lab.layout import both_addresses
@@ -58,7 +58,7 @@ def life(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Lab.make(f"l{uuid.uuid4().hex[:6]}", 2) as lab:
         made = Cluster(lab, tmp_path_factory.mktemp("life"))
         worker = lab.add_host()
-        made.wait(lambda: lab.socket(worker).exists(), "the worker's daemon is there")
+        formation.wait_for_daemon(lab.socket(worker), worker, lambda: None)
         token = made.fairway("token", "create", "--role", "worker", "-q").stdout.strip()
         made.fairway("join", lab.address("host-1"), "--token", token, host=worker)
         made.wait(lambda: all(view["node"]["state"] == "ready" for view in made.json("node", "ls")), "all are ready")

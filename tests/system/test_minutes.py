@@ -22,6 +22,7 @@ from tests.system.cluster import Cluster
 HOST = "host-2"
 VOLUMES = "/var/lib/fairway/volumes"
 DISK_BYTES, LEFT_BYTES = 16 << 20, 64 << 10
+BEGIN_SECONDS_MAX = 10  # to deploy three jobs and start their tasks
 REPLICAS = 9  # three a host: one more than may leave at once
 SERVICES = """
 x-base: &base {image: static-web:1, init: true, stop_grace_period: 1s}
@@ -115,6 +116,8 @@ def test_a_host_whose_disk_fails_says_so_gets_nothing_new_and_keeps_what_it_has(
 
 
 def test_a_moment_of_a_schedule_finds_an_earlier_run(cluster: Cluster, deployed: Callable[[str], str]) -> None:
+    if (left_s := -time.time() % 60) < BEGIN_SECONDS_MAX:  # the moment is to come after the runs by hand
+        until(time.time() + left_s)
     app = deployed(JOBS)
     names = ("forbid", "allow", "replace")
     for name in names:

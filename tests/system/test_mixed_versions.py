@@ -65,17 +65,19 @@ def change_build(cluster: Cluster, host: str, build: Path | None, version: str) 
     cluster.wait(
         lambda: versions(cluster)[host] == version and all_ready(cluster), f"{host} runs {version} and is ready"
     )
+    cluster.wait_steady()
 
 
 def let_lead(cluster: Cluster, wanted: str) -> None:
     """Whatever build it and its leader have."""
     cluster.fairway("raft", "transfer", wanted)
     cluster.wait(lambda: cluster.leader() == wanted, f"{wanted} leads")
+    cluster.wait_steady()
 
 
 def rows(cluster: Cluster, host: str, query: str) -> str:
     """What sqlite3 finds in the host's own copy of the state; empty where there is no such table."""
-    return cluster.lab.run_in(host, ["sqlite3", DATABASE, query], check=False).stdout.strip()
+    return cluster.lab.run_in(host, ["sqlite3", "-cmd", ".timeout 10000", DATABASE, query], check=False).stdout.strip()
 
 
 def running_containers(cluster: Cluster, host: str) -> set[str]:

@@ -31,17 +31,15 @@ def allowed_host(cluster: Cluster) -> Iterator[str]:
     before = path.read_text()
     path.write_text(before + "\n[network]\nhost_network_allowed = true\n")
     try:
-        restarted(cluster, host)
+        cluster.restart(host)
+        cluster.wait(
+            lambda: cluster.json("node", "show", host)["node"]["description"]["permissions"]["host_network"],
+            "the cluster knows what the host allows",
+        )
         yield host
     finally:
         path.write_text(before)
-        restarted(cluster, host)
-
-
-def restarted(cluster: Cluster, host: str) -> None:
-    """Its fairwayd has read its configuration anew."""
-    cluster.restart(host)
-    cluster.make_whole()
+        cluster.restart(host)
 
 
 def test_a_hosts_network_is_shared_where_it_is_allowed_and_nothing_is_shared_with_none(

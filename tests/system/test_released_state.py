@@ -75,7 +75,7 @@ def stored(cluster: Cluster) -> dict[str, list[str]]:
     """Each object as people read it with sqlite3."""
     asked = {table: f"select text from {table} order by id" for table in TABLES}
     return {
-        table: cluster.lab.run_in("host-1", ["sqlite3", DATABASE, query]).stdout.splitlines()
+        table: cluster.lab.run_in("host-1", ["sqlite3", "-cmd", ".timeout 10000", DATABASE, query]).stdout.splitlines()
         for table, query in asked.items()
     }
 
@@ -108,6 +108,7 @@ def test_state_of_the_release_before_opens_whole(released: Cluster, tmp_path: Pa
 
     cluster.lab.change_build("host-1", None)
     cluster.wait(lambda: cluster.json("status")["cluster"]["feature_level"] == FEATURE_LEVEL, "the level rises")
+    cluster.wait_steady()
     assert stored(cluster) == before
     assert containers(cluster) == running
     kept = run_in_task(cluster, "site/web", "cat", "/data/file", "/run/secrets/password", "/settings")
@@ -116,6 +117,7 @@ def test_state_of_the_release_before_opens_whole(released: Cluster, tmp_path: Pa
 
     by_released_client(cluster, build, "deploy", file)
     by_released_client(cluster, build, "scale", "web=3")
+    cluster.wait(lambda: cluster.ready("web", 3, "host-1"), "the third task runs")
     assert len(json.loads(by_released_client(cluster, build, "ps", "web", "-o", "json"))) == 3
     assert "kept" in by_released_client(cluster, build, "exec", "site/web", "--", "cat", "/data/file")
     assert containers(cluster) > running
@@ -137,7 +139,7 @@ def test_hosts_of_the_release_and_of_this_version_work_together_whoever_leads(re
         cluster.lab.change_build(new, None)
         cluster.wait(upgraded, "one host is upgraded")
         for leader, asked in ((new, old), (old, new)):
-            # Refused until the restarted host is connected to the leader again.
+            # The release refuses until the restarted host is connected to the leader again.
             cluster.wait(lambda leader=leader: cluster.leader() == leader or let_lead(cluster, leader), "it leads")
             cluster.deploy(WEB.format(leader=leader), host=asked)
             for name in {task["meta"]["name"] for task in cluster.tasks("web")}:

@@ -53,7 +53,6 @@ class Site:
         """The daemon that leads is restarted, so that it hands over; all are ready when this returns."""
         cluster = self.cluster
         cluster.restart(cluster.leader(), number=signal.SIGTERM)
-        cluster.make_whole()
 
     def ids(self) -> set[str]:
         serving = self.cluster.serving(self.web)

@@ -127,6 +127,7 @@ def test_files_outlive_the_daemon_and_come_back_after_a_power_cut(kept: Kept) ->
     cluster.lab.restart_daemon("host-2")
     assert kept.read("host-2", task) == kept.secrets[0]
     cluster.wait(lambda: kept.all_read(kept.secrets[0]), "every task has its secret after the restart")
+    cluster.wait_steady()
     cluster.lab.kill("host-3")
     cluster.lab.start("host-3")
     cluster.wait(lambda: kept.all_read(kept.secrets[0]), "every task has its secret after the power cut")

@@ -72,7 +72,7 @@ def test_processes_signals_and_memory_are_shared_and_both_are_replaced_together(
     cluster.wait(lambda: len(pairs(cluster, app)) == 2, "both slots share")
     first = pairs(cluster, app)
     check_shared(1)
-    run_in_task(cluster, f"{app}/side.1", "sh", "-c", "kill -USR2 1")
+    cluster.fairway("exec", f"{app}/side.1", "--", "kill", "-USR2", "1", ok=False)  # it may end with the owner
     cluster.wait(lambda: replaced(first, 1), "both are replaced, and share")
     assert ids(pairs(cluster, app), 2) == ids(first, 2), "the other slot is let alone"
     check_shared(1)

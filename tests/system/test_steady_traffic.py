@@ -97,11 +97,7 @@ def test_killing_every_daemon_fails_no_request(steady: Steady) -> None:
                     ),
                     f"{program} runs again on {host}",
                 )
-            cluster.wait(lambda host=host: bool(cluster.json("status", host=host)), f"{host} answers again")  # type: ignore[misc]
-            cluster.wait(
-                lambda host=host: all(v["node"]["state"] == "ready" for v in cluster.json("node", "ls", host=host)),  # type: ignore[misc]
-                "all hosts are ready",
-            )
+            cluster.wait_steady()
         result = finish()
     no_request_failed(result)
 

@@ -33,7 +33,6 @@ def test_killing_any_daemon_fails_no_request_and_restarts_no_container(site: Clu
     with steady_load(site, f"http://{site.vip('web')}:8000/") as finish:
         for host in HOSTS:  # one of them leads
             site.restart(host)
-            site.wait(lambda: all(v["node"]["state"] == "ready" for v in site.json("node", "ls")), "all are ready")
         result = finish()
     assert result["failed"] == 0, result["reasons"]
     assert result["ok"] > 100
@@ -109,10 +108,10 @@ def test_a_minority_refuses_writes_and_comes_back_when_healed(site: Cluster, whi
     refused = site.fairway("scale", "web=1", host=host, ok=False)
     assert refused.returncode == 3
     assert "majority" in refused.stderr
-    site.wait(lambda: site.has_quorum(majority), "the majority has a leader")
+    site.wait(lambda: site.leader(majority) != host, "the majority has a leader")
     site.fairway("scale", f"web={REPLICAS - 1}", host=majority)
     site.wait(lambda: site.ready("web", REPLICAS - 1, majority), "the majority goes on")
     site.lab.heal()
     site.wait(lambda: len(site.tasks("web", host=host)) == REPLICAS - 1, f"{host} follows again")
-    site.wait(lambda: all(v["node"]["state"] == "ready" for v in site.json("node", "ls")), "all are ready")
+    site.wait_steady()
     site.wait(lambda: site.ready("web", REPLICAS - 1, host), "no task runs twice")

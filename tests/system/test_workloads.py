@@ -63,7 +63,7 @@ services:
     cap_drop: [ALL]
     cap_add: [NET_ADMIN]
     annotations: {{org.example.team: shop}}
-    healthcheck: {{test: "test -e /tmp/seen || touch /tmp/seen", interval: 200ms}}
+    healthcheck: {{test: "test -e /tmp/seen || touch /tmp/seen", interval: 200ms, retries: 1000}}
     deploy: {{replicas: 1}}
   plain:
     <<: *base
