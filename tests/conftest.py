@@ -1,9 +1,10 @@
-"""Which tests may run beside each other: `./run test` has a process for whole clusters and one for all others, which
-then makes clusters too: for the tests of workloads, and of those that make their own."""
+"""Which tests may run beside each other. `./run test` has three processes: two with a shared cluster each, and one for
+the tests that need no cluster or make their own. A fourth is too much for two cores."""
 
 from __future__ import annotations
 
 import os
+import re
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -14,36 +15,21 @@ settings.register_profile("repeatable", derandomize=True, deadline=None, suppres
 settings.load_profile("repeatable")
 
 os.environ["FAIRWAY_BUILDER"] = "buildah"  # a test never asks a Docker of this machine
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of a thousand processes compiles what it imports
 
-WHOLE_CLUSTERS = "tests/system/"
-SECOND = (
-    "tests/torture/",
-    *(
-        f"tests/system/test_{name}.py"
-        for name in (
-            "churn",
-            "compose_language",
-            "growth",
-            "isolation",
-            "kinds",
-            "logging",
-            "minutes",
-            "placement",
-            "precedence",
-            "rollouts",
-            "secrets",
-            "sessions",
-            "workloads",
-        )
-    ),
-)
+# Modules of tests/system; the first cluster has all others. The three groups should take equally long.
+SECOND_CLUSTER = """
+    churn compose_language isolation kinds logging migration minutes placement precedence promises pulling reaching
+    rollouts secrets sessions steady_traffic survival workloads
+"""
+OWN_CLUSTERS = "disaster garbage growth host_trouble life_of_a_cluster mixed_versions released_state upgrade"
+GROUPS = dict.fromkeys(SECOND_CLUSTER.split(), "second") | dict.fromkeys(OWN_CLUSTERS.split(), "parts")
 
 
 def group(test: str) -> str:
-    """The tests of one group run one after the other in one process; those of tests/system share a cluster there."""
-    if test.startswith(SECOND):
-        return "clusters, the second part"
-    return "clusters" if test.startswith(WHOLE_CLUSTERS) else "parts"
+    """The tests of one group run one after the other in one process."""
+    module = re.match(r"tests/system/[a-z]+_(\w+)\.py", test)
+    return GROUPS.get(module[1], "first") if module else "parts"
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:

@@ -44,7 +44,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         keep_logs(lab)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def lonely(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Another cluster, of one host whose disk is small."""
     folder = tmp_path_factory.mktemp("small-disk")
