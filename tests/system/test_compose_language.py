@@ -43,8 +43,10 @@ FILES = {
             ulimits: {core: 0}
         """,
 }
+# The soft limit is the task's own: runc 1.1.5 now and then raises that of an exec (opencontainers/runc#4195).
 SCRIPT = (
-    "ulimit -Sn; ulimit -Hn; ulimit -c; cat /proc/sys/net/core/somaxconn /proc/1/oom_score_adj; hostname -f;"
+    "awk '/open files/ {print $4}' /proc/1/limits;"
+    "ulimit -Hn; ulimit -c; cat /proc/sys/net/core/somaxconn /proc/1/oom_score_adj; hostname -f;"
     "df -k /dev/shm | tail -1 | awk '{print $2}'; echo $FROM-$KEPT; id -G | tr ' ' '\\n' | grep 4242"
 )
 

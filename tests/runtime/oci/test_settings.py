@@ -75,13 +75,15 @@ def test_limits_kernel_settings_memory_and_groups(settings: RuntimeSettings, ima
 
 
 def test_a_further_process_has_the_same_groups_and_limits(settings: RuntimeSettings, image: LoadedImage) -> None:
-    spec = ContainerSpec(ulimits=[Ulimit(name="nofile", soft=99, hard=99)], group_add=["4242"])
+    # Not nofile, which runc 1.1.5 now and then gets wrong in an exec (opencontainers/runc#4195).
+    spec = ContainerSpec(ulimits=[Ulimit(name="locks", soft=99, hard=99)], group_add=["4242"])
 
     async def body(runtime: Runtime) -> None:
         request = request_for(image, "sleep", "60", spec=spec)
         await runtime.create(request)
         await runtime.start(request.id)
-        code, output = await runtime.run_check(request.id, ["sh", "-c", "ulimit -n; id -G"], 10_000)
+        script = "awk '/file locks/ {print $4}' /proc/self/limits; id -G"
+        code, output = await runtime.run_check(request.id, ["sh", "-c", script], 10_000)
         assert code == 0
         limit, groups = output.decode().splitlines()
         assert limit == "99" and "4242" in groups.split()
