@@ -26,6 +26,7 @@ from lab import images
 from lab.cluster import Lab
 from lab.formation import FormedCluster
 from lab.layout import CLUSTER_POOLS, LabError
+from tests.system import steadiness
 
 ROOT = Path(__file__).parents[2]
 COMMAND_SECONDS_MAX = 120.0
@@ -258,25 +259,8 @@ class Cluster:
         self.wait_steady()
 
     def wait_steady(self) -> None:
-        """Waits until any command may be given once, through any host. What the cluster has stored of a host may be
-        older than its restart or an election, so each voter is asked itself."""
-
-        def steady() -> bool:
-            nodes = [view["node"] for view in self.json("node", "ls")]
-            leaders = {self._followed_by(node["meta"]["name"]) for node in nodes if node["voter"]}
-            states = {view["node"]["meta"]["name"]: view["node"]["state"] for view in self.json("node", "ls")}
-            if len(leaders) != 1 or set(states.values()) != {"ready"}:
-                raise Failed(f"leaders: {leaders}, hosts: {states}")
-            return True
-
-        self.wait(steady, "the cluster is steady")
-
-    def _followed_by(self, host: str) -> str:
-        """The id of a voter's leader. Failed where a part of it does not work, or it does not reach all voters."""
-        own, raft = self.local_status(host), self.json("raft", "status", host=host)
-        if not own["quorum"] or own["not_working"] or raft["voters_up"] != raft["voter_count"]:
-            raise Failed(f"{host} says {own} and {raft}")
-        return str(own["leader_id"])
+        """Waits until any command may be given once, through any host."""
+        self.wait(lambda: steadiness.is_steady(self.lab), "the cluster is steady")
 
     def wait(self, condition: Callable[[], bool], what: str, seconds_max: float = WAIT_SECONDS_MAX) -> float:
         """Seconds until `condition` held; Failed, naming `what`, where it did not in time."""
