@@ -21,3 +21,9 @@ def edge(tmp_path_factory):
         lab = Lab.open(name) if name else stack.enter_context(Lab.make(unique_name(), len(HOSTS)))
         yield Edge(Cluster(lab, tmp_path_factory.mktemp("edge")))
         keep_logs(lab)
+
+
+@pytest.fixture(autouse=True)
+def _steady(request):
+    if "edge" in request.fixturenames:
+        request.getfixturevalue("edge").cluster.wait_steady()

@@ -32,7 +32,7 @@ def test_requests_need_no_daemon(edge):
     written = ["stat", "-c", "%i %y", *(f"/run/fairway-proxy/{name}.json" for name in ("listeners", "mesh-in"))]
     before = [edge.proxies(host) for host in HOSTS], edge.lab.run_in("host-1", written).stdout
     with edge.websocket() as socket:
-        edge.cluster.fairway("fault", "create", "short", "--service=site/web", "--for=5s", "--abort=418")
+        edge.cluster.fairway("fault", "create", "short", "--service=site/web", "--for=8s", "--abort=418")
         edge.until(lambda: edge.get("https://site.test/").status == 418, "the fault has begun")
         with without_daemons(edge):
             edge.until(lambda: edge.get("https://site.test/").status == 200, "the fault has ended by itself")
