@@ -19,6 +19,7 @@ _SECTIONS = (
     "api raft join",
     "containerd",
     "network",
+    "proxy",
     "storage images logs",
     "resources",
     "garbage",
