@@ -108,7 +108,7 @@ def test_inspect_gives_whole_objects_without_what_is_secret() -> None:
     assert inspect(model.store, control.InspectRequest(kind="image", name="web:1")).images[0].manifest_digest
     assert inspect(model.store, control.InspectRequest(kind="network", name="shop/default")).networks
     assert not inspect(model.store, control.InspectRequest(kind="cluster")).clusters[0].ca_private_key_sealed
-    with pytest.raises(Refused, match="there are app, .*cluster, config"):
+    with pytest.raises(Refused, match=r"there are app, .*cluster, config"):
         inspect(model.store, control.InspectRequest(kind="pod", name="x"))
     with pytest.raises(Refused, match="no volume 'x'"):
         inspect(model.store, control.InspectRequest(kind="volume", name="x"))
