@@ -35,11 +35,11 @@ GUARD_SEEDS_MAX = 400
 # Where the search for a violation begins: near one that is known, so that it is short. Any seed would do.
 FIRST_SEEDS = {
     "commit-only-verified": 11,
-    "pieces-in-order": 67,
+    "pieces-in-order": 134,
     "fence-acks-by-term": 2,
     "count-votes-once": 20,
-    "members-only": 50,
-    "answer-old-terms": 19,
+    "members-only": 78,
+    "answer-old-terms": 22,
     "commit-within-log": 35,
     "confirm-reads": 55,
     "count-own-disk": 75,
