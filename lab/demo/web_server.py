@@ -99,6 +99,22 @@ class Server(http.server.ThreadingHTTPServer):
         # Not HTTPServer's: that asks the DNS for the host's own name, which may take seconds.
         socketserver.TCPServer.server_bind(self)
 
+    def process_request(self, request: Any, client_address: Any) -> None:
+        # Starting a thread waits for the kernel to run it: on a busy machine, longer than connections take to come.
+        if needs_no_waiting(request):
+            self.process_request_thread(request, client_address)
+        else:
+            super().process_request(request, client_address)
+
+
+def needs_no_waiting(link: socket.socket) -> bool:
+    """Whether a whole request for /healthz has come, which is the connection's only one."""
+    try:
+        head = link.recv(1024, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+    except OSError:
+        return False
+    return head.startswith(b"GET /healthz ") and b"\r\nConnection: close\r\n" in head and head.endswith(b"\r\n\r\n")
+
 
 stopping = threading.Event()
 
