@@ -1,5 +1,5 @@
 """Which tests may run beside each other. `./run test` has three processes: two with a shared cluster each, and one for
-the tests that need no cluster or make their own. A fourth is too much for two cores."""
+the tests that need none. Whichever is done takes the next module that makes its own cluster."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ settings.load_profile("repeatable")
 os.environ["FAIRWAY_BUILDER"] = "buildah"  # a test never asks a Docker of this machine
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of a thousand processes compiles what it imports
 
-# Modules of tests/system; the first cluster has all others. The three groups should take equally long.
+# Modules of tests/system; the first cluster has all others. The two should take equally long.
 SECOND_CLUSTER = """
     churn compose_language isolation kinds logging migration minutes placement precedence promises pulling reaching
     rollouts secrets sessions steady_traffic survival workloads
 """
 OWN_CLUSTERS = "disaster garbage growth host_trouble life_of_a_cluster mixed_versions released_state upgrade"
-GROUPS = dict.fromkeys(SECOND_CLUSTER.split(), "second") | dict.fromkeys(OWN_CLUSTERS.split(), "parts")
+GROUPS = dict.fromkeys(SECOND_CLUSTER.split(), "second") | {name: name for name in OWN_CLUSTERS.split()}
 
 
 def group(test: str) -> str:
