@@ -13,7 +13,6 @@ from typing import Any
 from tests.system.cluster import Cluster, steady_load
 
 BALANCER = "10.99.0.199"
-RATE_PER_SECOND = 50  # to each of two services; on a busy machine the one task of `single` falls behind at 100
 # Each task of db holds a file for as long as it writes: a second writer, or an unclean end, leaves a mark.
 APP = """
 name: kept
@@ -115,7 +114,7 @@ def patch_and_reboot_all(cluster: Cluster) -> None:
     with contextlib.ExitStack() as stack:
         stack.enter_context(outside_balancer(cluster))
         urls = [f"http://{BALANCER}:{port}/healthz" for port in (8097, 8098)]
-        loads = [stack.enter_context(steady_load(cluster, url, rate=RATE_PER_SECOND, seconds=900)) for url in urls]
+        loads = [stack.enter_context(steady_load(cluster, url, seconds=900)) for url in urls]
         said = cluster.fairway(*words, "--deadline", "2m").stdout
         results = [finish() for finish in loads]
     logging.info("%s(answered, failed): %s", said, [(result["ok"], result["failed"]) for result in results])
