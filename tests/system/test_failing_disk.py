@@ -56,13 +56,16 @@ def term_and_vote(cluster: Cluster, host: str) -> tuple[int, str]:
 
 def place(journal: bytes, mark: bytes) -> int | None:
     """Of the mark within the frames that count (https://sqlite.org/fileformat.html#the_write_ahead_log): what was
-    written before the journal began anew has other salts. None also where it is about to begin anew."""
+    written before the journal began anew has other salts. None also where it is about to begin anew, and where the
+    mark is in the newest transaction: damage there looks like a write that a power cut interrupted."""
     header_bytes, frame_header_bytes, page_bytes, frames_max = 32, 24, 4096, WAL_PAGES - 60
     for found in re.finditer(re.escape(mark), journal):
         number, _ = divmod(found.start() - header_bytes, frame_header_bytes + page_bytes)
         frame = header_bytes + number * (frame_header_bytes + page_bytes)
         if journal[frame + 8 : frame + 16] == journal[16:24] and number < frames_max:
-            return found.start()
+            headers = (journal[at : at + 16] for at in range(frame, len(journal), frame_header_bytes + page_bytes))
+            commits = sum(each[8:] == journal[16:24] and any(each[4:8]) for each in headers)
+            return found.start() if commits > 1 else None
     return None
 
 
@@ -107,10 +110,9 @@ def test_a_flipped_bit_in_the_journal_is_refused_in_words(site: Cluster) -> None
     def marked() -> bool:
         for mark in MARKS:
             site.fairway("node", "label", host, f"mark={mark.decode()}")
-        content = journal.read_bytes()
-        return all(place(content, mark) for mark in MARKS)
+        return place(journal.read_bytes(), MARKS[0]) is not None
 
-    site.wait(marked, "both marks are in the journal")
+    site.wait(marked, "the first mark is in the journal, and a later transaction")
     site.lab.kill(host)
     sound = journal.read_bytes()
     at = place(sound, MARKS[0])
