@@ -42,6 +42,7 @@ class TaskNotes:
     def note_end(self, task_id: str, status: TaskStatus) -> None:
         """Before its container is removed. A failure is logged: the task goes all the same."""
         try:
+            self.folder.mkdir(parents=True, exist_ok=True)  # a reboot removes it
             (self.folder / f"{task_id}{_END}").write_bytes(status.SerializeToString())
         except OSError as error:
             logger.warning("how task %s ended cannot be noted: %s", task_id, error)
