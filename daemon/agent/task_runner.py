@@ -225,6 +225,7 @@ class TaskRunner:
             return
         if self._container is not Container.STOPPED:  # it may have ended already
             self._container = Container.RUNNING
+            self._observed = None  # it may describe a half-made container that this one has replaced
         self.status.started_unix_ms = self._now_unix_ms()
         self.status.pid = pid
         self.status.keeps_data = self._host.keeps_data(self.task)

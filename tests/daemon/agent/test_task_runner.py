@@ -20,6 +20,7 @@ class ScriptedHost:
 
     def __init__(self) -> None:
         self.done: list[str] = []
+        self.pids: list[int] = []
         self.failure = self.lost = ""
         self.withdrawn_now = True
         self.clean_up_failures = 0
@@ -40,6 +41,7 @@ class ScriptedHost:
     async def wait_ready(
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
     ) -> None:
+        self.pids.append(pid)
         report(Readiness(True))
         await self.unhealthy.wait()
         report(Readiness(False, objects.HEALTH_UNHEALTHY, "unhealthy: exit code 1"))
@@ -64,6 +66,7 @@ class ScriptedHost:
 
     async def wait_idle(self, task: objects.Task, pid: int) -> None:
         self.lingered_s = trio.current_time() - self.withdrawn_s
+        self.pids.append(pid)
         self.done.append("idle")
 
     def withdrawn(self, task_id: str) -> bool:
@@ -126,6 +129,17 @@ def test_it_starts_serves_and_stops_when_asked() -> None:
     assert story.host.done == ["start", "idle", "stop", "clean up"]
     assert story.host.lingered_s == pytest.approx(1.2)
     assert story.runner.status.message == "scaled down; its changes to ./app.ini are not kept"
+
+
+def test_after_a_half_made_container_the_new_process_is_watched() -> None:
+    async def script(story: Story) -> None:
+        await story.until("RUNNING+")
+        story.ask_to_stop()
+
+    story = Story()
+    story.runner.observe(ObservedContainer("web.1", {}, "created"))
+    run(story, script)
+    assert story.host.pids == [42, 42]
 
 
 def test_it_waits_for_the_balancers_but_not_forever() -> None:
