@@ -18,11 +18,10 @@ from daemon.identity.field_sealing import opened_field, seal_fields
 from daemon.identity.keys import new_private_key, private_key_pem
 from daemon.ingress import certificates_plan as plan
 from daemon.ingress.issuing import server_certificate
-from daemon.leader.loops import Loop
+from daemon.leader.loops import Loop, changes_to
 from proto.http_pb2 import Certificate, ChallengeKind, Fault, Issuer
 from raft.store import Store
 from raft.transaction import TransactionBuilder
-from raft.watch import ChangeBatch
 from spec.http.routes import CLUSTER_ISSUER
 
 logger = logging.getLogger(__name__)
@@ -39,12 +38,12 @@ class IngressKeeper:
         self._advice_unix_ms: dict[str, int] = {}  # certificate's id -> when its issuer is asked about it
 
     def loops(self) -> list[Loop]:
-        ordering = _touches("certificates", "issuers")
+        ordering = changes_to("certificates", "issuers")
         return [
-            Loop("wanted certificates", 60, self._list, wakes=_touches("services", "certificates"), share_max=0.05),
+            Loop("wanted certificates", 60, self._list, wakes=changes_to("services", "certificates"), share_max=0.05),
             Loop("cluster certificates", 60, partial(self._renew, own=True), wakes=ordering),
             Loop("ACME certificates", 10, partial(self._renew, own=False), wakes=ordering),
-            Loop("faults", 60, self._end_faults, wakes=_touches("faults")),
+            Loop("faults", 60, self._end_faults, wakes=changes_to("faults")),
         ]
 
     async def _list(self) -> None:
@@ -141,10 +140,6 @@ class IngressKeeper:
             return builder, None
 
         return (await self._context.leading().writer.commit(changed, "leader"))[1]
-
-
-def _touches(*tables: str) -> Callable[[ChangeBatch], bool]:
-    return lambda batch: any(change.table in tables for change in batch.changes)
 
 
 def _present(issuer: Issuer | None, name: str) -> Issuer:

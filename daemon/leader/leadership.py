@@ -24,7 +24,7 @@ from daemon.leader.host_probe import Knocking
 from daemon.leader.image_age import keep_image_ages
 from daemon.leader.liveness_plan import Limits, Signs, falling_silent, plan_liveness
 from daemon.leader.load_weights_plan import plan_weights
-from daemon.leader.loops import Failure, Loop, Loops
+from daemon.leader.loops import Failure, Loop, Loops, changes_to
 from daemon.leader.rebalancer import Rebalancer
 from daemon.leader.sessions import Sessions
 from daemon.leader.shutdown_plan import plan_shutdowns
@@ -35,7 +35,6 @@ from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, relevant
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node
 from raft.errors import NotServed
 from raft.member import Member
-from raft.watch import ChangeBatch
 
 logger = logging.getLogger(__name__)
 
@@ -196,13 +195,9 @@ class Leadership:
             Loop("hosts in trouble", 5, rebalancer.relieve),
             Loop("unused images", 0, partial(keep_image_ages, writer, self._image_keep_days)),
             # A deploy by the command line has pulled already; what else comes may be loaded in the next moment.
-            Loop("image pulls", 2, self._pull_images, wakes=_may_want_images, settle_s=2),
+            Loop("image pulls", 2, self._pull_images, wakes=changes_to("services", "images", "registries"), settle_s=2),
             *self.further_loops,
         ]
 
     async def _pull_images(self) -> float | None:
         return await self.pull_images() if self.pull_images is not None else None
-
-
-def _may_want_images(batch: ChangeBatch) -> bool:
-    return any(change.table in ("services", "images", "registries") for change in batch.changes)

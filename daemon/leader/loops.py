@@ -38,6 +38,11 @@ class Loop:
     vital: bool = False  # a round that does not end has the daemon restarted (daemon/watchdog.py)
 
 
+def changes_to(*tables: str) -> Callable[[ChangeBatch], bool]:
+    """For `Loop.wakes`."""
+    return lambda batch: any(change.table in tables for change in batch.changes)
+
+
 @dataclass(frozen=True)
 class Failure:
     """Of a loop whose last round failed. `error` names no values that a planner worked on."""

@@ -11,7 +11,7 @@ from daemon.clock import now_unix_ms
 from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.identity.field_sealing import opened_field, seal_fields
-from daemon.leader.loops import Loop
+from daemon.leader.loops import Loop, changes_to
 from daemon.maintenance import steps_plan as steps
 from daemon.maintenance.runs_plan import open_runs
 from daemon.maintenance.schedules_plan import next_schedule, plan_window
@@ -29,7 +29,6 @@ from proto.maintenance_pb2 import (
 from raft.status import RaftStatus
 from raft.store import Store
 from raft.transaction import TransactionBuilder
-from raft.watch import ChangeBatch
 from spec.maintenance import step_of
 
 T = TypeVar("T")
@@ -72,8 +71,8 @@ class Maintainer:
 
     def loops(self) -> list[Loop]:
         return [
-            Loop("maintenance runs", IDLE_LOOK_S, self._advance, wakes=_changes("maintenances"), share_max=0.5),
-            Loop("maintenance windows", IDLE_LOOK_S, self._open_window, wakes=_changes("schedules")),
+            Loop("maintenance runs", IDLE_LOOK_S, self._advance, wakes=changes_to("maintenances"), share_max=0.5),
+            Loop("maintenance windows", IDLE_LOOK_S, self._open_window, wakes=changes_to("schedules")),
         ]
 
     async def _advance(self) -> float | None:
@@ -142,7 +141,3 @@ class Maintainer:
     def _copy_script(self, schedule: MaintenanceSchedule, run: Maintenance) -> None:
         run.sealed_script = opened_field(self._context.identity, schedule, "sealed_script")
         seal_fields(self._context.identity, run)
-
-
-def _changes(table: str) -> Callable[[ChangeBatch], bool]:
-    return lambda batch: any(change.table == table for change in batch.changes)
