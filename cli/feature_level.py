@@ -6,6 +6,10 @@ from cli.connection import CALL_SECONDS_MAX, Cluster
 from cli.failure import CommandFailed
 from proto import control_pb2
 
+# The levels are described in raft/features.py.
+FILES_LEVEL = ATTACHING_LEVEL = 2
+SHIPPING_LEVEL = HTTP_LEVEL = TOKEN_LIMITS_LEVEL = 3
+
 
 def require_level(cluster: Cluster, asked: str, level: int, what: str) -> None:
     """Raises CommandFailed where the cluster's feature level is below the one that `what`, a plural, needs."""

@@ -18,6 +18,7 @@ from spec.sharing import owner_of_tasks, settle_containers
 from spec.table import Field, Table, why_unknown
 from spec.volume_options import settle_volume_options, volume_options_problem
 
+DEFAULT_TENANT = "default"
 SERVICES_MAX = 500
 # One change of the cluster's state takes all services of an app, and what they were before.
 APP_BYTES_MAX = 960 << 10
@@ -192,7 +193,7 @@ def check_app(app: control.AppSpec) -> list[Problem]:
     """Everything that can be said of an app without looking at the cluster."""
     findings = Findings()
     top = At(findings)
-    for what, name in (("name", app.name), ("tenant", app.tenant or "default")):
+    for what, name in (("name", app.name), ("tenant", app.tenant or DEFAULT_TENANT)):
         if _APP_NAME.fullmatch(name) is None:
             top[what].refuse(f"{name!r} cannot be the name of the {'app' if what == 'name' else what}: {NAME_RULE}")
     if not app.services:

@@ -12,7 +12,7 @@ from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import CALL_SECONDS_MAX, Cluster, connect
 from cli.failure import EXIT_OK
-from cli.feature_level import require_level
+from cli.feature_level import FILES_LEVEL, HTTP_LEVEL, require_level
 from cli.moments import option_duration_ms
 from cli.origin import origin_of
 from cli.ownership import confirm_take_over, from_elsewhere, removed
@@ -23,8 +23,6 @@ from cli.pulling import pull_for
 from cli.shipping.sending import ship
 from proto import control_pb2
 
-FILES_LEVEL = 2  # raft/features.py
-HTTP_LEVEL = 3
 _MARKS = {
     control_pb2.ServiceChange.CREATE: ("+", "green"),
     control_pb2.ServiceChange.UPDATE: ("~", "yellow"),

@@ -21,6 +21,7 @@ from cli.failure import (
     EXIT_TIMED_OUT,
     CommandFailed,
 )
+from cli.feature_level import ATTACHING_LEVEL
 from cli.moments import option_duration_ms
 from cli.printing import output, words
 from cli.progress.live import Live
@@ -32,7 +33,6 @@ from spec.container import STOP_GRACE_MS
 
 APP_PREFIX = "run-"
 IMAGE_SERVICE = "task"
-ATTACHING_LEVEL = 2  # raft/features.py
 
 
 def trigger(options: argparse.Namespace) -> int:

@@ -8,12 +8,11 @@ import time
 from cli.commands.cluster import labels_of
 from cli.connection import CALL_SECONDS_MAX, connect
 from cli.failure import EXIT_OK
-from cli.feature_level import require_level
+from cli.feature_level import TOKEN_LIMITS_LEVEL, require_level
 from cli.moments import option_duration_ms
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
 
-_LIMITS_LEVEL = 3
 _VALID_MS_OF_OLD_DAEMONS = 24 * 3_600_000
 _ROLES = {"voter": objects_pb2.NODE_ROLE_VOTER, "worker": objects_pb2.NODE_ROLE_WORKER}
 
@@ -29,7 +28,7 @@ def create(options: argparse.Namespace) -> int:
     )
     cluster = connect(options)
     if request.strict or request.uses_max or request.labels:
-        require_level(cluster, "create a token", _LIMITS_LEVEL, "--strict, --uses and --label")
+        require_level(cluster, "create a token", TOKEN_LIMITS_LEVEL, "--strict, --uses and --label")
     reply = cluster.call("create a token", lambda control: control.CreateToken(request, timeout=CALL_SECONDS_MAX))
     if options.output == "json":
         output.print_json(output.plain(reply))

@@ -8,9 +8,9 @@ from pathlib import Path
 
 from cli.connection import CALL_SECONDS_MAX, Cluster
 from cli.failure import EXIT_USAGE, CommandFailed
-from cli.feature_level import require_level
+from cli.feature_level import SHIPPING_LEVEL, require_level
 from cli.shipping.packing import CannotPack, pack
-from cli.shipping.sending import SHIPPING_LEVEL, send_if_missing
+from cli.shipping.sending import send_if_missing
 from proto.maintenance_pb2 import StartMaintenanceRequest
 from spec.maintenance import may_reboot
 

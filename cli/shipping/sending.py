@@ -8,13 +8,12 @@ from pathlib import Path
 
 from cli.connection import CALL_SECONDS_MAX, Cluster
 from cli.failure import CommandFailed
-from cli.feature_level import require_level
+from cli.feature_level import SHIPPING_LEVEL, require_level
 from cli.printing import words
 from cli.shipping.mounts import LocalMount, Settled, ShippingRefused, settle
 from cli.shipping.packing import Packed
 from proto import control_pb2, shipped_pb2
 
-SHIPPING_LEVEL = 3  # raft/features.py
 SEND_SECONDS_MAX = 1800.0
 MESSAGE_BYTES = 512 << 10
 KEPT_SHOWN = 10

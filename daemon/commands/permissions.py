@@ -28,11 +28,10 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 from runtime.errors import InvalidRequest
 from runtime.oci.capabilities import normalise
-from spec.app import app_name_problem
+from spec.app import DEFAULT_TENANT, app_name_problem
 
 PERMISSIONS_MAX = 1_000  # of a cluster
 PATH_BYTES_MAX = 4096
-DEFAULT_TENANT = "default"
 _RECEIVER = re.compile(r"(?:[a-z+]{3,8}:/)?/[!-~]+")
 _RECEIVER_EXAMPLES = "unix:///run/fluent.sock, tcp://127.0.0.1:24224 or /etc/ssl/syslog.pem"
 

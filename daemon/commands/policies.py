@@ -16,10 +16,10 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT
 from spec.policies import check_policy
 from spec.problems import At, Findings
 
-DEFAULT_TENANT = "default"
 POLICIES_MAX = 2000  # of the cluster
 Change = control.PolicyChange
 

@@ -13,12 +13,11 @@ from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
-from spec.app import app_name_problem
+from spec.app import DEFAULT_TENANT, app_name_problem
 from spec.problems import At, Findings
 from spec.quotas import QUOTA
 from spec.words import bytes_text, cpu_text
 
-DEFAULT_TENANT = "default"
 FIELDS = tuple(field.name for field in objects.Quota.DESCRIPTOR.fields)
 
 

@@ -17,12 +17,12 @@ from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT
 from spec.files import content_problem, file_name_problem
 from spec.http.files import all_files
 
 DEPLOY_BYTES_MAX = 1 << 20  # of new content in one deploy: one transaction takes it
 FILES_MAX = 5_000  # versions in the cluster
-DEFAULT_TENANT = "default"
 
 
 def check_file(kind: int, name: str, content: bytes) -> None:

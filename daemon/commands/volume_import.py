@@ -12,9 +12,7 @@ from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
 from raft.store import Store
 from raft.transaction import TransactionBuilder
-from spec.app import app_name_problem, part_name_problem
-
-DEFAULT_TENANT = "default"
+from spec.app import DEFAULT_TENANT, app_name_problem, part_name_problem
 
 
 def plan_import(

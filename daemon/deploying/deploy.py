@@ -48,6 +48,7 @@ from proto import objects_pb2 as objects
 from raft.features import COMPOSE_LEVEL, WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT
 from spec.http.files import all_files
 from spec.kinds import Pairs
 from spec.problems import At, Findings
@@ -62,7 +63,6 @@ __all__ = [
     "plan_update_node",
 ]
 
-DEFAULT_TENANT = "default"
 Change = control.ServiceChange
 
 

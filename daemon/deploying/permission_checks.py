@@ -27,9 +27,9 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.container_rules import UNCONFINED
 from raft.store import Store
+from spec.app import DEFAULT_TENANT
 from storage.bind_mounts import is_docker_socket, is_harmless
 
-DEFAULT_TENANT = "default"
 SHOWN_MAX = 50
 # Their power does not end at the namespaces of a container (capabilities(7)).
 HOST_CAPABILITIES = (ALL_CAPABILITIES, "SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "DAC_READ_SEARCH", "BPF")

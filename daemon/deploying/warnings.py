@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from daemon.deploying.permission_checks import DEFAULT_TENANT, permission_warnings, unlimited_warnings
+from daemon.deploying.permission_checks import permission_warnings, unlimited_warnings
 from daemon.orchestration.state import constraints
 from daemon.orchestration.state.budget import bounded, budget_text, required_slots
 from daemon.orchestration.state.images import find_image, missing_image
@@ -14,6 +14,7 @@ from daemon.orchestration.state.tasks import named_volumes
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
+from spec.app import DEFAULT_TENANT
 from spec.words import bytes_text, cpu_text, names_text
 
 SERVICES_SHOWN_MAX = 6

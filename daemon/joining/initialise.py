@@ -33,9 +33,9 @@ from proto.store_pb2 import Transaction, TransactionResult
 from raft.features import FEATURE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT
 
 FIRST_OPERATOR = "admin"
-DEFAULT_TENANT = "default"
 
 
 @dataclass(frozen=True)

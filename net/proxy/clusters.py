@@ -10,6 +10,7 @@ from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import Json, extension, seconds, socket_address, some, typed
 from proto.http_pb2 import Http
 from proto.objects_pb2 import Endpoint, Frontend
+from spec.rollout import MILLION
 
 CONNECT_MS_MAX = 2_000  # a lost first packet is sent again after one second
 IDLE_MS = 1_000  # shorter than servers keep connections: a request on one that they close at that moment would fail
@@ -17,7 +18,6 @@ MESH_IDLE_MS = 300_000
 EJECT_MS = 10_000
 REQUESTS_MAX = 10_000
 RETRIES_ALWAYS = 32  # at once, whatever the budget
-MILLION = 1_000_000
 CANARY, ADDRESS = "canary", "address"  # metadata of endpoints, and of requests that choose
 COUNTERS = "counters"
 _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"

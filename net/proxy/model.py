@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from proto.http_pb2 import Certificate, Fault, ProxySecret
 from proto.objects_pb2 import Endpoint, Frontend
+from spec.app import DEFAULT_TENANT
 
 INGRESS = "ingress"  # in place of a service, as a caller in the mesh
-DEFAULT_TENANT = "default"
 
 
 class SecretName(NamedTuple):

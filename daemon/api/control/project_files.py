@@ -12,8 +12,8 @@ from daemon.rpc.caller import Caller
 from proto import objects_pb2 as objects
 from proto import shipped_pb2 as shipped
 from proto.grpc_trio import call
+from spec.app import DEFAULT_TENANT
 
-DEFAULT_TENANT = "default"
 COMPARE_S_MAX = 20.0
 
 

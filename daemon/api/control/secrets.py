@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from daemon.commands.secrets import (
-    DEFAULT_TENANT,
     check_file,
     list_files,
     plan_create_file,
@@ -17,6 +16,7 @@ from daemon.leader.writer import swapped
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from spec.app import DEFAULT_TENANT
 
 
 def prepared_files(app: control.AppSpec, identity: Identity) -> list[objects.TaskFile]:

@@ -14,6 +14,7 @@ from daemon.orchestration.state.services import key_of
 from daemon.orchestration.state.tasks import serving
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
+from spec.rollout import MILLION
 
 # Which metrics of a service's tasks hosts are to ask for, and what they said. Pure.
 
@@ -30,9 +31,6 @@ def problem_in(load: TaskLoad, metric: objects.ScrapedMetric) -> str:
 
 def _scraped(values: Iterable[ScrapedValue], key: bytes) -> ScrapedValue | None:
     return next((value for value in values if value.metric == key), None)
-
-
-MILLION = 1_000_000
 
 
 @dataclass(frozen=True)

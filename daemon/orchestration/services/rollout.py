@@ -19,6 +19,7 @@ from daemon.orchestration.state.services import gets_traffic, kept_until_unix_ms
 from daemon.orchestration.state.task_steps import stop_task
 from daemon.orchestration.state.tasks import alive, serving, wanted
 from proto import objects_pb2 as objects
+from spec.rollout import MILLION
 
 
 def begin_rollout(draft: Draft, service: objects.Service) -> objects.Service:
@@ -79,7 +80,6 @@ def waits_for_others(draft: Draft, service: objects.Service) -> bool:
 
 
 Rollout = objects.Rollout
-MILLION = 1_000_000
 _UNDER_WAY = (Rollout.STATE_GOING, Rollout.STATE_WAITING)
 _ONE_BY_ONE = objects.UpdateConfig(parallelism=1)
 

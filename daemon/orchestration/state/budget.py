@@ -17,8 +17,7 @@ from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.services import follows_hosts, slots_of
 from daemon.orchestration.state.tasks import alive, assigned, named_volumes, serving
 from proto import objects_pb2 as objects
-
-MILLION = 1_000_000
+from spec.rollout import MILLION
 
 
 @dataclass(frozen=True)

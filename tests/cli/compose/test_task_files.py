@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.deploy import FILES_LEVEL
 from cli.compose import project
 from cli.compose.problems import ComposeRefused
+from cli.feature_level import FILES_LEVEL
 from proto import control_pb2, objects_pb2
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer
