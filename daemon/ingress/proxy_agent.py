@@ -62,9 +62,7 @@ class ProxyAgent:
     async def run(self) -> None:
         """Until cancelled; the proxy goes on after that."""
         with self._running:
-            # A proxy that runs is newer than the view that was saved.
-            with trio.move_on_after(math.inf if Envoy(self._settings).runs() else LEADER_WAIT_S_MAX):
-                await self._wait_for_leader()
+            await self._wait_for_leader()
             while True:
                 self._wake = trio.Event()
                 used = await self._pass()
@@ -102,10 +100,12 @@ class ProxyAgent:
         """Or for the end of a proxy that was running: then the saved view is better than none."""
         envoy = Envoy(self._settings)
         ran = envoy.runs()
-        while not self._view.complete and envoy.runs() == ran:
-            with trio.move_on_after(LOOK_INTERVAL_S):
-                await self._wake.wait()
-            self._wake = trio.Event()
+        # A proxy that runs is newer than the view that was saved.
+        with trio.move_on_after(math.inf if ran else LEADER_WAIT_S_MAX):
+            while not self._view.complete and envoy.runs() == ran:
+                with trio.move_on_after(LOOK_INTERVAL_S):
+                    await self._wake.wait()
+                self._wake = trio.Event()
 
     async def _pass(self) -> bool:
         """Whether there is a reason to look again without a change."""
