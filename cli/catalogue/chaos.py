@@ -15,7 +15,9 @@ def _experiment(kind: str, help: str, example: str, *own: Option) -> Command:
         option("--recovery", metavar="DURATION", default="1m", help="time to recover afterwards (default 1m)"),
         OUTPUT,
     )
-    return Command(f"chaos {kind}", f"cli.commands.chaos:{kind}", help, (f"fairway chaos {kind} {example}",), options)
+    return Command(
+        f"chaos {kind}", f"cli.commands.tasks.chaos:{kind}", help, (f"fairway chaos {kind} {example}",), options
+    )
 
 
 CHAOS: tuple[Command, ...] = (
