@@ -24,7 +24,8 @@ EXIT_CODES_HELP = """exit status:
   3    the cluster is unreachable or has lost its majority
   4    timeout
   5    doctor, check: warnings
-  6    doctor, check: errors; net trace: a hop failed; net policy test: denied; chaos: not passed
+  6    doctor, check: errors; net trace: a hop failed; net policy test: denied;
+       route test: no route matches; chaos: not passed
   7    deploy, service: new tasks failed and the rollout stopped; deploy, trigger: the job failed
   8    deploy, service: new tasks failed and the service was rolled back
   9    deploy, service: the rollout is paused or waits for promotion; maintenance: the run is paused

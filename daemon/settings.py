@@ -1,4 +1,4 @@
-"""From the daemon's configuration to the settings of its parts. Pure."""
+"""From the daemon's configuration to the settings of its parts."""
 
 from __future__ import annotations
 

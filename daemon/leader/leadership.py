@@ -57,9 +57,8 @@ class Leadership:
     def __init__(self, member: Member, node_id: str, timing: TimingConfig, image_keep_days: int) -> None:
         self.current: Leading | None = None
         self.pull_images: Callable[[], Awaitable[float]] | None = None  # set once this host can; seconds until the next
-        self.further_loops: Sequence[
-            Loop
-        ] = ()  # of maintenance and ingress, which need the whole host; set before `run`
+        # Of maintenance and ingress, which need the whole host; set before `run`.
+        self.further_loops: Sequence[Loop] = ()
         self._member = member
         self._node_id = node_id
         self._limits = Limits(timing.host_down_ms / 1000, timing.host_restart_ms / 1000, timing.host_return_s)

@@ -107,11 +107,8 @@ def _incoming(parts: Parts, members: Sequence[Frontend], target: Frontend) -> Js
     if _is_routed_to(parts, target):
         allowed.append((MeshRule(), [None]))
     policies = [_policy(parts, rule, callers) for rule, callers in allowed if callers]
-    forward = {
-        "cluster": local_task(parts, target),
-        "timeout": "0s",
-        "idle_timeout": "0s",
-    }  # the caller's proxy has them
+    # The caller's proxy has the timeouts.
+    forward = {"cluster": local_task(parts, target), "timeout": "0s", "idle_timeout": "0s"}
     route = {"match": routes.EVERY_PATH, "route": forward, **per_route([allowing(policies)])}
     return {"domains": parts.desired.members[target.service_id], "routes": [route]}
 

@@ -56,9 +56,8 @@ class DesiredProxy:
     zone: str = ""
     tunnel_address: str = ""
     ipv6_prefix: str = ""
-    counters: Sequence[
-        str
-    ] = ()  # tunnel addresses of the hosts that count for cluster-wide limits, the preferred first
+    # Tunnel addresses of the hosts that count for cluster-wide limits, the preferred first.
+    counters: Sequence[str] = ()
     members: Mapping[str, Sequence[str]] = field(default_factory=dict)  # service id -> its tasks here, if in the mesh
     allowed_calls: frozenset[tuple[str, str]] = frozenset()  # ids of caller and target, by networks and policies
 
