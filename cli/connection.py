@@ -7,7 +7,9 @@ import os
 import socket
 from collections.abc import Callable, Generator, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from functools import partial
+from operator import methodcaller
+from typing import Any, TypeVar, cast
 
 import grpc
 
@@ -70,6 +72,16 @@ def connect_local(options: argparse.Namespace) -> Cluster:
     return Cluster(Target(socket=path))
 
 
+@dataclass(frozen=True)
+class _Methods:
+    """Stands in for a stub: each method goes through `call`, within CALL_SECONDS_MAX unless it is given a timeout."""
+
+    call: Callable[[Callable[[Any], Any]], Any]
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        return lambda request, timeout=CALL_SECONDS_MAX: self.call(methodcaller(name, request, timeout=timeout))
+
+
 class Cluster:
     """A connection that is made when first needed, to the first place that answers."""
 
@@ -89,6 +101,18 @@ class Cluster:
         if self._channel is not None:
             self._channel.close()
             self._channel = None
+
+    def ask(self, asked: str, *, repeatable: bool = False) -> control_pb2_grpc.ControlStub:
+        """`call` for one request and one reply: `cluster.ask("remove the app").RemoveApp(request)`."""
+        return cast("control_pb2_grpc.ControlStub", _Methods(partial(self.call, asked, repeatable=repeatable)))
+
+    def read(self, asked: str) -> control_pb2_grpc.ControlStub:
+        """The same for methods that change nothing, and so are repeatable."""
+        return self.ask(asked, repeatable=True)
+
+    def ask_local(self, asked: str) -> control_pb2_grpc.LocalStub:
+        """The same for `local`."""
+        return cast("control_pb2_grpc.LocalStub", _Methods(partial(self.local, asked)))
 
     def call(self, asked: str, invoke: Callable[[control_pb2_grpc.ControlStub], T], *, repeatable: bool = False) -> T:
         """One call of Control. `asked` begins the message of a failure. With `repeatable`, the other

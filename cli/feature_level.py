@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.connection import CALL_SECONDS_MAX, Cluster
+from cli.connection import Cluster
 from cli.failure import CommandFailed
 from proto import control_pb2
 
@@ -13,11 +13,7 @@ SHIPPING_LEVEL = HTTP_LEVEL = TOKEN_LIMITS_LEVEL = 3
 
 def require_level(cluster: Cluster, asked: str, level: int, what: str) -> None:
     """Raises CommandFailed where the cluster's feature level is below the one that `what`, a plural, needs."""
-    reply = cluster.call(
-        asked,
-        lambda control: control.GetCluster(control_pb2.GetClusterRequest(), timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest())
     if reply.cluster.feature_level < level:
         raise CommandFailed(
             asked,

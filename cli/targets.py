@@ -5,26 +5,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from cli.compose_files import app_here
-from cli.connection import CALL_SECONDS_MAX, Cluster
+from cli.connection import Cluster
 from cli.failure import EXIT_USAGE, CommandFailed
 from proto import control_pb2
 
 
 def list_apps(cluster: Cluster) -> Sequence[control_pb2.AppView]:
-    reply = cluster.call(
-        "list apps",
-        lambda control: control.ListApps(control_pb2.ListAppsRequest(), timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = cluster.read("list apps").ListApps(control_pb2.ListAppsRequest())
     return sorted(reply.apps, key=lambda view: view.app.meta.name)
 
 
 def list_services(cluster: Cluster, asked: str, app: str = "") -> Sequence[control_pb2.ServiceView]:
     """Those of an app, or all; by app and name."""
     request = control_pb2.ListServicesRequest(app=app)
-    reply = cluster.call(
-        asked, lambda control: control.ListServices(request, timeout=CALL_SECONDS_MAX), repeatable=True
-    )
+    reply = cluster.read(asked).ListServices(request)
     return sorted(reply.services, key=lambda view: (view.service.app, view.service.meta.name))
 
 

@@ -16,7 +16,7 @@ import grpc
 
 from cli import image_archives
 from cli.building.builders import Builder
-from cli.connection import CALL_SECONDS_MAX, Cluster
+from cli.connection import Cluster
 from cli.failure import CommandFailed
 from cli.image_names import whole_names
 from cli.printing import words
@@ -89,7 +89,7 @@ def load(builder: Builder, order: Order, built: str, cluster: Cluster, stream: T
 
 
 def _tag(cluster: Cluster, request: control_pb2.TagImageRequest) -> None:
-    cluster.call(f"tag {request.image}", lambda control: control.TagImage(request, timeout=CALL_SECONDS_MAX))
+    cluster.ask(f"tag {request.image}").TagImage(request)
 
 
 def _archive(builder: Builder, built: str, asked: str) -> Iterator[bytes]:
@@ -131,11 +131,7 @@ def inspected(cluster: Cluster, image: str) -> control_pb2.InspectImageReply | N
     """What the cluster says of an image; None where it has none of this name."""
     request = control_pb2.InspectImageRequest(image=image)
     try:
-        reply = cluster.call(
-            f"look for the image {image}",
-            lambda control: control.InspectImage(request, timeout=CALL_SECONDS_MAX),
-            repeatable=True,
-        )
+        reply = cluster.read(f"look for the image {image}").InspectImage(request)
     except CommandFailed as failure:
         cause: Any = failure.__cause__  # grpcio's errors are calls as well, which its types do not say
         if hasattr(cause, "code") and cause.code() is grpc.StatusCode.NOT_FOUND:

@@ -16,7 +16,7 @@ from cli.building.builders import Builder
 from cli.building.options import NotSupported, Surroundings, is_remote, needed_services, options_of
 from cli.compose.model import Model
 from cli.compose.problems import ComposeRefused
-from cli.connection import CALL_SECONDS_MAX, Cluster
+from cli.connection import Cluster
 from cli.failure import CommandFailed
 from proto import control_pb2
 
@@ -187,11 +187,7 @@ def _variables(model: Model, secrets: Mapping[str, tuple[str, str]]) -> dict[str
 
 def _architectures(cluster: Cluster) -> frozenset[str]:
     """Of the hosts that are part of the cluster."""
-    reply = cluster.call(
-        "look at the hosts",
-        lambda control: control.ListNodes(control_pb2.ListNodesRequest(), timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = cluster.read("look at the hosts").ListNodes(control_pb2.ListNodesRequest())
     return frozenset(view.node.description.architecture for view in reply.nodes) - {""}
 
 

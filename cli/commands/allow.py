@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from cli.catalogue.permissions import LIMITED
-from cli.connection import CALL_SECONDS_MAX, connect
+from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto import control_pb2, permissions_pb2
@@ -45,11 +45,8 @@ def limit(options: argparse.Namespace) -> int:
 def ls(options: argparse.Namespace) -> int:
     views = (
         connect(options)
-        .call(
-            "list what is allowed",
-            lambda control: control.ListPermissions(permissions_pb2.ListPermissionsRequest(), timeout=CALL_SECONDS_MAX),
-            repeatable=True,
-        )
+        .read("list what is allowed")
+        .ListPermissions(permissions_pb2.ListPermissionsRequest())
         .permissions
     )
     if options.output == "json":
@@ -72,9 +69,7 @@ def remove(options: argparse.Namespace) -> int:
     permission = _permission(kind, value if with_value else "", options.app if with_value else value or options.app)
     permission.limit = is_limit
     request = permissions_pb2.DisallowRequest(permission=permission, node=options.node)
-    reply = connect(options).call(
-        "take back what was allowed", lambda control: control.Disallow(request, timeout=CALL_SECONDS_MAX)
-    )
+    reply = connect(options).ask("take back what was allowed").Disallow(request)
     if options.output == "json":
         output.print_items(reply.removed)
     else:
@@ -85,11 +80,7 @@ def remove(options: argparse.Namespace) -> int:
 
 def _allow(options: argparse.Namespace, permission: Permission) -> int:
     request = control_pb2.AllowRequest(permission=permission, node=options.node)
-    reply = connect(options).call(
-        f"allow {_WORDS[permission.kind]}",
-        lambda control: control.Allow(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = connect(options).ask(f"allow {_WORDS[permission.kind]}", repeatable=True).Allow(request)
     if options.output == "json":
         output.print_json(output.plain(reply.permission))
     else:

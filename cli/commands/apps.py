@@ -6,7 +6,7 @@ import argparse
 import time
 from collections.abc import Iterator, Sequence
 
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.progress.stages import ended, restarts_always
@@ -40,11 +40,7 @@ def ps(options: argparse.Namespace) -> int:
     nodes: dict[str, objects_pb2.Node] = {}
     for request in _requests(options, cluster):
         target = "/".join(filter(None, (request.app, request.service)))
-        reply = cluster.call(
-            f"list tasks of {target}" if target else "list tasks",
-            lambda control: control.ListTasks(request, timeout=CALL_SECONDS_MAX),  # noqa: B023
-            repeatable=True,
-        )
+        reply = cluster.read(f"list tasks of {target}" if target else "list tasks").ListTasks(request)
         tasks.update((task.meta.id, task) for task in reply.tasks)
         nodes.update((node.meta.id, node) for node in reply.nodes)
     found = sorted(tasks.values(), key=_order)
@@ -151,8 +147,4 @@ def _wanted(text: str, number: int, options: argparse.Namespace) -> control_pb2.
 
 
 def _scale_one(cluster: Cluster, request: control_pb2.ScaleServiceRequest) -> control_pb2.ScaleServiceReply:
-    return cluster.call(
-        f"scale {request.service} to {request.replicas}",
-        lambda control: control.ScaleService(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    return cluster.ask(f"scale {request.service} to {request.replicas}", repeatable=True).ScaleService(request)

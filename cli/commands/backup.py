@@ -106,7 +106,7 @@ def recover(options: argparse.Namespace) -> int:
 
 
 def _recover(options: argparse.Namespace, request: control_pb2.RecoverRequest) -> control_pb2.RecoverReply:
-    return connect_local(options).local("recover", lambda local: local.Recover(request, timeout=CALL_SECONDS_MAX))
+    return connect_local(options).ask_local("recover").Recover(request, timeout=CALL_SECONDS_MAX)
 
 
 def _send(options: argparse.Namespace, asked: str, key: bytes, plan_only: bool) -> control_pb2.RestoreReply:
@@ -117,9 +117,7 @@ def _send(options: argparse.Namespace, asked: str, key: bytes, plan_only: bool) 
         labels=_labels(options.label),
         plan_only=plan_only,
     )
-    return connect_local(options).local(
-        asked, lambda local: local.Restore(_messages(first, options.file), timeout=CALL_SECONDS_MAX)
-    )
+    return connect_local(options).ask_local(asked).Restore(_messages(first, options.file), timeout=CALL_SECONDS_MAX)
 
 
 def _messages(first: control_pb2.RestoreRequest, path: str) -> Iterator[control_pb2.RestoreRequest]:

@@ -10,7 +10,7 @@ from cli import contexts
 from cli.commands.doctor import warn_about_host
 from cli.commands.encryption import ENCRYPTIONS
 from cli.commands.nodes import print_nodes
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect, connect_local
+from cli.connection import Cluster, connect, connect_local
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto import control_pb2, leaving_pb2, objects_pb2
@@ -40,7 +40,7 @@ def init(options: argparse.Namespace) -> int:
     )
     daemon = connect_local(options)
     warn_about_host(daemon)
-    reply = daemon.local("make a cluster", lambda local: local.Initialise(request, timeout=MEMBERSHIP_SECONDS_MAX))
+    reply = daemon.ask_local("make a cluster").Initialise(request, timeout=MEMBERSHIP_SECONDS_MAX)
     if options.strict and reply.voter_token:
         output.warn("the cluster is not strict: this host's fairwayd is too old for --strict")
     context = "" if options.no_context else _store_context(options.name, reply)
@@ -98,10 +98,7 @@ def join(options: argparse.Namespace) -> int:
     )
     daemon = connect_local(options)
     warn_about_host(daemon)
-    reply = daemon.local(
-        f"join the cluster at {options.address}",
-        lambda local: local.Join(request, timeout=MEMBERSHIP_SECONDS_MAX),
-    )
+    reply = daemon.ask_local(f"join the cluster at {options.address}").Join(request, timeout=MEMBERSHIP_SECONDS_MAX)
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:
@@ -114,9 +111,7 @@ def join(options: argparse.Namespace) -> int:
 
 def leave(options: argparse.Namespace) -> int:
     request = leaving_pb2.LeaveRequest(force=options.force)
-    reply = connect_local(options).local(
-        "leave the cluster", lambda local: local.Leave(request, timeout=MEMBERSHIP_SECONDS_MAX)
-    )
+    reply = connect_local(options).ask_local("leave the cluster").Leave(request, timeout=MEMBERSHIP_SECONDS_MAX)
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:
@@ -138,10 +133,7 @@ def status(options: argparse.Namespace) -> int:
     cluster = connect(options)
     host = None
     if cluster.is_local:
-        host = cluster.local(
-            "show the status",
-            lambda local: local.Status(control_pb2.LocalStatusRequest(), timeout=CALL_SECONDS_MAX),
-        )
+        host = cluster.ask_local("show the status").Status(control_pb2.LocalStatusRequest())
         if host.phase not in ("member", "starting"):
             return _without_cluster(options, host)
     try:
@@ -173,16 +165,8 @@ def status(options: argparse.Namespace) -> int:
 
 def _ask(cluster: Cluster) -> tuple[control_pb2.GetClusterReply, list[control_pb2.NodeView]]:
     asked = "show the status"
-    reply = cluster.call(
-        asked,
-        lambda control: control.GetCluster(control_pb2.GetClusterRequest(), timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
-    nodes = cluster.call(
-        asked,
-        lambda control: control.ListNodes(control_pb2.ListNodesRequest(), timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    ).nodes
+    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest())
+    nodes = cluster.read(asked).ListNodes(control_pb2.ListNodesRequest()).nodes
     return reply, sorted(nodes, key=lambda view: view.node.meta.name)
 
 

@@ -39,9 +39,7 @@ def complete(arguments: Sequence[str]) -> int:
 def _names(cluster: Cluster, kinds: Sequence[str]) -> Iterable[str]:
     if _OF_TASKS & set(kinds):
         request = control_pb2.ListTasksRequest()
-        yield from _of_tasks(
-            cluster.call("tasks", lambda control: control.ListTasks(request, timeout=CALL_SECONDS_MAX)), kinds
-        )
+        yield from _of_tasks(cluster.ask("tasks").ListTasks(request, timeout=CALL_SECONDS_MAX), kinds)
     for kind in kinds:
         if kind in _LISTS:
             yield from _LISTS[kind](cluster)
@@ -72,20 +70,20 @@ def _of_tasks(listing: control_pb2.ListTasksReply, kinds: Sequence[str]) -> Iter
 
 def _nodes(cluster: Cluster) -> Iterable[str]:
     request = control_pb2.ListNodesRequest()
-    reply = cluster.call("nodes", lambda control: control.ListNodes(request, timeout=CALL_SECONDS_MAX))
+    reply = cluster.ask("nodes").ListNodes(request, timeout=CALL_SECONDS_MAX)
     return (view.node.meta.name for view in reply.nodes)
 
 
 def _images(cluster: Cluster) -> Iterable[str]:
     request = control_pb2.ListImagesRequest()
-    reply = cluster.call("images", lambda control: control.ListImages(request, timeout=CALL_SECONDS_MAX))
+    reply = cluster.ask("images").ListImages(request, timeout=CALL_SECONDS_MAX)
     return (image.meta.name.removeprefix("docker.io/library/") for image in reply.images)
 
 
 def _files(kind: objects_pb2.FileKind.ValueType) -> Callable[[Cluster], Iterable[str]]:
     def names(cluster: Cluster) -> Iterable[str]:
         request = control_pb2.ListFilesRequest(kind=kind)
-        reply = cluster.call("files", lambda control: control.ListFiles(request, timeout=CALL_SECONDS_MAX))
+        reply = cluster.ask("files").ListFiles(request, timeout=CALL_SECONDS_MAX)
         return (view.file.meta.name for view in reply.files)
 
     return names

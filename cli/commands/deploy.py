@@ -10,7 +10,7 @@ from typing import TextIO
 from cli.building.project import When, Wishes, build_missing
 from cli.compose.project import Project
 from cli.compose_files import read_project
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK
 from cli.feature_level import FILES_LEVEL, HTTP_LEVEL, require_level
 from cli.moments import option_duration_ms
@@ -74,11 +74,7 @@ def deploy(options: argparse.Namespace) -> int:
 
 def _send(cluster: Cluster, request: control_pb2.DeployAppRequest) -> control_pb2.DeployAppReply:
     # The request id makes the retry on another address harmless.
-    return cluster.call(
-        f"deploy {request.app.name}",
-        lambda control: control.DeployApp(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    return cluster.ask(f"deploy {request.app.name}", repeatable=True).DeployApp(request)
 
 
 def plan(options: argparse.Namespace) -> int:
@@ -87,11 +83,7 @@ def plan(options: argparse.Namespace) -> int:
     _require_files_known(cluster, f"plan {request.app.name}", request.app)
     stream = sys.stderr if options.output == "json" else sys.stdout
     _ship(cluster, f"plan {request.app.name}", project, request.app, stream, plan_only=True)
-    reply = cluster.call(
-        f"plan {request.app.name}",
-        lambda control: control.PlanApp(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = cluster.read(f"plan {request.app.name}").PlanApp(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
         return EXIT_OK

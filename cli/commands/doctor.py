@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect, connect_local
+from cli.connection import Cluster, connect, connect_local
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, EXIT_WARNINGS, CommandFailed
 from cli.printing import output, words
 from proto import doctor_pb2
@@ -30,11 +30,8 @@ def examine(options: argparse.Namespace) -> int:
     """Exit status 0, EXIT_WARNINGS or EXIT_FOUND_BROKEN, after the worst finding."""
     cluster = connect(options)
     request, asked = doctor_pb2.DoctorRequest(), "examine the cluster"
-    if cluster.is_local:
-        # Also where this host is no voter, or in no cluster at all.
-        reply = cluster.local(asked, lambda local: local.ExamineHost(request, timeout=CALL_SECONDS_MAX))
-    else:
-        reply = cluster.call(asked, lambda control: control.Doctor(request, timeout=CALL_SECONDS_MAX), repeatable=True)
+    # The own daemon answers also where this host is no voter, or in no cluster at all.
+    reply = cluster.ask_local(asked).ExamineHost(request) if cluster.is_local else cluster.read(asked).Doctor(request)
     return _say(reply, options)
 
 
@@ -56,7 +53,7 @@ def warn_about_host(host: Cluster) -> None:
 
 def _check(host: Cluster) -> doctor_pb2.DoctorReply:
     request = doctor_pb2.DoctorRequest()
-    return host.local("check this host", lambda stub: stub.CheckHost(request, timeout=CALL_SECONDS_MAX))
+    return host.ask_local("check this host").CheckHost(request)
 
 
 def _say(reply: doctor_pb2.DoctorReply, options: argparse.Namespace, *, notes: bool = False) -> int:
@@ -114,11 +111,7 @@ def trace(options: argparse.Namespace) -> int:
     request = doctor_pb2.TracePathRequest(
         source=options.source, target=target, port=port, protocol="udp" if options.udp else "tcp"
     )
-    reply = connect(options).call(
-        f"trace the path from {options.source} to {options.target}",
-        lambda control: control.TracePath(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = connect(options).read(f"trace the path from {options.source} to {options.target}").TracePath(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:
@@ -153,10 +146,6 @@ def target_and_port(text: str) -> tuple[str, int]:
 
 
 def metrics(options: argparse.Namespace) -> int:
-    reply = connect(options).call(
-        "read metrics",
-        lambda control: control.ReadMetrics(doctor_pb2.ReadMetricsRequest(node=options.node), timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = connect(options).read("read metrics").ReadMetrics(doctor_pb2.ReadMetricsRequest(node=options.node))
     print(reply.text, end="")
     return EXIT_OK

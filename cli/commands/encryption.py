@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import output, words
@@ -51,7 +51,7 @@ def _update(
 ) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options)
-    reply = cluster.call(asked, lambda control: control.UpdateEncryption(request, timeout=CALL_SECONDS_MAX))
+    reply = cluster.ask(asked).UpdateEncryption(request)
     if not options.detach:
         try:
             reply = _wait(cluster, asked, reply, done, timeout_ms)
@@ -86,9 +86,7 @@ def _wait(
 
 def _get(cluster: Cluster, asked: str) -> control_pb2.EncryptionReply:
     request = control_pb2.GetEncryptionRequest()
-    return cluster.call(
-        asked, lambda control: control.GetEncryption(request, timeout=CALL_SECONDS_MAX), repeatable=True
-    )
+    return cluster.read(asked).GetEncryption(request)
 
 
 def _show(options: argparse.Namespace, reply: control_pb2.EncryptionReply) -> None:

@@ -7,7 +7,7 @@ import sys
 import time
 from pathlib import Path
 
-from cli.connection import CALL_SECONDS_MAX, connect
+from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
@@ -34,7 +34,7 @@ def rotate_secret(options: argparse.Namespace) -> int:
         new_version=True,
         keep_services=options.keep_services,
     )
-    reply = connect(options).call(asked, lambda control: control.CreateFile(request, timeout=CALL_SECONDS_MAX))
+    reply = connect(options).ask(asked).CreateFile(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
         return EXIT_OK
@@ -78,7 +78,7 @@ def _create(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType) -
         labels[name] = value
     content = _content(asked, options)
     request = control_pb2.CreateFileRequest(kind=kind, name=options.name, content=content, labels=labels)
-    reply = connect(options).call(asked, lambda control: control.CreateFile(request, timeout=CALL_SECONDS_MAX))
+    reply = connect(options).ask(asked).CreateFile(request)
     if options.output == "json":
         output.print_json(output.plain(reply.file))
     else:
@@ -155,10 +155,8 @@ def _inspect(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType) 
 
 def _list(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType, name: str) -> list[control_pb2.FileView]:
     request = control_pb2.ListFilesRequest(kind=kind, name=name)
-    reply = connect(options).call(
-        f"show the {_WORDS[kind]} {name}" if name else f"list {_WORDS[kind]}s",
-        lambda control: control.ListFiles(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
+    reply = (
+        connect(options).read(f"show the {_WORDS[kind]} {name}" if name else f"list {_WORDS[kind]}s").ListFiles(request)
     )
     return list(reply.files)
 
@@ -167,10 +165,7 @@ def _remove(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType) -
     cluster, removed = connect(options), []
     for name in options.names:
         request = control_pb2.RemoveFileRequest(kind=kind, name=name)
-        reply = cluster.call(
-            f"remove the {_WORDS[kind]} {name}",
-            lambda control: control.RemoveFile(request, timeout=CALL_SECONDS_MAX),  # noqa: B023
-        )
+        reply = cluster.ask(f"remove the {_WORDS[kind]} {name}").RemoveFile(request)
         removed.append(reply.file)
         if options.output != "json":
             print(f"{name} removed")

@@ -118,10 +118,7 @@ def rm(options: argparse.Namespace) -> int:
     cluster, replies = connect(options), []
     for image in options.images:
         request = control_pb2.RemoveImageRequest(image=image, force=options.force)
-        reply = cluster.call(
-            f"remove the image {image}",
-            lambda control: control.RemoveImage(request, timeout=CALL_SECONDS_MAX),  # noqa: B023
-        )
+        reply = cluster.ask(f"remove the image {image}").RemoveImage(request)
         replies.append(reply)
         if options.output != "json":
             print("".join(f"Removed {name}\n" for name in reply.removed), end="")
@@ -132,11 +129,7 @@ def rm(options: argparse.Namespace) -> int:
 
 def inspect(options: argparse.Namespace) -> int:
     request = control_pb2.InspectImageRequest(image=options.image)
-    reply = connect(options).call(
-        f"inspect the image {options.image}",
-        lambda control: control.InspectImage(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = connect(options).read(f"inspect the image {options.image}").InspectImage(request)
     manifest, config = _document(reply.manifest), _document(reply.config)
     if options.output == "json":
         plain = output.plain(reply)
@@ -192,9 +185,7 @@ def _came(image: objects_pb2.Image) -> str:
 
 def tag(options: argparse.Namespace) -> int:
     request = control_pb2.TagImageRequest(image=options.image, name=options.name)
-    reply = connect(options).call(
-        f"tag the image {options.image}", lambda control: control.TagImage(request, timeout=CALL_SECONDS_MAX)
-    )
+    reply = connect(options).ask(f"tag the image {options.image}").TagImage(request)
     if options.output == "json":
         output.print_json(output.plain(reply.image))
     else:
@@ -205,9 +196,7 @@ def tag(options: argparse.Namespace) -> int:
 def prune(options: argparse.Namespace) -> int:
     unused_ms = option_duration_ms("--older-than", options.older_than) if options.older_than not in ("0", "0s") else 0
     request = control_pb2.PruneImagesRequest(unused_ms=unused_ms, plan_only=options.dry_run)
-    reply = connect(options).call(
-        "prune images", lambda control: control.PruneImages(request, timeout=CALL_SECONDS_MAX)
-    )
+    reply = connect(options).ask("prune images").PruneImages(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
         return EXIT_OK

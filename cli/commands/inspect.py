@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from cli.catalogue.tasks import INSPECTED
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from proto import control_pb2
@@ -32,7 +32,7 @@ def fetch(cluster: Cluster, kind: str, name: str) -> control_pb2.InspectReply:
     """What has this name; with an empty one all volumes, networks, policies and registries. Raises CommandFailed."""
     request = control_pb2.InspectRequest(kind=kind, name=name)
     asked = f"inspect {kind} {name}".rstrip()
-    return cluster.call(asked, lambda control: control.Inspect(request, timeout=CALL_SECONDS_MAX), repeatable=True)
+    return cluster.read(asked).Inspect(request)
 
 
 def _whatever(cluster: Cluster, name: str) -> control_pb2.InspectReply:

@@ -11,7 +11,7 @@ import time
 from cli.commands.tasks import attached_run
 from cli.commands.tasks.attached_run import EXIT_NOT_STARTED
 from cli.commands.tasks.exec import given_environment
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -28,7 +28,7 @@ from cli.progress.live import Live
 from cli.progress.stages import Progress, job_line
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.pulling import pull_for
-from proto import control_pb2, control_pb2_grpc, objects_pb2
+from proto import control_pb2, objects_pb2
 from spec.container import STOP_GRACE_MS
 
 APP_PREFIX = "run-"
@@ -39,7 +39,7 @@ def trigger(options: argparse.Namespace) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster, asked = connect(options), f"trigger {options.service}"
     request = control_pb2.TriggerJobRequest(service=options.service, request_id=secrets.token_hex(13))
-    reply = cluster.call(asked, lambda control: control.TriggerJob(request, timeout=CALL_SECONDS_MAX), repeatable=True)
+    reply = cluster.ask(asked, repeatable=True).TriggerJob(request)
     name = f"{reply.service.app}/{reply.service.meta.name}"
     as_json = options.output == "json"
     if as_json:
@@ -91,7 +91,7 @@ def run(options: argparse.Namespace) -> int:
     if command:
         request.command.values.extend(command)
     if _is_service(cluster, options.target):
-        reply = cluster.call(asked, lambda control: control.RunOnce(request, timeout=CALL_SECONDS_MAX), repeatable=True)
+        reply = cluster.ask(asked, repeatable=True).RunOnce(request)
         app, service, revision = reply.service.app, reply.service.meta.name, reply.revision
     else:
         app, service = f"{APP_PREFIX}{secrets.token_hex(4)}", IMAGE_SERVICE
@@ -110,11 +110,7 @@ def run(options: argparse.Namespace) -> int:
 
 def _require_attaching(cluster: Cluster, asked: str) -> None:
     """An older host would start the task without waiting for anybody."""
-    reply = cluster.call(
-        asked,
-        lambda control: control.GetCluster(control_pb2.GetClusterRequest(), timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest())
     if reply.cluster.feature_level < ATTACHING_LEVEL:
         message = "not every host supports -i and -t yet: upgrade fairway on hosts with an older version"
         raise CommandFailed(asked, message)
@@ -126,11 +122,7 @@ def _is_service(cluster: Cluster, target: str) -> bool:
         return False
     request = control_pb2.ListServicesRequest(service=target)
     try:
-        found = cluster.call(
-            f"find {target}",
-            lambda control: control.ListServices(request, timeout=CALL_SECONDS_MAX),
-            repeatable=True,
-        )
+        found = cluster.read(f"find {target}").ListServices(request)
     except CommandFailed as failure:
         if failure.exit_code != EXIT_FAILED:
             raise
@@ -162,7 +154,7 @@ def _run_image(cluster: Cluster, asked: str, app: str, request: control_pb2.RunO
     deploy = control_pb2.DeployAppRequest(request_id=request.request_id)
     deploy.app.name = app
     deploy.app.services[IMAGE_SERVICE].CopyFrom(spec)
-    reply = cluster.call(asked, lambda control: control.DeployApp(deploy, timeout=CALL_SECONDS_MAX), repeatable=True)
+    reply = cluster.ask(asked, repeatable=True).DeployApp(deploy)
     for warning in reply.plan.warnings:
         output.warn(warning)
     return reply.revision
@@ -170,11 +162,8 @@ def _run_image(cluster: Cluster, asked: str, app: str, request: control_pb2.RunO
 
 def _remove(cluster: Cluster, asked: str, app: str, service: str) -> None:
     whole = app.startswith(APP_PREFIX) and service == IMAGE_SERVICE
-
-    def call(control: control_pb2_grpc.ControlStub) -> object:
-        if whole:
-            return control.RemoveApp(control_pb2.RemoveAppRequest(app=app), timeout=CALL_SECONDS_MAX)
-        request = control_pb2.RemoveServiceRequest(service=f"{app}/{service}")
-        return control.RemoveService(request, timeout=CALL_SECONDS_MAX)
-
-    cluster.call(asked, call, repeatable=True)
+    control = cluster.ask(asked, repeatable=True)
+    if whole:
+        control.RemoveApp(control_pb2.RemoveAppRequest(app=app))
+    else:
+        control.RemoveService(control_pb2.RemoveServiceRequest(service=f"{app}/{service}"))

@@ -12,7 +12,7 @@ from pathlib import Path
 from google.protobuf.message import Message
 
 from cli.commands.inspect import fetch
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_PAUSED, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.progress import maintenance as progress
@@ -38,11 +38,7 @@ def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, option
     add_package(cluster, request, options)
     _refuse(rules.run_problems(request.spec, request.script))
     request.dry_run, request.request_id = options.dry_run, uuid.uuid4().hex
-    reply = cluster.call(
-        "start maintenance",
-        lambda control: control.StartMaintenance(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = cluster.ask("start maintenance", repeatable=True).StartMaintenance(request)
     if not reply.HasField("run"):
         if options.output == "json":
             output.print_json(output.plain(reply))
@@ -173,9 +169,7 @@ def schedule_set(options: argparse.Namespace) -> int:
     read_options(rules.SCHEDULE, options, request.schedule)
     request.schedule.sealed_script = _script(request.schedule.spec)
     _refuse(rules.schedule_problems(request.schedule))
-    reply = connect(options).call(
-        f"set schedule {options.name}", lambda control: control.SetSchedule(request, timeout=CALL_SECONDS_MAX)
-    )
+    reply = connect(options).ask(f"set schedule {options.name}").SetSchedule(request)
     return _print(options, reply.schedule, f"The next window of {options.name} opens {_next(reply.schedule)}.")
 
 
@@ -197,9 +191,7 @@ def schedule_ls(options: argparse.Namespace) -> int:
 
 def schedule_rm(options: argparse.Namespace) -> int:
     request = maintenance.RemoveScheduleRequest(name=options.name)
-    connect(options).call(
-        f"remove schedule {options.name}", lambda control: control.RemoveSchedule(request, timeout=CALL_SECONDS_MAX)
-    )
+    connect(options).ask(f"remove schedule {options.name}").RemoveSchedule(request)
     print(options.name)
     return EXIT_OK
 
@@ -255,7 +247,7 @@ def _steer(
 ) -> Maintenance:
     request = SteerMaintenanceRequest(run=_find(cluster, options.run_name).meta.id, verb=verb, host=host)
     asked = f"maintenance {words.enum(SteerMaintenanceRequest.Verb.DESCRIPTOR, verb)}"
-    return cluster.call(asked, lambda control: control.SteerMaintenance(request, timeout=CALL_SECONDS_MAX)).run
+    return cluster.ask(asked).SteerMaintenance(request).run
 
 
 def _print(options: argparse.Namespace, message: Message, text: str) -> int:

@@ -6,7 +6,7 @@ import argparse
 import sys
 import time
 
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import devices as device_lines
@@ -126,11 +126,7 @@ def show(options: argparse.Namespace) -> int:
     print("\n".join(f"{label + ':':<13}{text}" for label, text in rows if text))
     if description.devices:
         request = control_pb2.ListTasksRequest(node=node.meta.id, all=True)
-        tasks = cluster.call(
-            f"show node {options.node}",
-            lambda control: control.ListTasks(request, timeout=CALL_SECONDS_MAX),
-            repeatable=True,
-        ).tasks
+        tasks = cluster.read(f"show node {options.node}").ListTasks(request).tasks
         print()
         output.print_table(device_lines.HEADINGS, device_lines.rows(node, tasks))
     return EXIT_OK
@@ -203,10 +199,7 @@ def _pending_reasons(cluster: Cluster, services: set[tuple[str, str]]) -> dict[s
     for app in sorted({app for app, _ in services}):
         request = control_pb2.ListServicesRequest(app=app)
         try:
-            views = cluster.call(
-                f"list services of {app}",
-                lambda control: control.ListServices(request, timeout=CALL_SECONDS_MAX),  # noqa: B023
-            ).services
+            views = cluster.ask(f"list services of {app}").ListServices(request).services
         except CommandFailed:
             continue
         for view in views:
@@ -217,10 +210,7 @@ def _pending_reasons(cluster: Cluster, services: set[tuple[str, str]]) -> dict[s
 
 def rm(options: argparse.Namespace) -> int:
     request = control_pb2.RemoveNodeRequest(node=options.node, force=options.force)
-    reply = connect(options).call(
-        f"remove node {options.node}",
-        lambda control: control.RemoveNode(request, timeout=CALL_SECONDS_MAX),
-    )
+    reply = connect(options).ask(f"remove node {options.node}").RemoveNode(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:
@@ -241,11 +231,7 @@ def label(options: argparse.Namespace) -> int:
             if options.node in ("add", "set"):  # as if there were a verb
                 message += f"; type: fairway node label {' '.join(options.labels)}"
             raise CommandFailed("node label", message, EXIT_USAGE)
-    reply = connect(options).call(
-        f"label node {options.node}",
-        lambda control: control.UpdateNode(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = connect(options).ask(f"label node {options.node}", repeatable=True).UpdateNode(request)
     labels = ", ".join(f"{key}={value}" for key, value in sorted(reply.node.meta.labels.items()))
     return _changed(options, reply.node, f"has the labels {labels}" if labels else "has no labels")
 
@@ -259,15 +245,7 @@ def _set_availability(
     request = control_pb2.UpdateNodeRequest(
         node=options.node, availability=availability, reason=getattr(options, "reason", "")
     )
-    return (
-        (cluster or connect(options))
-        .call(
-            f"{verb} node {options.node}",
-            lambda control: control.UpdateNode(request, timeout=CALL_SECONDS_MAX),
-            repeatable=True,
-        )
-        .node
-    )
+    return (cluster or connect(options)).ask(f"{verb} node {options.node}", repeatable=True).UpdateNode(request).node
 
 
 def _changed(options: argparse.Namespace, node: objects_pb2.Node, words_: str) -> int:
@@ -280,7 +258,7 @@ def _changed(options: argparse.Namespace, node: objects_pb2.Node, words_: str) -
 
 def _list(cluster: Cluster, asked: str, node: str) -> list[control_pb2.NodeView]:
     request = control_pb2.ListNodesRequest(node=node)
-    reply = cluster.call(asked, lambda control: control.ListNodes(request, timeout=CALL_SECONDS_MAX), repeatable=True)
+    reply = cluster.read(asked).ListNodes(request)
     return list(reply.nodes)
 
 

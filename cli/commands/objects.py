@@ -9,7 +9,7 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 
 from cli.commands.inspect import fetch, print_found
-from cli.connection import CALL_SECONDS_MAX, connect
+from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from proto import control_pb2
@@ -34,7 +34,7 @@ def create(options: argparse.Namespace) -> int:
     form.read({key: value for key, value in given.items() if value}, made, At(findings))
     if problems := findings.problems or form.problems(made):
         raise CommandFailed(asked, "; ".join(map(str, problems)), EXIT_USAGE)
-    reply = connect(options).call(asked, lambda control: control.CreateObject(request, timeout=CALL_SECONDS_MAX))
+    reply = connect(options).ask(asked).CreateObject(request)
     if options.output == "json":
         output.print_json(output.plain(getattr(reply.object, row.plural)[0]))
     else:
@@ -79,10 +79,7 @@ def remove(options: argparse.Namespace) -> int:
     cluster, row = connect(options), _row(options)
     for name in options.names:
         request = control_pb2.RemoveObjectRequest(kind=row.word, name=name)
-        cluster.call(
-            f"remove {row.word} {name}",
-            lambda control: control.RemoveObject(request, timeout=CALL_SECONDS_MAX),  # noqa: B023 called at once
-        )
+        cluster.ask(f"remove {row.word} {name}").RemoveObject(request)
         print(name)
     return EXIT_OK
 

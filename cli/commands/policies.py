@@ -9,7 +9,7 @@ from pathlib import Path
 
 from cli.compose import policy_file
 from cli.compose.problems import ComposeRefused
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
@@ -31,7 +31,7 @@ def apply(options: argparse.Namespace) -> int:
     except ComposeRefused as error:
         raise CommandFailed("", str(error)) from error
     request = control_pb2.ApplyPoliciesRequest(policies=policies, plan_only=options.check)
-    reply = connect(options).call(asked, lambda control: control.ApplyPolicies(request, timeout=CALL_SECONDS_MAX))
+    reply = connect(options).ask(asked).ApplyPolicies(request)
     for warning in reply.warnings:
         output.warn(warning)
     if options.output == "json":
@@ -78,10 +78,7 @@ def show(options: argparse.Namespace) -> int:
 
 def remove(options: argparse.Namespace) -> int:
     request = control_pb2.RemovePolicyRequest(policy=options.policy)
-    reply = connect(options).call(
-        f"remove policy {options.policy}",
-        lambda control: control.RemovePolicy(request, timeout=CALL_SECONDS_MAX),
-    )
+    reply = connect(options).ask(f"remove policy {options.policy}").RemovePolicy(request)
     if options.output == "json":
         output.print_json(output.plain(reply.policy))
     else:
@@ -100,11 +97,7 @@ def test(options: argparse.Namespace) -> int:
         ipv6=options.ipv6,
         published=options.published,
     )
-    reply = connect(options).call(
-        f"test whether {options.source} may reach {options.target}",
-        lambda control: control.TestPolicy(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = connect(options).read(f"test whether {options.source} may reach {options.target}").TestPolicy(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:
@@ -119,11 +112,7 @@ def test(options: argparse.Namespace) -> int:
 
 def _list(cluster: Cluster, policy: str, *, counts: bool) -> control_pb2.ListPoliciesReply:
     request = control_pb2.ListPoliciesRequest(policy=policy, counts=counts)
-    return cluster.call(
-        f"show policy {policy}" if policy else "list policies",
-        lambda control: control.ListPolicies(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    return cluster.read(f"show policy {policy}" if policy else "list policies").ListPolicies(request)
 
 
 def _port(text: str) -> tuple[str, int]:

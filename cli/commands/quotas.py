@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Callable
 
-from cli.connection import CALL_SECONDS_MAX, connect
+from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
@@ -28,11 +28,7 @@ def change(options: argparse.Namespace) -> int:
                 raise CommandFailed("quota set", f"--{field.key}: {error}, nor `none`", EXIT_USAGE) from None
     if not request.unbound and not request.quota.ListFields():
         raise CommandFailed("quota set", "no limit is given; see: fairway quota set --help", EXIT_USAGE)
-    reply = connect(options).call(
-        f"set the quota of {options.tenant}",
-        lambda control: control.SetQuota(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = connect(options).ask(f"set the quota of {options.tenant}", repeatable=True).SetQuota(request)
     return _print_one(options, reply.quota)
 
 
@@ -54,10 +50,7 @@ def show(options: argparse.Namespace) -> int:
 
 def remove(options: argparse.Namespace) -> int:
     request = control_pb2.RemoveQuotaRequest(tenant=options.tenant)
-    reply = connect(options).call(
-        f"remove the quota of {options.tenant}",
-        lambda control: control.RemoveQuota(request, timeout=CALL_SECONDS_MAX),
-    )
+    reply = connect(options).ask(f"remove the quota of {options.tenant}").RemoveQuota(request)
     if options.output == "json":
         output.print_json(output.plain(reply.quota))
     else:
@@ -67,9 +60,7 @@ def remove(options: argparse.Namespace) -> int:
 
 def _list(options: argparse.Namespace, asked: str, tenant: str) -> control_pb2.ListQuotasReply:
     request = control_pb2.ListQuotasRequest(tenant=tenant)
-    return connect(options).call(
-        asked, lambda control: control.ListQuotas(request, timeout=CALL_SECONDS_MAX), repeatable=True
-    )
+    return connect(options).read(asked).ListQuotas(request)
 
 
 def _print_one(options: argparse.Namespace, view: control_pb2.QuotaView) -> int:

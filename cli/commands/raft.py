@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from cli.connection import CALL_SECONDS_MAX, connect
+from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_UNREACHABLE
 from cli.printing import output, words
 from proto import control_pb2
@@ -12,11 +12,7 @@ from proto import control_pb2
 
 def status(options: argparse.Namespace) -> int:
     """Exit status 3 where no majority of the voters is up or nobody leads."""
-    reply = connect(options).call(
-        "show the state of consensus",
-        lambda control: control.RaftStatus(control_pb2.RaftStatusRequest(), timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = connect(options).read("show the state of consensus").RaftStatus(control_pb2.RaftStatusRequest())
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:
@@ -27,10 +23,7 @@ def status(options: argparse.Namespace) -> int:
 def transfer(options: argparse.Namespace) -> int:
     """Another voter leads, before its host is touched by hand."""
     request = control_pb2.TransferLeadershipRequest(node=options.node)
-    reply = connect(options).call(
-        f"let {options.node or 'another host'} lead",
-        lambda control: control.TransferLeadership(request, timeout=CALL_SECONDS_MAX),
-    )
+    reply = connect(options).ask(f"let {options.node or 'another host'} lead").TransferLeadership(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
     elif reply.leader_name == reply.former_name:

@@ -6,7 +6,7 @@ import argparse
 import sys
 import time
 
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import output, words
@@ -113,6 +113,4 @@ def _status(cluster: Cluster) -> control_pb2.RebalanceReply:
 
 
 def _call(cluster: Cluster, asked: str, request: control_pb2.RebalanceRequest) -> control_pb2.RebalanceReply:
-    return cluster.call(
-        asked, lambda control: control.Rebalance(request, timeout=CALL_SECONDS_MAX), repeatable=not request.target
-    )
+    return cluster.ask(asked, repeatable=not request.target).Rebalance(request)

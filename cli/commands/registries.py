@@ -7,7 +7,7 @@ import getpass
 import sys
 from pathlib import Path
 
-from cli.connection import CALL_SECONDS_MAX, connect
+from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from proto import control_pb2
@@ -80,7 +80,7 @@ def _update(options: argparse.Namespace, asked: str, request: control_pb2.Update
         check_update(request)
     except ValueError as error:
         raise CommandFailed(asked, str(error)) from error
-    reply = connect(options).call(asked, lambda control: control.UpdateRegistry(request, timeout=LOGIN_SECONDS_MAX))
+    reply = connect(options).ask(asked).UpdateRegistry(request, timeout=LOGIN_SECONDS_MAX)
     if options.output == "json":
         output.print_json(output.plain(reply.registry))
     else:
@@ -89,11 +89,7 @@ def _update(options: argparse.Namespace, asked: str, request: control_pb2.Update
 
 
 def ls(options: argparse.Namespace) -> int:
-    reply = connect(options).call(
-        "list registries",
-        lambda control: control.ListRegistries(control_pb2.ListRegistriesRequest(), timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = connect(options).read("list registries").ListRegistries(control_pb2.ListRegistriesRequest())
     return output.print_list(
         options,
         reply.registries,
@@ -111,10 +107,7 @@ def ls(options: argparse.Namespace) -> int:
 
 def remove(options: argparse.Namespace) -> int:
     request = control_pb2.RemoveRegistryRequest(registry=options.registry)
-    reply = connect(options).call(
-        f"remove registry {options.registry}",
-        lambda control: control.RemoveRegistry(request, timeout=CALL_SECONDS_MAX),
-    )
+    reply = connect(options).ask(f"remove registry {options.registry}").RemoveRegistry(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:

@@ -8,7 +8,7 @@ import time
 
 from cli.compose.project import Project
 from cli.compose_files import read_project
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -56,14 +56,14 @@ def service_rm(options: argparse.Namespace) -> int:
 
 def _remove_service(cluster: Cluster, target: str) -> list[str]:
     request = control_pb2.RemoveServiceRequest(service=target)
-    cluster.call(f"remove {target}", lambda control: control.RemoveService(request, timeout=CALL_SECONDS_MAX))
+    cluster.ask(f"remove {target}").RemoveService(request)
     return [target]
 
 
 def _remove_app(cluster: Cluster, name: str, volumes: bool) -> list[str]:
     request = control_pb2.RemoveAppRequest(app=name, volumes=volumes)
     try:
-        reply = cluster.call(f"remove {name}", lambda control: control.RemoveApp(request, timeout=CALL_SECONDS_MAX))
+        reply = cluster.ask(f"remove {name}").RemoveApp(request)
     except CommandFailed as failure:
         if failure.exit_code == EXIT_FAILED and (hint := _not_an_app(cluster, name)):
             raise CommandFailed(f"remove {name}", hint) from failure
@@ -94,7 +94,7 @@ def _is_another_project(cluster: Cluster, asked: str, project: Project) -> bool:
     for name, spec in project.spec.services.items():  # no more is needed, and the rest might be refused
         request.app.services[name].container.image = spec.container.image
     try:
-        reply = cluster.call(asked, lambda control: control.PlanApp(request, timeout=CALL_SECONDS_MAX), repeatable=True)
+        reply = cluster.read(asked).PlanApp(request)
     except CommandFailed as failure:
         if failure.exit_code != EXIT_FAILED:
             raise

@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Sequence
 
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TIMED_OUT, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import output
@@ -32,11 +32,7 @@ def restart(options: argparse.Namespace) -> int:
     for target in targets:
         asked = f"restart {target}"
         request = control_pb2.RestartRequest(target=target, request_id=secrets.token_hex(16))
-        reply = cluster.call(
-            asked,
-            lambda control: control.RestartTasks(request, timeout=CALL_SECONDS_MAX),  # noqa: B023
-            repeatable=True,
-        )
+        reply = cluster.ask(asked, repeatable=True).RestartTasks(request)
         restarted.append(reply.service)
         if not as_json:
             print(reply.message)
@@ -102,10 +98,7 @@ def stop(options: argparse.Namespace) -> int:
     for target in options.tasks:
         request = control_pb2.StopTaskRequest(target=target, grace_ms=grace_ms)
         try:
-            reply = cluster.call(
-                f"stop {target}",
-                lambda control: control.StopTask(request, timeout=STOP_SECONDS_MAX),  # noqa: B023
-            )
+            reply = cluster.ask(f"stop {target}").StopTask(request, timeout=STOP_SECONDS_MAX)
         except CommandFailed as failure:
             if failure.exit_code == EXIT_FAILED and "/" not in target:
                 _refuse_app(cluster, target)
@@ -131,10 +124,7 @@ def signal(options: argparse.Namespace) -> int:
     cluster, signalled = connect(options), list[str]()
     for target in options.targets:
         request = control_pb2.SignalTasksRequest(target=target, signal=options.signal)
-        reply = cluster.call(
-            f"signal {target}",
-            lambda control: control.SignalTasks(request, timeout=CALL_SECONDS_MAX),  # noqa: B023
-        )
+        reply = cluster.ask(f"signal {target}").SignalTasks(request)
         signalled += reply.tasks
         if options.output != "json":
             print("\n".join(reply.tasks))

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from urllib.parse import parse_qsl, urlsplit
 
 from cli.commands.inspect import fetch
-from cli.connection import CALL_SECONDS_MAX, connect
+from cli.connection import connect
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from proto import http_pb2 as http
@@ -133,16 +133,12 @@ def _tls(view: http.RouteView) -> str:
 
 def _routes(options: argparse.Namespace) -> list[http.RouteView]:
     request = http.ListRoutesRequest()
-    reply = connect(options).call(
-        "list routes", lambda control: control.ListRoutes(request, timeout=CALL_SECONDS_MAX), repeatable=True
-    )
+    reply = connect(options).read("list routes").ListRoutes(request)
     return list(reply.routes)
 
 
 def _traffic(options: argparse.Namespace, request: http.ReadTrafficRequest) -> http.ReadTrafficReply:
-    reply = connect(options).call(
-        "ask the proxies", lambda control: control.ReadTraffic(request, timeout=CALL_SECONDS_MAX), repeatable=True
-    )
+    reply = connect(options).read("ask the proxies").ReadTraffic(request)
     for host in sorted(reply.silent):
         output.warn(f"{host} did not answer; its requests are missing")
     return reply

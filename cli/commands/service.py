@@ -6,7 +6,7 @@ import argparse
 import sys
 import time
 
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import output, words
@@ -101,7 +101,7 @@ def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest
     cluster = connect(options)
     action = _Request.Action.Name(request.action).lower().replace("roll_back", "rollback")
     asked = f"{action} {request.service}"
-    reply = cluster.call(asked, lambda control: control.SteerRollout(request, timeout=CALL_SECONDS_MAX))
+    reply = cluster.ask(asked).SteerRollout(request)
     service = reply.service
     as_json = options.output == "json"
     if as_json:
@@ -122,9 +122,7 @@ def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest
 
 def _one(cluster: Cluster, name: str) -> objects_pb2.Service:
     request = control_pb2.ListServicesRequest(service=name)
-    reply = cluster.call(
-        f"look up {name}", lambda control: control.ListServices(request, timeout=CALL_SECONDS_MAX), repeatable=True
-    )
+    reply = cluster.read(f"look up {name}").ListServices(request)
     if len(reply.services) != 1:
         names = ", ".join(sorted(f"{view.service.app}/{view.service.meta.name}" for view in reply.services))
         raise CommandFailed(f"look up {name}", f"several services have this name; choose one of {names}")

@@ -7,7 +7,7 @@ import time
 from collections.abc import Mapping
 
 from cli.commands.apps import print_tasks
-from cli.connection import CALL_SECONDS_MAX, connect
+from cli.connection import connect
 from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import containers as container_words
 from cli.printing import jobs as job_lines
@@ -21,11 +21,7 @@ from proto import control_pb2, objects_pb2
 def show(options: argparse.Namespace) -> int:
     cluster, name = connect(options), options.service
     request = control_pb2.ListServicesRequest(service=name)
-    found = cluster.call(
-        f"show {name}",
-        lambda control: control.ListServices(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    ).services
+    found = cluster.read(f"show {name}").ListServices(request).services
     if not found:
         raise CommandFailed(f"show {name}", "there is no such service; see 'fairway ls' and 'fairway ps'")
     if len(found) > 1:
@@ -34,11 +30,7 @@ def show(options: argparse.Namespace) -> int:
     view = found[0]
     service = view.service
     tasks_request = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name)
-    reply = cluster.call(
-        f"show {name}",
-        lambda control: control.ListTasks(tasks_request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = cluster.read(f"show {name}").ListTasks(tasks_request)
     tasks = sorted(reply.tasks, key=lambda task: task.slot)
     if options.output == "json":
         output.print_json({**output.plain(view), "tasks": [output.plain(task) for task in tasks]})

@@ -6,7 +6,7 @@ import argparse
 import time
 
 from cli.commands.cluster import labels_of
-from cli.connection import CALL_SECONDS_MAX, connect
+from cli.connection import connect
 from cli.failure import EXIT_OK
 from cli.feature_level import TOKEN_LIMITS_LEVEL, require_level
 from cli.moments import option_duration_ms
@@ -29,7 +29,7 @@ def create(options: argparse.Namespace) -> int:
     cluster = connect(options)
     if request.strict or request.uses_max or request.labels:
         require_level(cluster, "create a token", TOKEN_LIMITS_LEVEL, "--strict, --uses and --label")
-    reply = cluster.call("create a token", lambda control: control.CreateToken(request, timeout=CALL_SECONDS_MAX))
+    reply = cluster.ask("create a token").CreateToken(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
     elif options.quiet:
@@ -44,15 +44,7 @@ def create(options: argparse.Namespace) -> int:
 
 
 def ls(options: argparse.Namespace) -> int:
-    tokens = list(
-        connect(options)
-        .call(
-            "list tokens",
-            lambda control: control.ListTokens(control_pb2.ListTokensRequest(), timeout=CALL_SECONDS_MAX),
-            repeatable=True,
-        )
-        .tokens
-    )
+    tokens = list(connect(options).read("list tokens").ListTokens(control_pb2.ListTokensRequest()).tokens)
     now = time.time_ns() // 1_000_000
     return output.print_list(
         options,
@@ -80,10 +72,7 @@ def state_words(token: objects_pb2.JoinToken, now_unix_ms: int) -> str:
 
 def revoke(options: argparse.Namespace) -> int:
     request = control_pb2.RevokeTokenRequest(token=options.token)
-    connect(options).call(
-        f"revoke the token {options.token}",
-        lambda control: control.RevokeToken(request, timeout=CALL_SECONDS_MAX),
-    )
+    connect(options).ask(f"revoke the token {options.token}").RevokeToken(request)
     if options.output == "json":
         output.print_json({"revoked": options.token})
     else:

@@ -6,7 +6,7 @@ import argparse
 import time
 from collections.abc import Sequence
 
-from cli.connection import CALL_SECONDS_MAX, connect
+from cli.connection import connect
 from cli.failure import EXIT_OK
 from cli.printing import output, words
 from cli.printing.scaling import scaling_words
@@ -39,11 +39,7 @@ def why(options: argparse.Namespace) -> int:
 
 
 def _ask(options: argparse.Namespace, request: why_pb2.WhyRequest) -> why_pb2.WhyReply:
-    return connect(options).call(
-        f"explain {request.target}",
-        lambda control: control.Why(request, timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    return connect(options).read(f"explain {request.target}").Why(request)
 
 
 def _print_task(task: why_pb2.WhyTask) -> None:

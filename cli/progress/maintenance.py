@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import TextIO
 
-from cli.connection import CALL_SECONDS_MAX, Cluster
+from cli.connection import Cluster
 from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.printing import output, words
 from cli.printing.plain_text import harmless
@@ -32,7 +32,7 @@ def watch(cluster: Cluster, run: Maintenance) -> Iterator[Maintenance]:
         time.sleep(LOOK_SECONDS)
         try:
             asked = f"follow {run.meta.name}"
-            reply = cluster.call(asked, lambda control: control.Inspect(request, timeout=ANSWER_SECONDS_MAX))
+            reply = cluster.ask(asked).Inspect(request, timeout=ANSWER_SECONDS_MAX)
         except CommandFailed as failure:
             late = time.monotonic() - heard > max(run.spec.deadline_ms or DEADLINE_MS, 60_000) / 1000
             if late or failure.exit_code not in (EXIT_UNREACHABLE, EXIT_TIMED_OUT):
@@ -85,9 +85,7 @@ class Outputs:
             run_id=self._run_id, node_id=host.node_id, offset_bytes=self._offsets.get(host.node_id, 0)
         )
         asked = f"read the output of {host.name}"
-        return self._cluster.call(
-            asked, lambda control: control.ReadMaintenanceLog(request, timeout=CALL_SECONDS_MAX)
-        ).data
+        return self._cluster.ask(asked).ReadMaintenanceLog(request).data
 
 
 def follow(cluster: Cluster, run: Maintenance, stream: TextIO) -> Maintenance:

@@ -6,7 +6,7 @@ import argparse
 import contextlib
 from pathlib import Path
 
-from cli.connection import CALL_SECONDS_MAX, Cluster
+from cli.connection import Cluster
 from cli.failure import EXIT_USAGE, CommandFailed
 from cli.feature_level import SHIPPING_LEVEL, require_level
 from cli.shipping.packing import CannotPack, pack
@@ -46,7 +46,7 @@ def add_package(cluster: Cluster, request: StartMaintenanceRequest, options: arg
         if not options.dry_run:
             trial = StartMaintenanceRequest(spec=request.spec, script=request.script, dry_run=True)
             # What the cluster refuses is not uploaded.
-            cluster.call(ASKED, lambda api: api.StartMaintenance(trial, timeout=CALL_SECONDS_MAX), repeatable=True)
+            cluster.ask(ASKED, repeatable=True).StartMaintenance(trial)
             send_if_missing(cluster, ASKED, packed)
 
 

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from cli.connection import CALL_SECONDS_MAX, Cluster
+from cli.connection import Cluster
 from cli.failure import CommandFailed
 from cli.feature_level import SHIPPING_LEVEL, require_level
 from cli.printing import words
@@ -63,7 +63,7 @@ def send_if_missing(cluster: Cluster, asked: str, packed: Packed) -> None:
 
 
 def _check(cluster: Cluster, asked: str, request: shipped_pb2.CheckShippedRequest) -> shipped_pb2.CheckShippedReply:
-    return cluster.call(asked, lambda control: control.CheckShipped(request, timeout=CALL_SECONDS_MAX), repeatable=True)
+    return cluster.read(asked).CheckShipped(request)
 
 
 def _send(cluster: Cluster, asked: str, packed: Packed) -> None:

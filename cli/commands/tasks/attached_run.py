@@ -8,7 +8,7 @@ import threading
 import time
 
 from cli.commands.tasks.exec import Session
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import words
@@ -76,7 +76,7 @@ def _not_started(asked: str, task: objects_pb2.Task) -> int:
 
 def _latest(cluster: Cluster, asked: str, app: str, service: str) -> objects_pb2.Task | None:
     request = control_pb2.ListTasksRequest(app=app, service=service, all=True)
-    reply = cluster.call(asked, lambda control: control.ListTasks(request, timeout=CALL_SECONDS_MAX), repeatable=True)
+    reply = cluster.read(asked).ListTasks(request)
     return reply.tasks[0] if reply.tasks else None
 
 

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Collection, Iterator, Sequence
 
 from cli import terminal
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.progress.stages import ended
@@ -67,7 +67,7 @@ def find_task(cluster: Cluster, target: str, asked: str = "") -> objects_pb2.Tas
     app, _, name = target.rpartition("/")
     request = control_pb2.ListTasksRequest(app=app)
     asked = asked or f"exec in {target}"
-    reply = cluster.call(asked, lambda control: control.ListTasks(request, timeout=CALL_SECONDS_MAX), repeatable=True)
+    reply = cluster.read(asked).ListTasks(request)
     called = {service.meta.id for service in reply.services if name and service.spec.container_name == name}
     return choose_task(asked, name, list(reply.tasks), called)
 

@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto import control_pb2, hands_pb2
@@ -57,7 +57,7 @@ def stats(options: argparse.Namespace) -> int:
 
 
 def _read(cluster: Cluster, request: control_pb2.ReadUsageRequest) -> control_pb2.ReadUsageReply:
-    return cluster.call("stats", lambda control: control.ReadUsage(request, timeout=CALL_SECONDS_MAX), repeatable=True)
+    return cluster.read("stats").ReadUsage(request)
 
 
 def rows(before: Usages, now: Sequence[hands_pb2.TaskUsage]) -> list[Sequence[str]]:
@@ -117,9 +117,7 @@ def top(options: argparse.Namespace) -> int:
     request = control_pb2.ListProcessesRequest(target=options.target)
     asked = f"top of {options.target}"
     try:
-        reply = connect(options).call(
-            asked, lambda control: control.ListProcesses(request, timeout=CALL_SECONDS_MAX), repeatable=True
-        )
+        reply = connect(options).read(asked).ListProcesses(request)
     except CommandFailed as failure:
         if failure.exit_code == EXIT_FAILED and (hint := _OF_KUBECTL.get(options.target)):
             raise CommandFailed("", f"{failure}; type: {hint}") from failure
