@@ -203,18 +203,15 @@ def _add_connection(parser: argparse.ArgumentParser, default: Any) -> None:
 
 def _overview() -> str:
     """Every command by its group, with the first sentence of its help."""
-    parts = []
-    for group, title in catalogue.GROUPS.items():
-        parts.append(f"{title}:")
-        seen = set()
-        for command in catalogue.COMMANDS:
-            first, _, below = command.path.partition(" ")
-            if command.group != group or first in seen:
-                continue
-            seen.add(first)
-            text = _sentence(catalogue.FAMILIES[first]) if below else command.help.partition(". ")[0]
-            parts.append(f"  {first:<{_COLUMN}}  {text.rstrip('.')}")
-        parts.append("")
+    of_command = {word: title for title, (words, _) in catalogue.GROUPS.items() for word in words.split()}
+    of_family = {word: title for title, (_, words) in catalogue.GROUPS.items() for word in words.split()}
+    groups: dict[str, dict[str, str]] = {title: {} for title in catalogue.GROUPS}
+    for command in catalogue.COMMANDS:
+        first, _, below = command.path.partition(" ")
+        text = _sentence(catalogue.FAMILIES[first]) if below else command.help.partition(". ")[0]
+        title = (of_family if below else of_command).get(first, catalogue.OTHERS)
+        groups[title].setdefault(first, f"  {first:<{_COLUMN}}  {text.rstrip('.')}")
+    parts = [line for title, lines in groups.items() for line in (f"{title}:", *lines.values(), "")]
     return "\n".join([*parts, _CONNECTION_HELP, "", EXIT_CODES_HELP]).replace("%", "%%")
 
 

@@ -67,7 +67,6 @@ APPS: tuple[Command, ...] = (
             accepted("--prune", "--remove-orphans"),
             OUTPUT,
         ),
-        "run",
     ),
     Command(
         "plan",
@@ -75,7 +74,6 @@ APPS: tuple[Command, ...] = (
         "Show what a deploy would change.",
         ("fairway plan compose.yaml", "fairway plan -f compose.yaml -f production.yaml"),
         (*COMPOSE, OUTPUT),
-        "run",
     ),
     Command(
         "config",
@@ -110,7 +108,6 @@ APPS: tuple[Command, ...] = (
             flag("--no-consistency", help="do not check references between services, networks and volumes"),
             accepted("--no-normalize", "--no-env-resolution"),
         ),
-        "run",
     ),
     Command(
         "down",
@@ -125,7 +122,6 @@ APPS: tuple[Command, ...] = (
             TIMEOUT,
             OUTPUT,
         ),
-        "run",
     ),
     Command(
         "scale",
@@ -137,7 +133,6 @@ APPS: tuple[Command, ...] = (
             option("--replicas", metavar="N", default="", help="number of tasks for services given without =N"),
             OUTPUT,
         ),
-        "run",
     ),
     Command(
         "rm",
@@ -150,7 +145,6 @@ APPS: tuple[Command, ...] = (
             accepted("-f", "--force", "-y", "--yes"),
             OUTPUT,
         ),
-        "run",
     ),
     Command(
         "exec",
@@ -164,7 +158,6 @@ APPS: tuple[Command, ...] = (
             option("target", metavar="TASK|SERVICE"),
             option("command", metavar="-- COMMAND", nargs="...", help="command and arguments"),
         ),
-        "run",
     ),
     Command(
         "run",
@@ -191,7 +184,6 @@ APPS: tuple[Command, ...] = (
                 help="command and arguments (default: the command of the service or image)",
             ),
         ),
-        "run",
     ),
     Command(
         "trigger",
@@ -199,7 +191,6 @@ APPS: tuple[Command, ...] = (
         "Start a job now and wait for it to finish.",
         ("fairway trigger shop/report", "fairway trigger report --detach"),
         (option("service", metavar="JOB"), DETACH, TIMEOUT, OUTPUT),
-        "run",
     ),
     Command("ls", "cli.commands.apps:ls", "List apps.", ("fairway ls", "fairway ls -q"), (QUIET, OUTPUT)),
     Command(

@@ -40,7 +40,6 @@ BUDGETS: tuple[Command, ...] = (
             TIMEOUT,
             OUTPUT,
         ),
-        "hosts",
     ),
     Command(
         "quota set",
@@ -54,8 +53,7 @@ BUDGETS: tuple[Command, ...] = (
             _TENANT,
             OUTPUT,
         ),
-        "manage",
-        "spec.quotas:QUOTA",
+        form="spec.quotas:QUOTA",
     ),
     Command(
         "quota ls",
@@ -63,7 +61,6 @@ BUDGETS: tuple[Command, ...] = (
         "List the quota and usage of each tenant.",
         ("fairway quota ls", "fairway quota ls -o json"),
         (QUIET, OUTPUT),
-        "manage",
     ),
     Command(
         "quota show",
@@ -71,7 +68,6 @@ BUDGETS: tuple[Command, ...] = (
         "Show the quota and usage of a tenant.",
         ("fairway quota show default",),
         (_TENANT, OUTPUT),
-        "manage",
     ),
     Command(
         "quota rm",
@@ -79,6 +75,5 @@ BUDGETS: tuple[Command, ...] = (
         "Remove the quota of a tenant.",
         ("fairway quota rm team-a",),
         (_TENANT, OUTPUT),
-        "manage",
     ),
 )

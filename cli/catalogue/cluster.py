@@ -53,7 +53,6 @@ CLUSTER: tuple[Command, ...] = (
             flag("--no-context", help="do not store the operator's certificate in a context"),
             OUTPUT,
         ),
-        "hosts",
     ),
     Command(
         "join",
@@ -68,7 +67,6 @@ CLUSTER: tuple[Command, ...] = (
             LABEL,
             OUTPUT,
         ),
-        "hosts",
     ),
     Command(
         "leave",
@@ -79,7 +77,6 @@ CLUSTER: tuple[Command, ...] = (
             flag("-f", "--force", help="leave even with running tasks or volume data, or as the last member"),
             OUTPUT,
         ),
-        "hosts",
     ),
     Command(
         "node ls",
@@ -87,7 +84,6 @@ CLUSTER: tuple[Command, ...] = (
         "List nodes.",
         ("fairway node ls",),
         (QUIET, WIDE),
-        "hosts",
     ),
     Command(
         "node show",
@@ -95,7 +91,6 @@ CLUSTER: tuple[Command, ...] = (
         "Show the resources, software, conditions and devices of a node.",
         ("fairway node show host-2",),
         (NODE, OUTPUT),
-        "hosts",
     ),
     Command(
         "node cordon",
@@ -103,7 +98,6 @@ CLUSTER: tuple[Command, ...] = (
         "Stop scheduling new tasks on a node. Running tasks stay.",
         ("fairway node cordon host-2 --reason 'disk errors'",),
         (NODE, _REASON, OUTPUT),
-        "hosts",
     ),
     Command(
         "node drain",
@@ -111,7 +105,6 @@ CLUSTER: tuple[Command, ...] = (
         "Move all tasks off a node. Each replacement starts before the old task stops.",
         ("fairway node drain host-2", "fairway node drain host-2 --timeout 5m"),
         (NODE, _REASON, DETACH, TIMEOUT, OUTPUT),
-        "hosts",
     ),
     Command(
         "node activate",
@@ -119,7 +112,6 @@ CLUSTER: tuple[Command, ...] = (
         "Make a node available again after cordon or drain.",
         ("fairway node activate host-2",),
         (NODE, OUTPUT),
-        "hosts",
     ),
     Command(
         "node rm",
@@ -131,7 +123,6 @@ CLUSTER: tuple[Command, ...] = (
             flag("-f", "--force", help="remove the node even if it has tasks; they are replaced on other nodes"),
             OUTPUT,
         ),
-        "hosts",
     ),
     Command(
         "node label",
@@ -139,7 +130,6 @@ CLUSTER: tuple[Command, ...] = (
         "Set (NAME=VALUE) or remove (NAME-) node labels.",
         ("fairway node label host-2 disk=ssd", "fairway node label host-2 disk-"),
         (NODE, option("labels", metavar="NAME=VALUE|NAME-", nargs="+"), OUTPUT),
-        "hosts",
     ),
     Command(
         "df",
@@ -151,7 +141,6 @@ CLUSTER: tuple[Command, ...] = (
             flag("-v", "--verbose", help="list every item, largest first, with the reason for keeping it"),
             OUTPUT,
         ),
-        "hosts",
     ),
     Command(
         "prune",
@@ -165,7 +154,6 @@ CLUSTER: tuple[Command, ...] = (
             flag("--dry-run", help="only print what would be removed"),
             OUTPUT,
         ),
-        "hosts",
     ),
     Command(
         "net encryption status",
@@ -173,7 +161,6 @@ CLUSTER: tuple[Command, ...] = (
         "Show the encryption state and key age of each host.",
         ("fairway net encryption status",),
         (OUTPUT,),
-        "manage",
     ),
     Command(
         "net encryption set",
@@ -191,7 +178,6 @@ CLUSTER: tuple[Command, ...] = (
             TIMEOUT,
             OUTPUT,
         ),
-        "manage",
     ),
     Command(
         "net encryption rotate",
@@ -199,7 +185,6 @@ CLUSTER: tuple[Command, ...] = (
         "Replace the keys of all hosts without interrupting connections.",
         ("fairway net encryption rotate",),
         (DETACH, TIMEOUT, OUTPUT),
-        "manage",
     ),
     Command(
         "token create",
@@ -230,7 +215,6 @@ CLUSTER: tuple[Command, ...] = (
             QUIET,
             OUTPUT,
         ),
-        "hosts",
     ),
     Command(
         "token ls",
@@ -238,7 +222,6 @@ CLUSTER: tuple[Command, ...] = (
         "List join tokens.",
         ("fairway token ls",),
         (QUIET, OUTPUT),
-        "hosts",
     ),
     Command(
         "token revoke",
@@ -246,7 +229,6 @@ CLUSTER: tuple[Command, ...] = (
         "Revoke a join token.",
         ("fairway token revoke TOKEN-ID",),
         (option("token", metavar="TOKEN", help="token name or ID"), OUTPUT),
-        "hosts",
     ),
     Command(
         "context ls",
@@ -254,7 +236,6 @@ CLUSTER: tuple[Command, ...] = (
         "List contexts.",
         ("fairway context ls",),
         (QUIET, OUTPUT),
-        "here",
     ),
     Command(
         "context use",
@@ -265,7 +246,6 @@ CLUSTER: tuple[Command, ...] = (
             option("name", metavar="CONTEXT", nargs="?", default=""),
             flag("--none", help="unset the current context and use the local daemon"),
         ),
-        "here",
     ),
     Command(
         "context rm",
@@ -273,7 +253,6 @@ CLUSTER: tuple[Command, ...] = (
         "Remove a context.",
         ("fairway context rm prod",),
         (option("name", metavar="CONTEXT"),),
-        "here",
     ),
     Command(
         "context export",
@@ -281,7 +260,6 @@ CLUSTER: tuple[Command, ...] = (
         "Export a context, including its private key, to standard output.",
         ("fairway context export prod > prod.json",),
         (option("name", metavar="CONTEXT"),),
-        "here",
     ),
     Command(
         "context import",
@@ -292,7 +270,6 @@ CLUSTER: tuple[Command, ...] = (
             option("file", metavar="FILE", help="file from 'fairway context export', or - for standard input"),
             option("--name", default="", help="name of the new context (default: its exported name)"),
         ),
-        "here",
     ),
     Command(
         "completion",
@@ -300,7 +277,6 @@ CLUSTER: tuple[Command, ...] = (
         "Generate the completion script for a shell.",
         ("source <(fairway completion bash)", "fairway completion fish > ~/.config/fish/completions/fairway.fish"),
         (option("shell", choices=["bash", "zsh", "fish"]),),
-        "here",
     ),
     Command(
         "schema compose",
@@ -308,9 +284,8 @@ CLUSTER: tuple[Command, ...] = (
         "Print the JSON schema of Compose files, including x-fairway.",
         ("fairway schema compose > compose.schema.json",),
         (),
-        "here",
     ),
-    Command("version", "cli.commands.about:version", "Show the version.", ("fairway version",), (OUTPUT,), "here"),
+    Command("version", "cli.commands.about:version", "Show the version.", ("fairway version",), (OUTPUT,)),
     Command(
         "demo",
         "cli.commands.about:demo",
@@ -320,7 +295,6 @@ CLUSTER: tuple[Command, ...] = (
             flag("--down", help="remove everything at the end"),
             flag("--keep", help="leave it running; the default on a terminal"),
         ),
-        "here",
     ),
     Command(
         "lab",
@@ -328,6 +302,5 @@ CLUSTER: tuple[Command, ...] = (
         "Run a test cluster on this machine. See 'fairway lab --help'.",
         ("fairway lab up --hosts 3", "fairway lab down"),
         (),
-        "here",
     ),
 )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 
@@ -32,8 +32,7 @@ class Command:
     help: str
     examples: tuple[str, ...]
     options: tuple[Option, ...] = ()
-    group: str = "look"
-    form: str = ""
+    form: str = field(default="", kw_only=True)
 
 
 def option(*names: str, also: tuple[str, ...] = (), offered: tuple[str, ...] = (), **settings: Any) -> Option:

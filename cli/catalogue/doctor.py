@@ -38,7 +38,6 @@ DOCTOR: tuple[Command, ...] = (
             flag("--udp", help="trace UDP instead of TCP"),
             OUTPUT,
         ),
-        "manage",
     ),
     Command(
         "metrics",

@@ -21,13 +21,18 @@ from cli.catalogue.state import STATE
 from cli.catalogue.stored import STORED
 from cli.catalogue.tasks import HANDS
 
+# The headings of `fairway --help`: the commands under each, and the families. What none has is under OTHERS.
+OTHERS = "services, images, secrets and other objects"
 GROUPS = {
-    "run": "applications",
-    "look": "monitoring and debugging",
-    "manage": "services, images, secrets and other objects",
-    "hosts": "cluster and hosts",
-    "state": "consensus and backups",
-    "here": "client",
+    "applications": (
+        "deploy plan config down scale rm exec run trigger build restart stop signal attach debug cp port-forward",
+        "",
+    ),
+    "monitoring and debugging": ("ls ps why show logs events stats top inspect doctor check metrics status", "chaos"),
+    OTHERS: ("", ""),
+    "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance"),
+    "consensus and backups": ("restore recover", "raft backup"),
+    "client": ("completion version demo lab", "context schema"),
 }
 
 FAMILIES = {

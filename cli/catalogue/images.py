@@ -29,7 +29,6 @@ IMAGES: tuple[Command, ...] = (
             BUILDER,
             flag("-q", "--quiet", help="print only image names"),
         ),
-        "run",
     ),
     Command(
         "image pull",
@@ -37,7 +36,6 @@ IMAGES: tuple[Command, ...] = (
         "Pull images into the cluster.",
         ("fairway image pull redis:7", "fairway image pull registry.example:5000/team/web@sha256:..."),
         (option("images", metavar="IMAGE", nargs="+"), OUTPUT),
-        "manage",
     ),
     Command(
         "image load",
@@ -49,7 +47,6 @@ IMAGES: tuple[Command, ...] = (
             option("--name", default="", help="image name (default: the name in the archive)"),
             OUTPUT,
         ),
-        "manage",
     ),
     Command(
         "image push",
@@ -65,7 +62,6 @@ IMAGES: tuple[Command, ...] = (
             ),
             OUTPUT,
         ),
-        "manage",
     ),
     Command(
         "image ls",
@@ -73,7 +69,6 @@ IMAGES: tuple[Command, ...] = (
         "List images.",
         ("fairway image ls",),
         (flag("-a", "--all", help="include project files, which are stored as images"), QUIET, WIDE),
-        "manage",
     ),
     Command(
         "image inspect",
@@ -81,7 +76,6 @@ IMAGES: tuple[Command, ...] = (
         "Show the nodes, layers and configuration of an image, and the services that use it.",
         ("fairway image inspect redis:7", "fairway image inspect redis:7 -o json"),
         (_IMAGE, OUTPUT),
-        "manage",
     ),
     Command(
         "image tag",
@@ -89,7 +83,6 @@ IMAGES: tuple[Command, ...] = (
         "Add a name to an image.",
         ("fairway image tag web:1.4.2 web:stable",),
         (_IMAGE, option("name", metavar="NAME"), OUTPUT),
-        "manage",
     ),
     Command(
         "image rm",
@@ -101,7 +94,6 @@ IMAGES: tuple[Command, ...] = (
             flag("-f", "--force", help="remove the image even if a service uses it"),
             OUTPUT,
         ),
-        "manage",
     ),
     Command(
         "image prune",
@@ -116,7 +108,6 @@ IMAGES: tuple[Command, ...] = (
             accepted("-a", "--all", "-f", "--force"),
             OUTPUT,
         ),
-        "manage",
     ),
     Command(
         "registry login",
@@ -138,7 +129,6 @@ IMAGES: tuple[Command, ...] = (
             flag("--password-stdin", help="read the password from standard input"),
             OUTPUT,
         ),
-        "manage",
     ),
     Command(
         "registry logout",
@@ -146,7 +136,6 @@ IMAGES: tuple[Command, ...] = (
         "Log out from a registry.",
         ("fairway registry logout docker.io",),
         (_OR_DOCKER_HUB, OUTPUT),
-        "manage",
     ),
     Command(
         "registry set",
@@ -171,7 +160,6 @@ IMAGES: tuple[Command, ...] = (
             flag("--no-mirrors", help="remove all mirrors"),
             OUTPUT,
         ),
-        "manage",
     ),
     Command(
         "registry ls",
@@ -179,7 +167,6 @@ IMAGES: tuple[Command, ...] = (
         "List registries with settings or credentials.",
         ("fairway registry ls",),
         (QUIET, OUTPUT),
-        "manage",
     ),
     Command(
         "registry rm",
@@ -187,6 +174,5 @@ IMAGES: tuple[Command, ...] = (
         "Remove the settings and credentials of a registry.",
         ("fairway registry rm registry.example:5000",),
         (_REGISTRY, OUTPUT),
-        "manage",
     ),
 )

@@ -16,8 +16,7 @@ def _command(verb: str, about: str, examples: tuple[str, ...], *options: Option,
         about,
         tuple(f"fairway maintenance {verb} {each}".rstrip() for each in examples),
         options,
-        "hosts",
-        form,
+        form=form,
     )
 
 

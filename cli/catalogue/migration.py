@@ -25,7 +25,6 @@ MIGRATION: tuple[Command, ...] = (
             "fairway import swarm --docker-host unix://...",
         ),
         (option("stacks", metavar="STACK", nargs="*", help="limit to these (default: all)"), *_SOURCE),
-        "manage",
     ),
     Command(
         "import compose",
@@ -33,7 +32,6 @@ MIGRATION: tuple[Command, ...] = (
         "Generate Compose files from running Compose projects, with a plan for moving their data.",
         ("fairway import compose", "fairway import compose shop --to apps"),
         (option("projects", metavar="PROJECT", nargs="*", help="limit to these (default: all)"), *_SOURCE),
-        "manage",
     ),
     Command(
         "volume import",
@@ -50,6 +48,5 @@ MIGRATION: tuple[Command, ...] = (
             flag("--replace", help="replace existing data"),
             OUTPUT,
         ),
-        "manage",
     ),
 )

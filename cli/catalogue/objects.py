@@ -18,8 +18,7 @@ def _commands(row: Stored) -> Iterator[Command]:
         f"Create a {word}.",
         (f"fairway {word} create {row.example}",),
         (option("name", metavar="NAME", help=f"name of the new {word}"), OUTPUT),
-        "manage",
-        row.form,
+        form=row.form,
     )
     yield Command(
         f"{word} ls",
@@ -27,7 +26,6 @@ def _commands(row: Stored) -> Iterator[Command]:
         f"List {row.plural}.",
         (f"fairway {word} ls",),
         (QUIET, OUTPUT),
-        "manage",
     )
     yield Command(
         f"{word} inspect",
@@ -35,7 +33,6 @@ def _commands(row: Stored) -> Iterator[Command]:
         f"Show the details of {row.plural}.",
         (f"fairway {word} inspect {name}",),
         (names, OUTPUT),
-        "manage",
     )
     yield Command(
         f"{word} rm",
@@ -43,7 +40,6 @@ def _commands(row: Stored) -> Iterator[Command]:
         f"Remove {row.plural}.",
         (f"fairway {word} rm {name}",),
         (names,),
-        "manage",
     )
 
 

@@ -71,12 +71,11 @@ PERMISSIONS: tuple[Command, ...] = (
             help,
             examples,
             (option("value", metavar=metavar), *more, _APP, _NODE, OUTPUT),
-            "manage",
         )
         for word, metavar, help, examples, more in _OF_VALUES
     ),
     *(
-        Command(f"allow {word}", f"{_RUN}allow_target", help, (example,), (_TARGET, _NODE, OUTPUT), "manage")
+        Command(f"allow {word}", f"{_RUN}allow_target", help, (example,), (_TARGET, _NODE, OUTPUT))
         for word, help, example in _OF_TARGETS
     ),
     Command(
@@ -85,7 +84,6 @@ PERMISSIONS: tuple[Command, ...] = (
         "Deny capabilities, profiles or log receivers that are not explicitly allowed. By default, all are allowed.",
         ("fairway allow limit capability", "fairway allow limit unconfined --node host-1"),
         (option("kind", choices=LIMITED, help="what to limit"), _APP, _NODE, OUTPUT),
-        "manage",
     ),
     Command(
         "allow ls",
@@ -93,7 +91,6 @@ PERMISSIONS: tuple[Command, ...] = (
         "List permissions.",
         ("fairway allow ls", "fairway allow ls -o json"),
         (OUTPUT,),
-        "manage",
     ),
     Command(
         "allow rm",
@@ -112,6 +109,5 @@ PERMISSIONS: tuple[Command, ...] = (
             _NODE,
             OUTPUT,
         ),
-        "manage",
     ),
 )

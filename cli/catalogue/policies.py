@@ -17,7 +17,6 @@ POLICY: tuple[Command, ...] = (
             flag("--check", help="only show what would change"),
             OUTPUT,
         ),
-        "manage",
     ),
     Command(
         "net policy ls",
@@ -25,7 +24,6 @@ POLICY: tuple[Command, ...] = (
         "List network policies, including those in Compose files.",
         ("fairway net policy ls", "fairway net policy ls -o wide"),
         (QUIET, WIDE),
-        "manage",
     ),
     Command(
         "net policy show",
@@ -33,7 +31,6 @@ POLICY: tuple[Command, ...] = (
         "Show a network policy, the services it selects and the connections it denied.",
         ("fairway net policy show db", "fairway net policy show shop/db"),
         (_POLICY, OUTPUT),
-        "manage",
     ),
     Command(
         "net policy rm",
@@ -41,7 +38,6 @@ POLICY: tuple[Command, ...] = (
         "Remove a network policy.",
         ("fairway net policy rm db",),
         (_POLICY, OUTPUT),
-        "manage",
     ),
     Command(
         "net policy test",
@@ -66,6 +62,5 @@ POLICY: tuple[Command, ...] = (
             flag("--ipv6", help="use IPv6"),
             OUTPUT,
         ),
-        "manage",
     ),
 )

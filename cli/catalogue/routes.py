@@ -11,7 +11,6 @@ ROUTES: tuple[Command, ...] = (
         "List HTTP routes in the order in which they are tried, with their certificates.",
         ("fairway route ls",),
         (QUIET, OUTPUT),
-        "manage",
     ),
     Command(
         "route test",
@@ -24,7 +23,6 @@ ROUTES: tuple[Command, ...] = (
             option("--header", action="append", default=[], metavar="NAME:VALUE", help="header of the request"),
             OUTPUT,
         ),
-        "manage",
     ),
     Command(
         "route logs",
@@ -37,7 +35,6 @@ ROUTES: tuple[Command, ...] = (
                 "-n", "--tail", type=int, default=100, metavar="N", help="number of lines, at most 1000 (default: 100)"
             ),
         ),
-        "manage",
     ),
     Command(
         "route ca",
@@ -45,6 +42,5 @@ ROUTES: tuple[Command, ...] = (
         "Print the certificate that clients must trust for routes with tls: cluster.",
         ("fairway route ca",),
         (),
-        "manage",
     ),
 )

@@ -15,20 +15,16 @@ _FILE = option("file", metavar="FILE", help="file with the content (up to 500 Ki
 def _create(word: str, help: str, examples: tuple[str, ...]) -> Command:
     labels = repeated("-l", "--label", metavar="NAME=VALUE", help=f"set a label on the {word}; may be repeated")
     options = (_name(word), _FILE, labels, OUTPUT)
-    return Command(f"{word} create", f"cli.commands.files:create_{word}", help, examples, options, "manage")
+    return Command(f"{word} create", f"cli.commands.files:create_{word}", help, examples, options)
 
 
 def _ls(word: str, help: str) -> Command:
-    return Command(
-        f"{word} ls", f"cli.commands.files:ls_{word}", help, (f"fairway {word} ls",), (QUIET, OUTPUT), "manage"
-    )
+    return Command(f"{word} ls", f"cli.commands.files:ls_{word}", help, (f"fairway {word} ls",), (QUIET, OUTPUT))
 
 
 def _inspect(word: str, help: str, name: str) -> Command:
     example = f"fairway {word} inspect {name}"
-    return Command(
-        f"{word} inspect", f"cli.commands.files:inspect_{word}", help, (example,), (_name(word), OUTPUT), "manage"
-    )
+    return Command(f"{word} inspect", f"cli.commands.files:inspect_{word}", help, (example,), (_name(word), OUTPUT))
 
 
 def _remove(word: str, name: str) -> Command:
@@ -39,7 +35,6 @@ def _remove(word: str, name: str) -> Command:
         f"Remove {word}s. Fails if a service uses one.",
         (f"fairway {word} rm {name}",),
         (names, OUTPUT),
-        "manage",
     )
 
 
@@ -60,7 +55,6 @@ FILES: tuple[Command, ...] = (
             flag("--keep-services", help="keep the old value in services until their next deploy"),
             OUTPUT,
         ),
-        "manage",
     ),
     _ls("secret", "List secrets."),
     _inspect(

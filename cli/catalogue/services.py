@@ -13,7 +13,6 @@ SERVICES: tuple[Command, ...] = (
         "List services.",
         ("fairway service ls", "fairway service ls shop"),
         (option("app", metavar="APP", nargs="?", default="", help="list only services of this app"), QUIET, OUTPUT),
-        "manage",
     ),
     Command(
         "service rm",
@@ -21,7 +20,6 @@ SERVICES: tuple[Command, ...] = (
         "Stop and remove services. Volumes are kept.",
         ("fairway service rm shop/web",),
         (option("services", metavar="SERVICE|APP/SERVICE", nargs="+"), accepted("-f", "--force", "-y"), OUTPUT),
-        "manage",
     ),
     Command(
         "service history",
@@ -29,7 +27,6 @@ SERVICES: tuple[Command, ...] = (
         "List the revisions of a service with their changes and results.",
         ("fairway service history shop/web",),
         (_SERVICE, OUTPUT),
-        "manage",
     ),
     Command(
         "service rollback",
@@ -43,7 +40,6 @@ SERVICES: tuple[Command, ...] = (
             TIMEOUT,
             OUTPUT,
         ),
-        "manage",
     ),
     Command(
         "service pause",
@@ -51,7 +47,6 @@ SERVICES: tuple[Command, ...] = (
         "Pause a rollout.",
         ("fairway service pause shop/web",),
         (_SERVICE, OUTPUT),
-        "manage",
     ),
     Command(
         "service resume",
@@ -59,7 +54,6 @@ SERVICES: tuple[Command, ...] = (
         "Resume a paused rollout.",
         ("fairway service resume shop/web",),
         (_SERVICE, DETACH, TIMEOUT, OUTPUT),
-        "manage",
     ),
     Command(
         "service promote",
@@ -67,7 +61,6 @@ SERVICES: tuple[Command, ...] = (
         "Promote a canary rollout to its next step.",
         ("fairway service promote shop/web", "fairway service promote shop/web --all"),
         (_SERVICE, flag("--all", help="skip the remaining steps and replace every task"), DETACH, TIMEOUT, OUTPUT),
-        "manage",
     ),
     Command(
         "service abort",
@@ -75,6 +68,5 @@ SERVICES: tuple[Command, ...] = (
         "Abort a rollout and roll back to the last working revision.",
         ("fairway service abort shop/web",),
         (_SERVICE, DETACH, TIMEOUT, OUTPUT),
-        "manage",
     ),
 )

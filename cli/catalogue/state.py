@@ -15,7 +15,6 @@ STATE: tuple[Command, ...] = (
         "Show the leader, the voters with their progress, and how many may fail.",
         ("fairway raft status", "fairway raft status -o json"),
         (OUTPUT,),
-        "state",
     ),
     Command(
         "raft transfer",
@@ -28,7 +27,6 @@ STATE: tuple[Command, ...] = (
             ),
             OUTPUT,
         ),
-        "state",
     ),
     Command(
         "backup create",
@@ -46,7 +44,6 @@ STATE: tuple[Command, ...] = (
             flag("--encrypt", help="encrypt the whole file, with configs and environment variables"),
             OUTPUT,
         ),
-        "state",
     ),
     Command(
         "backup verify",
@@ -66,7 +63,6 @@ STATE: tuple[Command, ...] = (
             ),
             OUTPUT,
         ),
-        "state",
     ),
     Command(
         "restore",
@@ -87,7 +83,6 @@ STATE: tuple[Command, ...] = (
             _YES,
             OUTPUT,
         ),
-        "state",
     ),
     Command(
         "recover",
@@ -95,6 +90,5 @@ STATE: tuple[Command, ...] = (
         "Recover from the permanent loss of most voters, using this host's state.",
         ("fairway recover --plan", "fairway recover"),
         (_PLAN, _YES, OUTPUT),
-        "state",
     ),
 )

@@ -15,7 +15,6 @@ STORED: tuple[Command, ...] = (
         "List volumes. For their sizes, run 'fairway df -v'.",
         ("fairway volume ls", "fairway volume ls shop"),
         (_APP, QUIET, OUTPUT),
-        "manage",
     ),
     Command(
         "volume inspect",
@@ -23,7 +22,6 @@ STORED: tuple[Command, ...] = (
         "Show the details of volumes.",
         ("fairway volume inspect shop/data", "fairway volume inspect shop/data -o json"),
         (option("names", metavar="VOLUME|APP/VOLUME", nargs="+"), OUTPUT),
-        "manage",
     ),
     Command(
         "network ls",
@@ -31,7 +29,6 @@ STORED: tuple[Command, ...] = (
         "List networks.",
         ("fairway network ls", "fairway network ls shop"),
         (_APP, QUIET, OUTPUT),
-        "manage",
     ),
     Command(
         "network inspect",
@@ -39,7 +36,6 @@ STORED: tuple[Command, ...] = (
         "Show the details of networks.",
         ("fairway network inspect shop/default",),
         (option("names", metavar="NETWORK|APP/NETWORK", nargs="+"), OUTPUT),
-        "manage",
     ),
     Command(
         "volume create",
@@ -47,7 +43,6 @@ STORED: tuple[Command, ...] = (
         "Create a volume outside any app. Compose files refer to it with 'external: true'.",
         ("fairway volume create photos",),
         (_NAMES, _LABEL),
-        "manage",
     ),
     Command(
         "volume rm",
@@ -55,7 +50,6 @@ STORED: tuple[Command, ...] = (
         "Remove a volume created with 'fairway volume create', and its data.",
         ("fairway volume rm photos",),
         (_NAMES,),
-        "manage",
     ),
     Command(
         "network create",
@@ -63,7 +57,6 @@ STORED: tuple[Command, ...] = (
         "Create a network outside any app. Compose files refer to it with 'external: true'.",
         ("fairway network create proxy",),
         (_NAMES, flag("--internal", help="restrict external access"), _LABEL),
-        "manage",
     ),
     Command(
         "network rm",
@@ -71,6 +64,5 @@ STORED: tuple[Command, ...] = (
         "Remove a network created with 'fairway network create'.",
         ("fairway network rm proxy",),
         (_NAMES,),
-        "manage",
     ),
 )

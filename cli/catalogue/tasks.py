@@ -14,7 +14,6 @@ HANDS: tuple[Command, ...] = (
         "Restart apps, services or tasks. Services restart step by step, as in an update.",
         ("fairway restart shop/web", "fairway restart web.2", "fairway restart shop"),
         (option("targets", metavar="SERVICE|TASK|APP", nargs="*"), DETACH, TIMEOUT, OUTPUT),
-        "run",
     ),
     Command(
         "stop",
@@ -32,7 +31,6 @@ HANDS: tuple[Command, ...] = (
             ),
             OUTPUT,
         ),
-        "run",
     ),
     Command(
         "signal",
@@ -44,7 +42,6 @@ HANDS: tuple[Command, ...] = (
             option("targets", metavar="TASK|SERVICE", nargs="+"),
             OUTPUT,
         ),
-        "run",
     ),
     Command(
         "attach",
@@ -62,7 +59,6 @@ HANDS: tuple[Command, ...] = (
             ),
             option("target", metavar="TASK|SERVICE", help="task, or a service for its first running task"),
         ),
-        "run",
     ),
     Command(
         "debug",
@@ -95,7 +91,6 @@ HANDS: tuple[Command, ...] = (
                 help="command and arguments (default: the command of the image)",
             ),
         ),
-        "run",
     ),
     Command(
         "cp",
@@ -120,7 +115,6 @@ HANDS: tuple[Command, ...] = (
                 help="TASK:PATH, a local path, or - for a tar archive on standard output",
             ),
         ),
-        "run",
     ),
     Command(
         "port-forward",
@@ -141,7 +135,6 @@ HANDS: tuple[Command, ...] = (
                 help="REMOTE alone uses the same local port, :REMOTE a free one",
             ),
         ),
-        "run",
     ),
     Command(
         "stats",

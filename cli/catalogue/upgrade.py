@@ -24,6 +24,5 @@ UPGRADE = Command(
         DETACH,
         OUTPUT,
     ),
-    "hosts",
-    "spec.maintenance:UPGRADE",
+    form="spec.maintenance:UPGRADE",
 )
