@@ -191,7 +191,7 @@ def _add_command(children: Any, word: str, command: Command, raw: Any) -> None:
             unseen = {"dest": added.dest, "help": argparse.SUPPRESS, "default": argparse.SUPPRESS, "required": False}
             parser.add_argument(*option.also, **{**option.settings, **unseen})
     _add_connection(parser, argparse.SUPPRESS)
-    parser.set_defaults(run=command.run, parser=parser)
+    parser.set_defaults(run=command.run, parser=parser, command_words=command.path.split())
 
 
 def _add_connection(parser: argparse.ArgumentParser, default: Any) -> None:

@@ -19,6 +19,7 @@ import grpc
 from cli.failure import CommandFailed
 from cli.image_names import whole_names
 from proto import containerd_pb2 as api
+from proto.shipped_files import tar_header
 
 CALL_SECONDS_MAX = 30.0
 READ_SECONDS_MAX = 3600.0
@@ -71,7 +72,7 @@ class ContainerdImage:
         for blob in (document["config"], *document.get("layers", ())):
             blobs[str(blob["digest"])] = int(blob["size"])
         for each, size_bytes in blobs.items():
-            yield _header(f"blobs/{each.replace(':', '/')}", size_bytes)
+            yield tar_header(f"blobs/{each.replace(':', '/')}", size_bytes)
             yield from self._read(each)
             yield bytes(-size_bytes % tarfile.BLOCKSIZE)
         yield bytes(2 * tarfile.BLOCKSIZE)
@@ -137,11 +138,5 @@ class ContainerdImage:
 
 
 def _member(name: str, data: bytes) -> Iterator[bytes]:
-    yield _header(name, len(data))
+    yield tar_header(name, len(data))
     yield data + bytes(-len(data) % tarfile.BLOCKSIZE)
-
-
-def _header(name: str, size_bytes: int) -> bytes:
-    entry = tarfile.TarInfo(name)
-    entry.size = size_bytes
-    return entry.tobuf(tarfile.PAX_FORMAT)

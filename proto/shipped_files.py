@@ -81,7 +81,7 @@ def archive_ends(manifest: bytes, config: bytes) -> tuple[bytes, bytes]:
     for each in (manifest, config):
         head += _member(_blob(digest_of(each)), each)
     padding = -layer_bytes % tarfile.BLOCKSIZE
-    return head + _header(_blob(layer_digest), layer_bytes), bytes(padding + 2 * tarfile.BLOCKSIZE)
+    return head + tar_header(_blob(layer_digest), layer_bytes), bytes(padding + 2 * tarfile.BLOCKSIZE)
 
 
 def digest_of(data: bytes) -> str:
@@ -97,10 +97,10 @@ def _blob(digest: str) -> str:
 
 
 def _member(name: str, data: bytes) -> bytes:
-    return _header(name, len(data)) + data + bytes(-len(data) % tarfile.BLOCKSIZE)
+    return tar_header(name, len(data)) + data + bytes(-len(data) % tarfile.BLOCKSIZE)
 
 
-def _header(name: str, size_bytes: int) -> bytes:
+def tar_header(name: str, size_bytes: int) -> bytes:
     entry = tarfile.TarInfo(name)
     entry.size = size_bytes
     return entry.tobuf(tarfile.PAX_FORMAT)

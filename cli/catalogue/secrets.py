@@ -15,23 +15,23 @@ _FILE = option("file", metavar="FILE", help="file with the content (up to 500 Ki
 def _create(word: str, help: str, examples: tuple[str, ...]) -> Command:
     labels = repeated("-l", "--label", metavar="NAME=VALUE", help=f"set a label on the {word}; may be repeated")
     options = (_name(word), _FILE, labels, OUTPUT)
-    return Command(f"{word} create", f"cli.commands.files:create_{word}", help, examples, options)
+    return Command(f"{word} create", "cli.commands.files:create", help, examples, options)
 
 
 def _ls(word: str, help: str) -> Command:
-    return Command(f"{word} ls", f"cli.commands.files:ls_{word}", help, (f"fairway {word} ls",), (QUIET, OUTPUT))
+    return Command(f"{word} ls", "cli.commands.files:ls", help, (f"fairway {word} ls",), (QUIET, OUTPUT))
 
 
 def _inspect(word: str, help: str, name: str) -> Command:
     example = f"fairway {word} inspect {name}"
-    return Command(f"{word} inspect", f"cli.commands.files:inspect_{word}", help, (example,), (_name(word), OUTPUT))
+    return Command(f"{word} inspect", "cli.commands.files:inspect", help, (example,), (_name(word), OUTPUT))
 
 
 def _remove(word: str, name: str) -> Command:
     names = option("names", metavar=word.upper(), nargs="+", help="name, or TENANT/NAME outside the default tenant")
     return Command(
         f"{word} rm",
-        f"cli.commands.files:remove_{word}",
+        "cli.commands.files:remove",
         f"Remove {word}s. Fails if a service uses one.",
         (f"fairway {word} rm {name}",),
         (names, OUTPUT),

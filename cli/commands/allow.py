@@ -27,13 +27,13 @@ _WITH_VALUE = ("mount", "device", "capability", "log-receiver")
 
 
 def allow_value(options: argparse.Namespace) -> int:
-    permission = _permission(_word(options), options.value, options.app)
+    permission = _permission(options.command_words[-1], options.value, options.app)
     permission.read_only = getattr(options, "read_only", False)
     return _allow(options, permission)
 
 
 def allow_target(options: argparse.Namespace) -> int:
-    return _allow(options, _permission(_word(options), "", options.target))
+    return _allow(options, _permission(options.command_words[-1], "", options.target))
 
 
 def limit(options: argparse.Namespace) -> int:
@@ -81,17 +81,11 @@ def remove(options: argparse.Namespace) -> int:
 def _allow(options: argparse.Namespace, permission: Permission) -> int:
     request = control_pb2.AllowRequest(permission=permission, node=options.node)
     reply = connect(options).ask(f"allow {_WORDS[permission.kind]}", repeatable=True).Allow(request)
-    if options.output == "json":
-        output.print_json(output.plain(reply.permission))
-    else:
-        print(f"{'Limited' if permission.limit else 'Allowed'}: {_sentence(reply.permission, options.node)}")
-    return EXIT_OK
-
-
-def _word(options: argparse.Namespace) -> str:
-    """The last word of the command."""
-    prog: str = options.parser.prog
-    return prog.rpartition(" ")[2]
+    return output.print_result(
+        options,
+        reply.permission,
+        f"{'Limited' if permission.limit else 'Allowed'}: {_sentence(reply.permission, options.node)}",
+    )
 
 
 def _permission(word: str, value: str, target: str) -> Permission:

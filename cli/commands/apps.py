@@ -121,7 +121,7 @@ def scale(options: argparse.Namespace) -> int:
     cluster = connect(options)
     scaled = []
     for request in wanted:
-        reply = _scale_one(cluster, request)
+        reply = cluster.ask(f"scale {request.service} to {request.replicas}", repeatable=True).ScaleService(request)
         scaled.append(reply.service)
         if options.output != "json":
             name = f"{reply.service.app}/{reply.service.meta.name}"
@@ -144,7 +144,3 @@ def _wanted(text: str, number: int, options: argparse.Namespace) -> control_pb2.
     if int(count) > REPLICAS_MAX:
         raise CommandFailed("scale", f"{count} is more than {REPLICAS_MAX} tasks", EXIT_USAGE)
     return control_pb2.ScaleServiceRequest(service=service, replicas=int(count))
-
-
-def _scale_one(cluster: Cluster, request: control_pb2.ScaleServiceRequest) -> control_pb2.ScaleServiceReply:
-    return cluster.ask(f"scale {request.service} to {request.replicas}", repeatable=True).ScaleService(request)

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, TextIO
 
-from cli import contexts
+from cli.commands.cluster import labels_of, store_context
 from cli.connection import connect, connect_local
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
@@ -77,7 +77,7 @@ def restore(options: argparse.Namespace) -> int:
         return _show_plan(options, plan.plan, f"Restoring {options.file} would")
     _agree(options, plan.plan, f"Restoring {options.file} will")
     reply = _send(options, asked, key, plan_only=False)
-    context = "" if options.no_context else _store_context(reply)
+    context = "" if options.no_context else store_context(reply.cluster_name, reply)
     if options.output == "json":
         output.print_json({**output.plain(reply), "context": context})
         return EXIT_OK
@@ -114,7 +114,7 @@ def _send(options: argparse.Namespace, asked: str, key: bytes, plan_only: bool) 
         sealing_key=key,
         node_name=options.name,
         address=options.address,
-        labels=_labels(options.label),
+        labels=labels_of(options.label),
         plan_only=plan_only,
     )
     return connect_local(options).ask_local(asked).Restore(_messages(first, options.file), timeout=CALL_SECONDS_MAX)
@@ -125,31 +125,6 @@ def _messages(first: control_pb2.RestoreRequest, path: str) -> Iterator[control_
     with _opened(Path(path), first.sealing_key) as file:
         while data := file.read(CHUNK_BYTES):
             yield control_pb2.RestoreRequest(data=data)
-
-
-def _labels(texts: list[str]) -> dict[str, str]:
-    found = {}
-    for text in texts:
-        name, equals, value = text.partition("=")
-        if not name or not equals:
-            raise CommandFailed("--label", f"{text!r} is not NAME=VALUE", EXIT_USAGE)
-        found[name] = value
-    return found
-
-
-def _store_context(reply: control_pb2.RestoreReply) -> str:
-    pem = {
-        "certificate": reply.operator_certificate_pem,
-        "key": reply.operator_private_key_pem,
-        "ca": reply.ca_certificate_pem,
-    }
-    try:
-        known = contexts.read(contexts.folder_of(os.environ))
-        return contexts.add(known, reply.cluster_name, [reply.address], pem, reply.cluster_id)
-    except CommandFailed as failure:
-        # The cluster is there all the same, and root reaches it by this host's socket.
-        output.warn(f"the operator's certificate was not stored: {failure}")
-        return ""
 
 
 # ---- files --------------------------------------------------------------------------------------

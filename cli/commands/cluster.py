@@ -43,7 +43,7 @@ def init(options: argparse.Namespace) -> int:
     reply = daemon.ask_local("make a cluster").Initialise(request, timeout=MEMBERSHIP_SECONDS_MAX)
     if options.strict and reply.voter_token:
         output.warn("the cluster is not strict: this host's fairwayd is too old for --strict")
-    context = "" if options.no_context else _store_context(options.name, reply)
+    context = "" if options.no_context else store_context(options.name, reply)
     if options.output == "json":
         output.print_json({**output.plain(reply), "context": context})
         return EXIT_OK
@@ -68,7 +68,7 @@ def init(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _store_context(name: str, reply: control_pb2.InitialiseReply) -> str:
+def store_context(name: str, reply: control_pb2.InitialiseReply | control_pb2.RestoreReply) -> str:
     pem = {
         "certificate": reply.operator_certificate_pem,
         "key": reply.operator_private_key_pem,
@@ -112,11 +112,7 @@ def join(options: argparse.Namespace) -> int:
 def leave(options: argparse.Namespace) -> int:
     request = leaving_pb2.LeaveRequest(force=options.force)
     reply = connect_local(options).ask_local("leave the cluster").Leave(request, timeout=MEMBERSHIP_SECONDS_MAX)
-    if options.output == "json":
-        output.print_json(output.plain(reply))
-    else:
-        print(f"This host has left its cluster. {reply.message}".rstrip())
-    return EXIT_OK
+    return output.print_result(options, reply, f"This host has left its cluster. {reply.message}".rstrip())
 
 
 def labels_of(texts: list[str]) -> dict[str, str]:

@@ -15,14 +15,7 @@ from spec.files import FILE_BYTES_MAX, content_problem, file_name_problem
 
 _SECRET, _CONFIG = objects_pb2.FILE_KIND_SECRET, objects_pb2.FILE_KIND_CONFIG
 _WORDS = {_SECRET: "secret", _CONFIG: "config"}
-
-
-def create_secret(options: argparse.Namespace) -> int:
-    return _create(options, _SECRET)
-
-
-def create_config(options: argparse.Namespace) -> int:
-    return _create(options, _CONFIG)
+_KINDS = {word: kind for kind, word in _WORDS.items()}
 
 
 def rotate_secret(options: argparse.Namespace) -> int:
@@ -44,31 +37,8 @@ def rotate_secret(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def ls_secret(options: argparse.Namespace) -> int:
-    return _ls(options, _SECRET)
-
-
-def ls_config(options: argparse.Namespace) -> int:
-    return _ls(options, _CONFIG)
-
-
-def inspect_secret(options: argparse.Namespace) -> int:
-    return _inspect(options, _SECRET)
-
-
-def inspect_config(options: argparse.Namespace) -> int:
-    return _inspect(options, _CONFIG)
-
-
-def remove_secret(options: argparse.Namespace) -> int:
-    return _remove(options, _SECRET)
-
-
-def remove_config(options: argparse.Namespace) -> int:
-    return _remove(options, _CONFIG)
-
-
-def _create(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType) -> int:
+def create(options: argparse.Namespace) -> int:
+    kind = _KINDS[options.command_words[0]]
     asked = f"create the {_WORDS[kind]} {options.name}"
     labels = {}
     for text in options.label:
@@ -79,11 +49,7 @@ def _create(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType) -
     content = _content(asked, options)
     request = control_pb2.CreateFileRequest(kind=kind, name=options.name, content=content, labels=labels)
     reply = connect(options).ask(asked).CreateFile(request)
-    if options.output == "json":
-        output.print_json(output.plain(reply.file))
-    else:
-        print(f"{options.name} created")
-    return EXIT_OK
+    return output.print_result(options, reply.file, f"{options.name} created")
 
 
 def _content(asked: str, options: argparse.Namespace) -> bytes:
@@ -104,7 +70,8 @@ def _content(asked: str, options: argparse.Namespace) -> bytes:
     return content
 
 
-def _ls(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType) -> int:
+def ls(options: argparse.Namespace) -> int:
+    kind = _KINDS[options.command_words[0]]
     views = _list(options, kind, "")
     now = time.time_ns() // 1_000_000
     return output.print_list(
@@ -123,7 +90,8 @@ def _ls(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType) -> in
     )
 
 
-def _inspect(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType) -> int:
+def inspect(options: argparse.Namespace) -> int:
+    kind = _KINDS[options.command_words[0]]
     views = _list(options, kind, options.name)
     if options.output == "json":
         output.print_items(views)
@@ -161,7 +129,8 @@ def _list(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType, nam
     return list(reply.files)
 
 
-def _remove(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType) -> int:
+def remove(options: argparse.Namespace) -> int:
+    kind = _KINDS[options.command_words[0]]
     cluster, removed = connect(options), []
     for name in options.names:
         request = control_pb2.RemoveFileRequest(kind=kind, name=name)

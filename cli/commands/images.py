@@ -186,11 +186,7 @@ def _came(image: objects_pb2.Image) -> str:
 def tag(options: argparse.Namespace) -> int:
     request = control_pb2.TagImageRequest(image=options.image, name=options.name)
     reply = connect(options).ask(f"tag the image {options.image}").TagImage(request)
-    if options.output == "json":
-        output.print_json(output.plain(reply.image))
-    else:
-        print(f"{reply.image.meta.name} is {reply.image.manifest_digest}")
-    return EXIT_OK
+    return output.print_result(options, reply.image, f"{reply.image.meta.name} is {reply.image.manifest_digest}")
 
 
 def prune(options: argparse.Namespace) -> int:

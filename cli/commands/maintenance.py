@@ -251,8 +251,4 @@ def _steer(
 
 
 def _print(options: argparse.Namespace, message: Message, text: str) -> int:
-    if options.output == "json":
-        output.print_json(output.plain(message))
-    else:
-        print(text)
-    return EXIT_OK
+    return output.print_result(options, message, text)

@@ -211,11 +211,7 @@ def _pending_reasons(cluster: Cluster, services: set[tuple[str, str]]) -> dict[s
 def rm(options: argparse.Namespace) -> int:
     request = control_pb2.RemoveNodeRequest(node=options.node, force=options.force)
     reply = connect(options).ask(f"remove node {options.node}").RemoveNode(request)
-    if options.output == "json":
-        output.print_json(output.plain(reply))
-    else:
-        print(reply.message or f"Removed {options.node}.")
-    return EXIT_OK
+    return output.print_result(options, reply, reply.message or f"Removed {options.node}.")
 
 
 def label(options: argparse.Namespace) -> int:

@@ -16,14 +16,14 @@ from proto import control_pb2
 from spec.forms import Sealed, form_of
 from spec.kinds import Amount, Choice
 from spec.problems import At, Findings
-from spec.stored import WORDS, Stored
+from spec.stored import WORDS
 from spec.table import Field
 
 STDIN_BYTES_MAX = 64 << 10
 
 
 def create(options: argparse.Namespace) -> int:
-    row = _row(options)
+    row = WORDS[options.command_words[0]]
     asked, form = f"create {row.word} {options.name}", form_of(row.form)
     given = {field.key: getattr(options, field.key.replace("-", "_")) for field in form.fields}
     for field in form.fields:
@@ -35,15 +35,11 @@ def create(options: argparse.Namespace) -> int:
     if problems := findings.problems or form.problems(made):
         raise CommandFailed(asked, "; ".join(map(str, problems)), EXIT_USAGE)
     reply = connect(options).ask(asked).CreateObject(request)
-    if options.output == "json":
-        output.print_json(output.plain(getattr(reply.object, row.plural)[0]))
-    else:
-        print(options.name)
-    return EXIT_OK
+    return output.print_result(options, getattr(reply.object, row.plural)[0], options.name)
 
 
 def ls(options: argparse.Namespace) -> int:
-    row = _row(options)
+    row = WORDS[options.command_words[0]]
     found = sorted(getattr(fetch(connect(options), row.word, ""), row.plural), key=lambda each: str(each.meta.name))
     kind: Any = control_pb2.InspectReply.DESCRIPTOR.fields_by_name[row.plural].message_type
     shown = [each.name for each in kind.fields if each.name != "meta" and each.type != FieldDescriptor.TYPE_BYTES]
@@ -71,19 +67,14 @@ def _cell(stored: Any, name: str, field: Field | None) -> str:
 
 
 def inspect(options: argparse.Namespace) -> int:
-    cluster, row = connect(options), _row(options)
+    cluster, row = connect(options), WORDS[options.command_words[0]]
     return print_found([fetch(cluster, row.word, name) for name in options.names], options.output)
 
 
 def remove(options: argparse.Namespace) -> int:
-    cluster, row = connect(options), _row(options)
+    cluster, row = connect(options), WORDS[options.command_words[0]]
     for name in options.names:
         request = control_pb2.RemoveObjectRequest(kind=row.word, name=name)
         cluster.ask(f"remove {row.word} {name}").RemoveObject(request)
         print(name)
     return EXIT_OK
-
-
-def _row(options: argparse.Namespace) -> Stored:
-    """Of the command: "fairway webhook ls"."""
-    return WORDS[options.parser.prog.split()[-2]]

@@ -79,11 +79,7 @@ def show(options: argparse.Namespace) -> int:
 def remove(options: argparse.Namespace) -> int:
     request = control_pb2.RemovePolicyRequest(policy=options.policy)
     reply = connect(options).ask(f"remove policy {options.policy}").RemovePolicy(request)
-    if options.output == "json":
-        output.print_json(output.plain(reply.policy))
-    else:
-        print(f"{reply.policy.meta.name} removed")
-    return EXIT_OK
+    return output.print_result(options, reply.policy, f"{reply.policy.meta.name} removed")
 
 
 def test(options: argparse.Namespace) -> int:

@@ -51,11 +51,7 @@ def show(options: argparse.Namespace) -> int:
 def remove(options: argparse.Namespace) -> int:
     request = control_pb2.RemoveQuotaRequest(tenant=options.tenant)
     reply = connect(options).ask(f"remove the quota of {options.tenant}").RemoveQuota(request)
-    if options.output == "json":
-        output.print_json(output.plain(reply.quota))
-    else:
-        print(f"Tenant {options.tenant} no longer has a quota.")
-    return EXIT_OK
+    return output.print_result(options, reply.quota, f"Tenant {options.tenant} no longer has a quota.")
 
 
 def _list(options: argparse.Namespace, asked: str, tenant: str) -> control_pb2.ListQuotasReply:

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from cli.connection import connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_USAGE, CommandFailed
 from cli.printing import output
 from proto import control_pb2
 from spec.registries import check_update
@@ -81,11 +81,7 @@ def _update(options: argparse.Namespace, asked: str, request: control_pb2.Update
     except ValueError as error:
         raise CommandFailed(asked, str(error)) from error
     reply = connect(options).ask(asked).UpdateRegistry(request, timeout=LOGIN_SECONDS_MAX)
-    if options.output == "json":
-        output.print_json(output.plain(reply.registry))
-    else:
-        print(done)
-    return EXIT_OK
+    return output.print_result(options, reply.registry, done)
 
 
 def ls(options: argparse.Namespace) -> int:
@@ -108,8 +104,4 @@ def ls(options: argparse.Namespace) -> int:
 def remove(options: argparse.Namespace) -> int:
     request = control_pb2.RemoveRegistryRequest(registry=options.registry)
     reply = connect(options).ask(f"remove registry {options.registry}").RemoveRegistry(request)
-    if options.output == "json":
-        output.print_json(output.plain(reply))
-    else:
-        print(f"Removed registry {options.registry}")
-    return EXIT_OK
+    return output.print_result(options, reply, f"Removed registry {options.registry}")

@@ -73,8 +73,6 @@ def state_words(token: objects_pb2.JoinToken, now_unix_ms: int) -> str:
 def revoke(options: argparse.Namespace) -> int:
     request = control_pb2.RevokeTokenRequest(token=options.token)
     connect(options).ask(f"revoke the token {options.token}").RevokeToken(request)
-    if options.output == "json":
-        output.print_json({"revoked": options.token})
-    else:
-        print(f"Revoked {options.token}; no host can join with it.")
-    return EXIT_OK
+    return output.print_result(
+        options, {"revoked": options.token}, f"Revoked {options.token}; no host can join with it."
+    )

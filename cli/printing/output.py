@@ -77,6 +77,15 @@ def print_list(
     return EXIT_OK
 
 
+def print_result(options: argparse.Namespace, result: Message | dict[str, Any], text: str) -> int:
+    """What a command has done: `result` as JSON, or `text` for people. Returns the exit status."""
+    if options.output == "json":
+        print_json(plain(result) if isinstance(result, Message) else result)
+    else:
+        print(text)
+    return EXIT_OK
+
+
 def print_one_or_more(items: Sequence[Message]) -> None:
     """Of commands that once took a single name: for one object that object, for several a list."""
     if len(items) == 1:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import functools
 import time
 from collections.abc import Iterator
+from operator import methodcaller
 
 from cli.connection import Cluster
 from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
-from proto import control_pb2, control_pb2_grpc
+from proto import control_pb2
 
 OUTAGE_SECONDS_MAX = 60.0
 _BACKOFF_SECONDS_MIN = 0.1
@@ -36,7 +36,7 @@ def watch_tasks(
             raise WaitedTooLong
         seconds = deadline - now if tick_seconds_max is None else min(deadline - now, tick_seconds_max)
         try:
-            replies = cluster.stream(asked, functools.partial(_watch, request, seconds))
+            replies = cluster.stream(asked, methodcaller("WatchTasks", request, timeout=seconds))
             for reply in replies:
                 heard, backoff = time.monotonic(), _BACKOFF_SECONDS_MIN
                 yield reply
@@ -50,9 +50,3 @@ def watch_tasks(
         # Also where the server ended the stream by itself: its host shuts down, or no longer leads.
         time.sleep(min(backoff, max(0.0, deadline - time.monotonic())))
         backoff = min(backoff * 2, _BACKOFF_SECONDS_MAX)
-
-
-def _watch(
-    request: control_pb2.ListTasksRequest, seconds: float, control: control_pb2_grpc.ControlStub
-) -> Iterator[control_pb2.ListTasksReply]:
-    return control.WatchTasks(request, timeout=seconds)
