@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 from daemon import lookup
 from daemon.api.control import views
+from daemon.api.control.part import ControlPart
 from daemon.api.control.secrets import prepared_files
 from daemon.clock import now_unix_ms
 from daemon.commands.rollouts import plan_steer
 from daemon.commands.services import plan_remove_app, plan_remove_service, plan_scale
-from daemon.context import VoterContext
 from daemon.deploying.deploy import plan_deploy
 from daemon.deploying.repeated import as_first
 from daemon.deploying.shipped_files import check_held
@@ -28,11 +28,8 @@ from raft.transaction import TransactionBuilder
 Deployed = tuple[control.PlanAppReply, objects.App]
 
 
-class ControlApps:
+class ControlApps(ControlPart):
     """Runs on the leader."""
-
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
 
     async def plan_app(self, request: control.DeployAppRequest, _caller: Caller) -> control.PlanAppReply:
         store = await self._context.current_store()
@@ -82,9 +79,7 @@ class ControlApps:
         return reply
 
     async def remove_app(self, request: control.RemoveAppRequest, caller: Caller) -> control.RemoveAppReply:
-        names, _ = await self._context.leading().writer.commit(
-            lambda store, now, _id: swapped(plan_remove_app(store, request, now)), caller.actor
-        )
+        names = await self._commit(caller, lambda store, now, _id: plan_remove_app(store, request, now))
         return control.RemoveAppReply(services=names)
 
     async def list_services(self, request: control.ListServicesRequest, _caller: Caller) -> control.ListServicesReply:
@@ -95,11 +90,9 @@ class ControlApps:
         return control.ListServicesReply(services=[views.service_view(store, service) for service in all_of_them])
 
     async def scale_service(self, request: control.ScaleServiceRequest, caller: Caller) -> control.ScaleServiceReply:
-        service, _ = await self._context.leading().writer.commit(
-            lambda store, _now, _id: swapped(
-                plan_scale(store, lookup.find_service(store, request.service), request.replicas)
-            ),
-            caller.actor,
+        service = await self._commit(
+            caller,
+            lambda store, _now, _id: plan_scale(store, lookup.find_service(store, request.service), request.replicas),
         )
         return control.ScaleServiceReply(service=self._context.store.get(objects.Service, service.meta.id) or service)
 
@@ -114,12 +107,8 @@ class ControlApps:
         return control.SteerRolloutReply(service=stored, message=message, revision=revision)
 
     async def remove_service(self, request: control.RemoveServiceRequest, caller: Caller) -> control.RemoveServiceReply:
-        await self._context.leading().writer.commit(
-            lambda store, _now, _id: (
-                plan_remove_service(store, lookup.find_service(store, request.service)),
-                None,
-            ),
-            caller.actor,
+        await self._change(
+            caller, lambda store: plan_remove_service(store, lookup.find_service(store, request.service))
         )
         return control.RemoveServiceReply()
 

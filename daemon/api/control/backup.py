@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 
+from daemon.api.control.part import ControlPart
 from daemon.backup.project_files import FileArchives
 from daemon.backup.writing import backup_pieces
 from daemon.clock import now_unix_ms
@@ -13,11 +14,11 @@ from daemon.rpc.service import Send
 from proto import control_pb2 as control
 
 
-class ControlBackup:
+class ControlBackup(ControlPart):
     """Runs on the leader."""
 
     def __init__(self, context: VoterContext, archives: FileArchives) -> None:
-        self._context = context
+        super().__init__(context)
         self._archives = archives
 
     async def create_backup(self, request: control.CreateBackupRequest, _caller: Caller, send: Send) -> None:

@@ -4,36 +4,28 @@ from __future__ import annotations
 
 import trio
 
+from daemon.api.control.part import ControlPart
 from daemon.clock import now_unix_ms
 from daemon.commands.quotas import plan_remove_quota, plan_set_quota, quota_views
-from daemon.context import VoterContext
 from daemon.ids import new_id
-from daemon.leader.writer import swapped
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
 
 LOOK_S_MAX = 0.3  # for moves, while nothing else is done
 
 
-class ControlBudgets:
+class ControlBudgets(ControlPart):
     """Runs on the leader."""
 
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
-
     async def set_quota(self, request: control.SetQuotaRequest, caller: Caller) -> control.SetQuotaReply:
-        view, _ = await self._context.leading().writer.commit(
-            lambda store, _now, new_id: swapped(plan_set_quota(store, request, new_id)), caller.actor
-        )
+        view = await self._commit(caller, lambda store, _now, new_id: plan_set_quota(store, request, new_id))
         return control.SetQuotaReply(quota=view)
 
     async def list_quotas(self, request: control.ListQuotasRequest, _caller: Caller) -> control.ListQuotasReply:
         return control.ListQuotasReply(quotas=quota_views(await self._context.current_store(), request.tenant))
 
     async def remove_quota(self, request: control.RemoveQuotaRequest, caller: Caller) -> control.RemoveQuotaReply:
-        view, _ = await self._context.leading().writer.commit(
-            lambda store, _now, _id: swapped(plan_remove_quota(store, request.tenant)), caller.actor
-        )
+        view = await self._commit(caller, lambda store, _now, _id: plan_remove_quota(store, request.tenant))
         return control.RemoveQuotaReply(quota=view)
 
     async def rebalance(self, request: control.RebalanceRequest, caller: Caller) -> control.RebalanceReply:
@@ -49,7 +41,6 @@ class ControlBudgets:
 
         if request.plan_only or request.status_only:
             return plan_rebalance(store, request, now_unix_ms(), new_id, out_of_time)[0]
-        reply, _ = await self._context.leading().writer.commit(
-            lambda store, now, make_id: swapped(plan_rebalance(store, request, now, make_id, out_of_time)), caller.actor
+        return await self._commit(
+            caller, lambda store, now, make_id: plan_rebalance(store, request, now, make_id, out_of_time)
         )
-        return reply

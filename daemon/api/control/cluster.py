@@ -6,6 +6,7 @@ import trio
 
 from daemon import lookup
 from daemon.api.control import views
+from daemon.api.control.part import ControlPart
 from daemon.api.event_log import EventLog
 from daemon.clock import now_unix_ms
 from daemon.commands.nodes import plan_remove_node, plan_update_node
@@ -45,11 +46,11 @@ async def remove_node(context: VoterContext, request: control.RemoveNodeRequest,
     return control.RemoveNodeReply(message=message)
 
 
-class ControlCluster:
+class ControlCluster(ControlPart):
     """Runs on the leader."""
 
     def __init__(self, context: VoterContext, events: EventLog) -> None:
-        self._context = context
+        super().__init__(context)
         self._events = events
 
     async def get_cluster(self, _request: control.GetClusterRequest, _caller: Caller) -> control.GetClusterReply:
@@ -85,9 +86,7 @@ class ControlCluster:
         )
 
     async def update_node(self, request: control.UpdateNodeRequest, caller: Caller) -> control.UpdateNodeReply:
-        node, _ = await self._context.leading().writer.commit(
-            lambda store, now, _id: swapped(plan_update_node(store, request, caller.actor, now)), caller.actor
-        )
+        node = await self._commit(caller, lambda store, now, _id: plan_update_node(store, request, caller.actor, now))
         return control.UpdateNodeReply(node=self._context.store.get(objects.Node, node.meta.id) or node)
 
     async def remove_node(self, request: control.RemoveNodeRequest, caller: Caller) -> control.RemoveNodeReply:
@@ -103,7 +102,7 @@ class ControlCluster:
         builder = TransactionBuilder().create(token)
         if token.uses_max or token.labels:
             builder.needs(COMPOSE_LEVEL)  # an older leader would let any number join, without the labels
-        await self._context.leading().writer.commit(lambda _store, _now, _id: (builder, None), caller.actor)
+        await self._change(caller, lambda _store: builder)
         return control.CreateTokenReply(token=token, text=text, valid_ms=token.expires_unix_ms - now)
 
     async def list_tokens(self, _request: control.ListTokensRequest, _caller: Caller) -> control.ListTokensReply:

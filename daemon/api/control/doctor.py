@@ -5,6 +5,7 @@ from __future__ import annotations
 import grpc
 
 from daemon import lookup
+from daemon.api.control.part import ControlPart
 from daemon.context import VoterContext
 from daemon.doctor.consultation import HOST_S_MAX, Consultation, why
 from daemon.doctor.host_doctor import HostDoctor
@@ -15,11 +16,11 @@ from proto import doctor_pb2 as messages
 from proto.grpc_trio import call
 
 
-class ControlDoctor:
+class ControlDoctor(ControlPart):
     """Runs on any voter."""
 
     def __init__(self, context: VoterContext, own: HostDoctor) -> None:
-        self._context = context
+        super().__init__(context)
         self._own = own
 
     async def doctor(self, _request: messages.DoctorRequest, _caller: Caller) -> messages.DoctorReply:

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
+from daemon.api.control.part import ControlPart
 from daemon.clock import now_unix_ms
 from daemon.commands.encryption import plan_update_encryption
-from daemon.context import VoterContext
 from daemon.leader.encryption_words_plan import encryption_reply
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
 from raft.store import Store
 
 
-class ControlEncryption:
+class ControlEncryption(ControlPart):
     """Runs on the leader."""
-
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
 
     async def get_encryption(self, _request: control.GetEncryptionRequest, _caller: Caller) -> control.EncryptionReply:
         return self._reply(await self._context.current_store())
@@ -23,9 +20,7 @@ class ControlEncryption:
     async def update_encryption(
         self, request: control.UpdateEncryptionRequest, caller: Caller
     ) -> control.EncryptionReply:
-        await self._context.leading().writer.commit(
-            lambda store, _now, _id: (plan_update_encryption(store, request), None), caller.actor
-        )
+        await self._change(caller, lambda store: plan_update_encryption(store, request))
         return self._reply(self._context.store)
 
     def _reply(self, store: Store) -> control.EncryptionReply:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from daemon import lookup
-from daemon.context import VoterContext
+from daemon.api.control.part import ControlPart
 from daemon.rpc.asking import ask_each
 from daemon.rpc.caller import Caller
 from proto import garbage_pb2 as messages
@@ -17,53 +18,37 @@ SPACE_S_MAX = 20.0
 COLLECT_S_MAX = 300.0
 
 
-class ControlGarbage:
+class ControlGarbage(ControlPart):
     """Runs on the leader."""
 
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
-
     async def read_space(self, request: messages.ReadSpaceRequest, _caller: Caller) -> messages.ReadSpaceReply:
-        reply = messages.ReadSpaceReply()
-
-        async def ask(stub: HostStub, name: str) -> None:
-            question = messages.ReadSpaceRequest(items=request.items)
-            answer: messages.HostSpace = await call(stub.ReadSpace(question, timeout=SPACE_S_MAX))  # type: ignore[arg-type]
-            answer.node = name
-            reply.hosts.append(answer)
-
-        reply.silent.extend(await self._ask(request.nodes, ask))
-        reply.hosts.sort(key=lambda host: host.node)
-        return reply
+        passed = messages.ReadSpaceRequest(items=request.items)
+        hosts, silent = await self._ask(request.nodes, lambda stub: stub.ReadSpace(passed, timeout=SPACE_S_MAX))
+        return messages.ReadSpaceReply(hosts=hosts, silent=silent)
 
     async def collect_garbage(
         self, request: messages.CollectGarbageRequest, _caller: Caller
     ) -> messages.CollectGarbageReply:
-        reply = messages.CollectGarbageReply()
         passed = messages.CollectGarbageRequest(plan_only=request.plan_only, logs=request.logs, volumes=request.volumes)
+        hosts, silent = await self._ask(request.nodes, lambda stub: stub.CollectGarbage(passed, timeout=COLLECT_S_MAX))
+        return messages.CollectGarbageReply(hosts=hosts, silent=silent)
 
-        async def ask(stub: HostStub, name: str) -> None:
-            answer: messages.CollectedGarbage = await call(stub.CollectGarbage(passed, timeout=COLLECT_S_MAX))  # type: ignore[arg-type]
-            answer.node = name
-            reply.hosts.append(answer)
-
-        reply.silent.extend(await self._ask(request.nodes, ask))
-        reply.hosts.sort(key=lambda host: host.node)
-        return reply
-
-    async def _ask(self, names: Sequence[str], ask: Callable[[HostStub, str], Awaitable[None]]) -> list[str]:
-        """Who did not answer, and why. Raises Refused where a name is nobody's."""
+    async def _ask(self, names: Sequence[str], ask: Callable[[HostStub], Any]) -> tuple[list[Any], list[str]]:
+        """The hosts' answers; who did not answer, and why. Raises Refused where a name is nobody's."""
         store = await self._context.current_store()
         nodes = [lookup.find_node(store, name) for name in names] or list(store.table(objects.Node))
+        answers: list[Any] = []
         silent: list[str] = []
 
         async def one(node: objects.Node) -> None:
             try:
-                await ask(self._context.host(self._context.node(node.meta.id)), node.meta.name)
+                answer = await call(ask(self._context.host(self._context.node(node.meta.id))))
+                answer.node = node.meta.name
+                answers.append(answer)
             except Exception as error:
                 details = getattr(error, "details", None)  # of gRPC's
                 words = (details() if callable(details) else "") or str(error)
                 silent.append(f"{node.meta.name}: {words}")
 
         await ask_each({node.meta.id: node for node in nodes}.values(), one)
-        return sorted(silent)
+        return sorted(answers, key=lambda answer: answer.node), sorted(silent)

@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import tempfile
 from collections.abc import Callable
+from copy import deepcopy
 from pathlib import Path
 
 import trio
 
+from daemon.api.control.part import ControlPart
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.pulling.image_plan import (
@@ -34,7 +36,7 @@ ARCHIVE_BYTES_MAX = 64 << 30
 PROGRESS_INTERVAL_S = 0.2
 
 
-class ControlImages:
+class ControlImages(ControlPart):
     """Runs on the leader; an image is loaded or pulled there, and the other hosts fetch it from it."""
 
     def __init__(
@@ -45,7 +47,7 @@ class ControlImages:
         loaded: Callable[[], None],
         pulls: ImagePulls,
     ) -> None:
-        self._context = context
+        super().__init__(context)
         self._images = images
         self._pulls = pulls
         self._folder = folder
@@ -138,11 +140,5 @@ async def _tell(progress: Progress, send: Send) -> None:
     while True:
         await trio.sleep(PROGRESS_INTERVAL_S)
         if progress.layers != before:
-            before = [_copy(layer) for layer in progress.layers]
+            before = deepcopy(progress.layers)
             await send(control.PullImageReply(layers=before))
-
-
-def _copy(layer: control.LayerProgress) -> control.LayerProgress:
-    made = control.LayerProgress()
-    made.CopyFrom(layer)
-    return made

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from daemon import lookup
+from daemon.api.control.part import ControlPart
 from daemon.commands.jobs import plan_run_once, plan_trigger
-from daemon.context import VoterContext
 from daemon.leader.writer import swapped
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
@@ -15,11 +15,8 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 
 
-class ControlJobs:
+class ControlJobs(ControlPart):
     """Runs on the leader."""
-
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
 
     async def trigger_job(self, request: control.TriggerJobRequest, caller: Caller) -> control.TriggerJobReply:
         writer = self._context.leading().writer

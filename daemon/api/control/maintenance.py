@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import trio
 
+from daemon.api.control.part import ControlPart
 from daemon.clock import now_unix_ms
-from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.identity.field_sealing import seal_fields
 from daemon.ids import id_of, new_id
@@ -25,11 +25,8 @@ from raft.store import Store
 from spec.maintenance import run_problems, schedule_problems
 
 
-class ControlMaintenance:
+class ControlMaintenance(ControlPart):
     """Runs on the leader."""
-
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
 
     async def start_maintenance(
         self, request: maintenance.StartMaintenanceRequest, caller: Caller

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from daemon import lookup
-from daemon.context import VoterContext
+from daemon.api.control.part import ControlPart
 from daemon.errors import Kind, Refused
 from daemon.identity.field_sealing import seal_fields
 from daemon.ids import new_id
@@ -24,11 +24,8 @@ OBJECTS_MAX = 200  # of one kind
 TENANT = "default"
 
 
-class ControlObjects:
+class ControlObjects(ControlPart):
     """Runs on the leader."""
-
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
 
     async def create_object(self, request: control.CreateObjectRequest, caller: Caller) -> control.CreateObjectReply:
         """What is secret is sealed before anything else is done with it."""
@@ -43,9 +40,7 @@ class ControlObjects:
         form.settle(made)
         made.meta.id, made.meta.tenant, made.meta.format = new_id(), TENANT, 1
         seal_fields(self._context.identity, made)
-        await self._context.leading().writer.commit(
-            lambda store, _now, _id: (plan_create(store, row, made), None), caller.actor
-        )
+        await self._change(caller, lambda store: plan_create(store, row, made))
         reply = control.CreateObjectReply()
         getattr(reply.object, row.plural).append(without_secrets(made))
         return reply
@@ -54,9 +49,7 @@ class ControlObjects:
         row = next((row for row in STORED if row.form and row.word == request.kind), None)
         if row is None:
             raise Refused(f"{request.kind!r} is not one of {_words()}")
-        await self._context.leading().writer.commit(
-            lambda store, _now, _id: (plan_remove(store, row, request.name), None), caller.actor
-        )
+        await self._change(caller, lambda store: plan_remove(store, row, request.name))
         return control.RemoveObjectReply()
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import grpc
 
+from daemon.api.control.part import ControlPart
 from daemon.commands.policies import plan_apply_policies, plan_remove_policy
 from daemon.context import VoterContext
 from daemon.doctor.host_doctor import HostDoctor
 from daemon.errors import Refused
 from daemon.ids import new_id
-from daemon.leader.writer import swapped
 from daemon.policies.policy_listing_plan import add_counts, policy_views
 from daemon.policies.policy_test_plan import answer_test
 from daemon.rpc.asking import ask_each
@@ -22,25 +22,20 @@ from proto.host_pb2 import ReadPolicyCountsReply, ReadPolicyCountsRequest
 HOST_S_MAX = 3.0
 
 
-class ControlPolicies:
+class ControlPolicies(ControlPart):
     """Runs on the leader."""
 
     def __init__(self, context: VoterContext, own: HostDoctor) -> None:
-        self._context = context
+        super().__init__(context)
         self._own = own
 
     async def apply_policies(self, request: control.ApplyPoliciesRequest, caller: Caller) -> control.ApplyPoliciesReply:
         if request.plan_only:
             return plan_apply_policies(await self._context.current_store(), request, new_id)[0]
-        reply, _ = await self._context.leading().writer.commit(
-            lambda store, _now, make_id: swapped(plan_apply_policies(store, request, make_id)), caller.actor
-        )
-        return reply
+        return await self._commit(caller, lambda store, _now, make_id: plan_apply_policies(store, request, make_id))
 
     async def remove_policy(self, request: control.RemovePolicyRequest, caller: Caller) -> control.RemovePolicyReply:
-        policy, _ = await self._context.leading().writer.commit(
-            lambda store, _now, _id: swapped(plan_remove_policy(store, request.policy)), caller.actor
-        )
+        policy = await self._commit(caller, lambda store, _now, _id: plan_remove_policy(store, request.policy))
         return control.RemovePolicyReply(policy=policy)
 
     async def test_policy(self, request: control.TestPolicyRequest, _caller: Caller) -> control.TestPolicyReply:

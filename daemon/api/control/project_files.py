@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import grpc
 
-from daemon.context import VoterContext
+from daemon.api.control.part import ControlPart
 from daemon.errors import Refused
 from daemon.orchestration.state.images import image_of_digest
 from daemon.rpc.caller import Caller
@@ -17,11 +17,8 @@ from spec.app import DEFAULT_TENANT
 COMPARE_S_MAX = 20.0
 
 
-class ControlShipped:
+class ControlShipped(ControlPart):
     """Runs on the leader."""
-
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
 
     async def check_shipped(self, request: shipped.CheckShippedRequest, _caller: Caller) -> shipped.CheckShippedReply:
         store = await self._context.current_store()

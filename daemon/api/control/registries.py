@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from daemon.api.control.part import ControlPart
 from daemon.context import VoterContext
 from daemon.identity.registry_sealing import opened_password, sealed_password
 from daemon.pulling import registry_plan
@@ -12,11 +13,11 @@ from proto import objects_pb2 as objects
 from raft.schema import without_secrets
 
 
-class ControlRegistries:
+class ControlRegistries(ControlPart):
     """Runs on the leader, which is also what speaks with registries."""
 
     def __init__(self, context: VoterContext, pulls: ImagePulls) -> None:
-        self._context = context
+        super().__init__(context)
         self._pulls = pulls
 
     async def update_registry(

@@ -6,7 +6,7 @@ import json
 
 import grpc
 
-from daemon.context import VoterContext
+from daemon.api.control.part import ControlPart
 from daemon.errors import Refused
 from daemon.ingress.listing_plan import list_routes
 from daemon.ingress.traffic import LOG_LINES_MAX
@@ -19,11 +19,8 @@ from proto.grpc_trio import call
 HOST_S_MAX = 5.0
 
 
-class ControlRoutes:
+class ControlRoutes(ControlPart):
     """Runs on the leader."""
-
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
 
     async def list_routes(self, _request: http.ListRoutesRequest, _caller: Caller) -> http.ListRoutesReply:
         return http.ListRoutesReply(routes=list_routes(await self._context.current_store()))

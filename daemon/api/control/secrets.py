@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+from daemon.api.control.part import ControlPart
 from daemon.commands.secrets import (
     check_file,
     list_files,
     plan_create_file,
     plan_remove_file,
 )
-from daemon.context import VoterContext
 from daemon.identity.file_sealing import prepared
 from daemon.identity.identity import Identity
 from daemon.ingress.validating import validate_version
-from daemon.leader.writer import swapped
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -29,11 +28,8 @@ def prepared_files(app: control.AppSpec, identity: Identity) -> list[objects.Tas
     return found
 
 
-class ControlFiles:
+class ControlFiles(ControlPart):
     """Runs on the leader."""
-
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
 
     async def create_file(self, request: control.CreateFileRequest, caller: Caller) -> control.CreateFileReply:
         tenant, name = _named(request.name)
@@ -41,10 +37,9 @@ class ControlFiles:
         file = _prepared(self._context.identity, request.kind, tenant, name, request.content)
         file.meta.labels.update(request.labels)
         await validate_version(self._context, file, request.content)
-        reply, _ = await self._context.leading().writer.commit(
-            lambda store, now, new_id: swapped(plan_create_file(store, file, request, now, new_id)), caller.actor
+        return await self._commit(
+            caller, lambda store, now, new_id: plan_create_file(store, file, request, now, new_id)
         )
-        return reply
 
     async def list_files(self, request: control.ListFilesRequest, _caller: Caller) -> control.ListFilesReply:
         tenant, name = _named(request.name)
@@ -53,9 +48,7 @@ class ControlFiles:
 
     async def remove_file(self, request: control.RemoveFileRequest, caller: Caller) -> control.RemoveFileReply:
         tenant, name = _named(request.name)
-        file, _ = await self._context.leading().writer.commit(
-            lambda store, _now, _id: swapped(plan_remove_file(store, tenant, request.kind, name)), caller.actor
-        )
+        file = await self._commit(caller, lambda store, _now, _id: plan_remove_file(store, tenant, request.kind, name))
         return control.RemoveFileReply(file=file)
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from daemon import lookup
+from daemon.api.control.part import ControlPart
 from daemon.api.inspecting import inspect
 from daemon.clock import now_unix_ms
 from daemon.commands.restart import plan_restart
-from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.leader.writer import swapped
 from daemon.orchestration.state.services import is_job
@@ -26,11 +26,8 @@ TASKS_SIGNALLED_MAX = 1_000
 USAGE_S_MAX = 10.0
 
 
-class ControlHands:
+class ControlHands(ControlPart):
     """Runs on any voter whose store is up to date, but for `restart_tasks` and `inspect` (daemon/fairwayd.py)."""
-
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
 
     async def restart_tasks(self, request: control.RestartRequest, caller: Caller) -> control.RestartReply:
         reply, revision = await self._context.leading().writer.commit(

@@ -8,8 +8,8 @@ import trio
 
 from daemon import lookup
 from daemon.api.control import views
+from daemon.api.control.part import ControlPart
 from daemon.api.log_relay import LogRelay
-from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.orchestration.state.tasks import ended
 from daemon.pulling.image_plan import one_matching
@@ -26,11 +26,8 @@ WATCH_INTERVAL_S_MIN = 0.1
 FOLLOW_LOOK_S = 1.0
 
 
-class ControlTasks:
+class ControlTasks(ControlPart):
     """Logs and processes run on any voter, the others on the leader (daemon/fairwayd.py)."""
-
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
 
     async def list_tasks(self, request: control.ListTasksRequest, _caller: Caller) -> control.ListTasksReply:
         return views.list_tasks(await self._context.current_store(), request)
