@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
-from collections.abc import Collection, Iterator
 from functools import lru_cache
 
 # What every task has as its way out and first name server, on every host the same (RFC 3927: never routed).
@@ -74,38 +73,6 @@ def block_count(pool: str, prefix_bits: int) -> int:
     if not network.prefixlen <= prefix_bits <= 30:
         raise ValueError(f"a host block of /{prefix_bits} cannot be cut from {pool}: choose /{network.prefixlen}..30")
     return int(2 ** (prefix_bits - network.prefixlen))
-
-
-def block_of_pool(pool: str, prefix_bits: int, index: int) -> str:
-    """The `index`-th (from 0) block of `prefix_bits` in a pool; ValueError beyond the last."""
-    count = block_count(pool, prefix_bits)
-    if not 0 <= index < count:
-        raise ValueError(f"pool {pool} has {count} blocks of /{prefix_bits}; there is no number {index}")
-    start = int(ipaddress.IPv4Network(pool).network_address) + index * 2 ** (32 - prefix_bits)
-    return f"{ipaddress.IPv4Address(start)}/{prefix_bits}"
-
-
-def first_address(block: str) -> str:
-    """A block's first usable address: the host's own on the overlay."""
-    return str(ipaddress.IPv4Network(block).network_address + 1)
-
-
-def free_addresses(block: str, taken: Collection[str], first_index: int = 1) -> Iterator[str]:
-    """Usable addresses of a block that are not in `taken`, in order, never its first and last.
-
-    Index 0 is the network's own address; a host block's index 1 is the tunnel's, so task addresses start
-    with `first_index` 2 and VIPs with 1.
-    """
-    network = ipaddress.IPv4Network(block)
-    base = int(network.network_address)
-    for index in range(first_index, network.num_addresses - 1):
-        address = str(ipaddress.IPv4Address(base + index))
-        if address not in taken:
-            yield address
-
-
-def contains(cidr: str, address: str) -> bool:
-    return ipaddress.IPv4Address(address) in ipaddress.IPv4Network(cidr)
 
 
 def task_interface(prefix: str, task_id: str) -> str:

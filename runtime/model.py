@@ -157,6 +157,5 @@ class ImageConfig:
     working_dir: str = ""
     stop_signal: str = ""
     healthcheck: objects_pb2.Healthcheck | None = None
-    exposed_ports: tuple[str, ...] = ()  # "80/tcp"
     volumes: tuple[str, ...] = ()
     labels: Mapping[str, str] = field(default_factory=dict)

@@ -74,11 +74,6 @@ def check_key(key: str) -> None:
         raise ValueError(f"{key!r} is not a property of hosts: {problem}")
 
 
-def parse_all(texts: Iterable[str]) -> list[Constraint]:
-    """Raises ValueError for the first that cannot be read."""
-    return [parse(text) for text in texts]
-
-
 def first_refusal(constraints: Iterable[Constraint], node: objects.Node) -> str | None:
     """None where all hold for `node`; else why not."""
     for constraint in constraints:

@@ -43,7 +43,6 @@ from spec.kinds import (
     elements,
     entries,
     pairs,
-    shortened,
     text_of,
     word_of,
     yes_or_no,
@@ -560,7 +559,3 @@ def _seccomp_check(value: str, at: At) -> None:
 def _rule(rule: Any, value: Any, at: At) -> None:
     if value and (problem := rule(value)):
         at.refuse(problem)
-
-
-def command_words(values_: Any) -> str:
-    return shortened(" ".join(values_))

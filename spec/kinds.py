@@ -7,7 +7,7 @@ into a field of a protobuf message, and checks that field again wherever the mes
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from spec import values, words
@@ -255,11 +255,9 @@ class Choice(Kind):
 class Texts(Kind):
     """A list of texts, each of the kind `each`."""
 
-    def __init__(
-        self, each: Kind | None = None, *, count_max: int = 256, what: str = "entries", ordered: bool = False
-    ) -> None:
+    def __init__(self, each: Kind | None = None, *, count_max: int = 256, what: str = "entries") -> None:
         super().__init__()
-        self._each, self._count_max, self._what, self._ordered = each or Text(), count_max, what, ordered
+        self._each, self._count_max, self._what = each or Text(), count_max, what
         self.schema = {"anyOf": [self._each.schema, {"type": "array", "items": self._each.schema}]}
 
     def fill(self, value: Any, message: Any, name: str, at: At) -> None:
@@ -512,8 +510,3 @@ def shortened(text: str, characters_max: int = LABEL_CHARACTERS_MAX) -> str:
 
 def quoted(text: str | None) -> str:
     return shortened(text or "") or '""'
-
-
-def first_of(rules: Sequence[Rule]) -> Rule:
-    """One rule of several: the first that has something to say."""
-    return lambda value: next((problem for rule in rules if (problem := rule(value))), "")

@@ -53,28 +53,6 @@ class ComposeRefused(Exception):
         super().__init__("\n".join(shown))
 
 
-class Problems:
-    """Collects the problems and the warnings of one file, and of those that it is made of."""
-
-    def __init__(self, file: str) -> None:
-        self.file = file
-        self.found: list[Problem] = []
-        self.warnings: list[str] = []
-
-    def add(self, line: int, path: str, message: str, file: str = "") -> None:
-        self.found.append(Problem(line, path, message, "" if file == self.file else file))
-
-    def warn(self, line: int, path: str, message: str, file: str = "") -> None:
-        text = render(self.file, Problem(line, path, message, file))
-        if text not in self.warnings:
-            self.warnings.append(text)
-
-    def raise_any(self) -> None:
-        """Raises ComposeRefused where anything was found."""
-        if self.found:
-            raise ComposeRefused(self.file, self.found)
-
-
 def render(file: str, problem: Problem) -> str:
     """ "compose.yaml:14: services.web.blkio_config is not supported by Fairway" """
     separator = " " if problem.message.split(" ", 1)[0] in _VERBS else ": "

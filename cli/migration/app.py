@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -60,11 +59,6 @@ def name_of(text: str) -> str:
 def put(part: Part, **entries: Any) -> None:
     """Adds what says something: empty values are what Docker means anyway."""
     part.update({name: value for name, value in entries.items() if value not in (None, "", [], {}, 0, False)})
-
-
-def simple(entries: Sequence[str]) -> list[str] | None:
-    """As it is, without nothing."""
-    return [escaped(entry) for entry in entries] or None
 
 
 def escaped(text: str) -> str:

@@ -12,7 +12,6 @@ from ruamel.yaml.scalarstring import DoubleQuotedScalarString, LiteralScalarStri
 
 from cli.migration.app import App
 
-LINE_LENGTH = 120
 _FLOW_LENGTH = 90  # of a list in one line
 _PLAIN = re.compile(r"(?![-.]?\d[\d._:]*$)[A-Za-z0-9/._][\w./@+=,%-]*(?::[\w./@+=,%-]+)*(?: [\w./@+=,%<>!*-]+)*")
 _WORDS = frozenset(

@@ -7,7 +7,7 @@ import enum
 import os
 import stat
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -302,8 +302,3 @@ def _look(path: Path) -> _There:
 
 def _extent(packed: Packed) -> str:
     return f"{words.plural(packed.file_count, 'file')}, {words.size(packed.size_bytes)}"
-
-
-def needs_shipping(specs: Iterable[objects_pb2.ServiceSpec]) -> bool:
-    """Whether a host must know of files that travel."""
-    return any(mount.HasField("shipped") for spec in specs for mount in spec.container.mounts)

@@ -7,7 +7,6 @@ cluster.json is written last: without it the host belongs to no cluster.
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -16,8 +15,6 @@ from cryptography import x509
 
 from daemon.identity import certificates, keys
 from daemon.identity.atomic_files import sync_folder, write_atomically
-
-logger = logging.getLogger(__name__)
 
 KNOWN_NODES_MAX = 64  # a host keeps the places of this many voters
 _FORMAT = 1

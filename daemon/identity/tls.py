@@ -6,7 +6,6 @@ chooses 1.2 or 1.3 itself.
 
 from __future__ import annotations
 
-import logging
 import ssl
 from collections.abc import Sequence
 from typing import cast
@@ -15,8 +14,6 @@ import grpc
 
 from daemon.identity import certificates, keys
 from daemon.identity.identity import Identity
-
-logger = logging.getLogger(__name__)
 
 
 class NodeTls:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hmac
-import logging
 import ssl
 
 import trio
@@ -20,8 +19,6 @@ from daemon.identity.places import parse_place, place_text
 from daemon.joining.join_frames import REPLY_BYTES_MAX, FrameError, receive_frame, send_frame
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
-
-logger = logging.getLogger(__name__)
 
 CONNECT_MS_MAX = 10_000
 EXCHANGE_MS_MAX = 45_000  # above all that relay and leader allow themselves

@@ -7,7 +7,6 @@ again before it ends, so that it goes by itself where fairwayd hangs, is killed 
 from __future__ import annotations
 
 import errno
-import logging
 import socket
 import struct
 from collections.abc import Mapping
@@ -18,8 +17,6 @@ from net.netlink.pyroute2 import rtnl
 from net.netlink.routes import family_of, pack_address, unpack_address
 from net.netlink.socket import CREATE, PROTOCOL_ROUTE, REPLACE, Answer, Netlink, Request, attribute, attribute_map
 from net.overlay.floating_plan import InterfaceAddress, announcements, device_for
-
-log = logging.getLogger(__name__)
 
 _HEADER = struct.Struct("=BBBBI")
 _CACHE_INFO = struct.Struct("=IIII")  # preferred and valid seconds, and two times that the kernel fills in

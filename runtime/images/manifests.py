@@ -150,7 +150,6 @@ def parse_config(data: bytes) -> ImageConfig:
         working_dir=str(settings.get("WorkingDir") or ""),
         stop_signal=str(settings.get("StopSignal") or ""),
         healthcheck=_healthcheck(settings.get("Healthcheck")),
-        exposed_ports=tuple(sorted(settings.get("ExposedPorts") or {})),
         volumes=tuple(sorted(settings.get("Volumes") or {})),
         labels={str(name): str(value) for name, value in (settings.get("Labels") or {}).items()},
     )

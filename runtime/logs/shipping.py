@@ -13,10 +13,8 @@ from pathlib import Path
 import trio
 
 from proto.host_pb2 import LogLine
-from runtime.logs import files as log_files
 from runtime.logs import reader as log_reader
 from runtime.logs import receivers as log_receiver
-from runtime.logs.reader import Position
 from runtime.logs.receivers import Place, Receiver
 from runtime.logs.sending import HTTP_THREADS_MAX, Rejected, Sender, sender_to
 
@@ -35,9 +33,6 @@ class Shipment:
 
     def __init__(self, receiver: Receiver) -> None:
         self.receiver = receiver
-        self.sent_lines = 0
-        self.refused_lines = 0  # that the receiver will never take
-        self.overtaken_files = 0  # that were removed by their bounds before they were sent
         self.failures = 0  # attempts
         self.error = ""  # why nothing goes out at the moment
         self.failing_since_s = 0.0  # trio's clock; 0: it goes out
@@ -112,7 +107,6 @@ class LogShipping:
                 continue
             for first in range(0, len(lines), LINES_MAX):
                 await self._bring(task_id, lines[first : first + LINES_MAX], shipment, sender)
-            shipment.overtaken_files += _skipped(folder, place.position, after)
             place.move(after)
 
     async def _bring(self, task_id: str, lines: Sequence[LogLine], shipment: Shipment, sender: Sender) -> None:
@@ -124,7 +118,6 @@ class LogShipping:
                     await sender.send(lines)
             except Rejected as rejected:
                 log.error("log of task %s: %s", task_id, rejected)
-                shipment.refused_lines += len(lines)
                 break
             except (OSError, trio.TooSlowError) as error:
                 await sender.close()
@@ -135,7 +128,6 @@ class LogShipping:
                 await trio.sleep(rest_s)
                 rest_s = min(RETRY_S_MAX, rest_s * 2)
             else:
-                shipment.sent_lines += len(lines)
                 if said:
                     self._say(task_id, f"{_name(shipment)} takes lines again")
                 break
@@ -148,11 +140,3 @@ class LogShipping:
 
 def _name(shipment: Shipment) -> str:
     return f"{shipment.receiver.driver} at {shipment.receiver.address}"
-
-
-def _skipped(folder: Path, before: Position, after: Position) -> int:
-    """Files between two positions that are gone."""
-    if after.number <= before.number + 1 or not before.number:
-        return 0
-    present = set(log_files.numbers(folder))
-    return sum(number not in present for number in range(before.number + 1, after.number))

@@ -243,12 +243,5 @@ def test_chain_and_interface_names_fit_the_kernel() -> None:
     assert len(addresses.task_interface("fw", "x" * 26)) == 15
 
 
-def test_blocks_and_addresses_are_handed_out_in_order() -> None:
-    assert addresses.block_of_pool("10.112.0.0/13", 24, 0) == "10.112.0.0/24"
-    assert addresses.block_of_pool("10.112.0.0/13", 24, 2047) == "10.119.255.0/24"
-    with pytest.raises(ValueError, match="2048 blocks"):
-        addresses.block_of_pool("10.112.0.0/13", 24, 2048)
-    free = addresses.free_addresses("10.112.5.0/29", {"10.112.5.3"}, first_index=2)
-    assert list(free) == ["10.112.5.2", "10.112.5.4", "10.112.5.5", "10.112.5.6"]
-    assert addresses.first_address("10.112.5.0/24") == "10.112.5.1"
+def test_the_mac_of_a_tunnel_is_local_and_unicast() -> None:
     assert int(addresses.tunnel_mac("node")[:2], 16) & 3 == 2

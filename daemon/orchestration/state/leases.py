@@ -230,16 +230,6 @@ def task_addresses(node: objects.Node) -> int:
     return max(0, ipaddress.ip_network(node.network.block).num_addresses - RESERVED_ADDRESSES)
 
 
-def allocate_host_block(store: Store, node_id: str) -> tuple[objects.Lease, str]:
-    """The block of one new host: see `LeasePool.host_block`."""
-    return LeasePool(store).host_block(node_id)
-
-
-def allocate_node_ordinal(store: Store, node_id: str) -> tuple[objects.Lease, int]:
-    """The number of one new host: see `LeasePool.node_ordinal`."""
-    return LeasePool(store).node_ordinal(node_id)
-
-
 def leases_held_by(store: Store, holder_id: str) -> list[objects.Lease]:
     """All leases to delete with their holder."""
     return store.table(objects.Lease).by("holder", holder_id)

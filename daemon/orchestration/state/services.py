@@ -30,11 +30,6 @@ def follows_hosts(spec: objects.ServiceSpec) -> bool:
     return spec.kind in _FOLLOWING
 
 
-def needs_kinds(spec: objects.ServiceSpec) -> bool:
-    """A leader that knows only replicated services would do other than what it says."""
-    return spec.kind != objects.SERVICE_KIND_REPLICATED or spec.HasField("stateful")
-
-
 def has_own_volumes(spec: objects.ServiceSpec) -> bool:
     """Each slot has named volumes of its own."""
     return follows_hosts(spec) or spec.HasField("stateful")

@@ -10,8 +10,6 @@ from daemon.errors import Kind, Refused
 from daemon.orchestration.state.leases import (
     LeasePool,
     PortLease,
-    allocate_host_block,
-    allocate_node_ordinal,
     port_of_lease,
 )
 from proto import objects_pb2 as objects
@@ -31,8 +29,8 @@ def test_blocks_and_numbers_go_upwards_and_do_not_repeat_what_was_just_freed() -
     store = ClusterModel(0).store
     blocks, leases = [], []
     for number in range(3):
-        lease, block = allocate_host_block(store, f"n{number}")
-        ordinal_lease, ordinal = allocate_node_ordinal(store, f"n{number}")
+        lease, block = LeasePool(store).host_block(f"n{number}")
+        ordinal_lease, ordinal = LeasePool(store).node_ordinal(f"n{number}")
         assert ordinal == number + 1
         keep(store, lease, ordinal_lease)
         blocks.append(block)
@@ -41,7 +39,7 @@ def test_blocks_and_numbers_go_upwards_and_do_not_repeat_what_was_just_freed() -
     freed = store.table(objects.Lease).unique("name", "block/10.112.2.0/24")
     assert freed is not None
     store.apply(TransactionBuilder().delete(freed).build("x", "test", 1), store.revision + 1)
-    assert allocate_host_block(store, "n9")[1] == "10.112.4.0/24"
+    assert LeasePool(store).host_block("n9")[1] == "10.112.4.0/24"
 
 
 def test_a_block_is_handed_out_to_its_last_address_and_then_refused() -> None:
