@@ -43,6 +43,8 @@ from spec.kinds import (
     elements,
     entries,
     pairs,
+    read_by,
+    set_changes,
     text_of,
     word_of,
     yes_or_no,
@@ -173,10 +175,7 @@ class Ulimits(Own):
         super().__init__(_ulimits, _check_ulimits, schema=schema)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = ({f"{one.name}={one.soft}:{one.hard}" for one in side or ()} for side in (old, new))
-        return [f"{label} {each} removed" for each in sorted(was - now)] + [
-            f"{label} {each} added" for each in sorted(now - was)
-        ]
+        return set_changes(label, old, new, lambda one: f"{one.name}={one.soft}:{one.hard}")
 
 
 def _security_opt(value: Any, container: Any, at: At) -> None:
@@ -250,9 +249,9 @@ def _check_devices(value: Any, at: At) -> None:
 
 class DevicePaths(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = ({f"{one.source} at {one.target}" for one in side or ()} for side in (old, new))
-        reasons = [f"{label} {each} removed" for each in sorted(was - now)]
-        return reasons + [f"{label} {each} added" for each in sorted(now - was)] or [f"{label} permissions changed"]
+        return set_changes(label, old, new, lambda one: f"{one.source} at {one.target}") or [
+            f"{label} permissions changed"
+        ]
 
 
 _DEVICE_RULE = re.compile(r"([acb]) ([0-9]{1,9}|\*):([0-9]{1,9}|\*) ([rwm]{1,3})")
@@ -266,14 +265,6 @@ def device_rule(text: str) -> dict[str, Any]:
     kind, major, minor, access = match.groups()
     numbers = {name: int(each) for name, each in (("major", major), ("minor", minor)) if each != "*"}
     return {"allow": True, "type": kind, **numbers, "access": access}
-
-
-def _device_rule_problem(text: str) -> str:
-    try:
-        device_rule(text)
-    except ValueError as error:
-        return str(error)
-    return ""
 
 
 def _runtime(value: Any, isolation: Any, at: At) -> None:
@@ -482,7 +473,7 @@ RIGHTS = (
     Field(
         "device_cgroup_rules",
         "container.device_rules",
-        Texts(Text(rule=_device_rule_problem), count_max=ENTRIES_MAX),
+        Texts(Text(rule=read_by(device_rule)), count_max=ENTRIES_MAX),
         "As in Docker. Needs a [permission](permissions.md) for all devices: `fairway allow device /dev`",
         label="device rule",
     ),

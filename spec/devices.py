@@ -9,7 +9,7 @@ from typing import Any
 
 from proto import objects_pb2 as objects
 from proto.device_rules import DEVICES_MAX, is_kind, parse_property, request_words, requests_problem, split_name
-from spec.kinds import Integer, Own, Schema, elements, entries, text_of
+from spec.kinds import Integer, Own, Schema, elements, entries, set_changes, text_of
 from spec.problems import At
 from spec.table import Field
 
@@ -147,9 +147,7 @@ def _check(value: Any, at: At) -> None:
 
 class Requests(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = ({request_words(each) for each in side or ()} for side in (old, new))
-        reasons = [f"{label} {each} removed" for each in sorted(was - now)]
-        return reasons + [f"{label} {each} added" for each in sorted(now - was)] or [f"{label}s changed"]
+        return set_changes(label, old, new, request_words) or [f"{label}s changed"]
 
 
 _COUNT: Schema = {"type": ["integer", "string"], "description": "a number, or all"}

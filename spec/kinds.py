@@ -282,10 +282,7 @@ class Texts(Kind):
         return shortened(", ".join(map(self._each.words, value)))
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = ([self._each.words(each) for each in side or ()] for side in (old, new))
-        removed = [f"{label} {each} removed" for each in sorted({*was} - {*now})]
-        reasons = removed + [f"{label} {each} added" for each in sorted({*now} - {*was})]
-        return reasons or [f"{label}: another order"]
+        return set_changes(label, old, new, self._each.words) or [f"{label}: another order"]
 
 
 _WORDS_SCHEMA: Schema = {"anyOf": [{"type": ["string", "null"]}, {"type": "array", "items": Kind.schema}]}
@@ -510,3 +507,10 @@ def shortened(text: str, characters_max: int = LABEL_CHARACTERS_MAX) -> str:
 
 def quoted(text: str | None) -> str:
     return shortened(text or "") or '""'
+
+
+def set_changes(label: str, old: Any, new: Any, shown: Callable[[Any], str]) -> list[str]:
+    """What has left a list, and what has come; `shown`: one element in words."""
+    was, now = ({shown(each) for each in side or ()} for side in (old, new))
+    removed = [f"{label} {each} removed" for each in sorted(was - now)]
+    return removed + [f"{label} {each} added" for each in sorted(now - was)]

@@ -19,6 +19,7 @@ from spec.kinds import (
     entries,
     ignored,
     one_of,
+    set_changes,
     text_of,
     word_of,
 )
@@ -196,9 +197,7 @@ def _check_published(whole: Any, at: At) -> None:
 
 class Ports(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = ({port_words(each) for each in side or ()} for side in (old, new))
-        reasons = [f"{label} {each} removed" for each in sorted(was - now)]
-        return reasons + [f"{label} {each} added" for each in sorted(now - was)] or [f"{label}s changed"]
+        return set_changes(label, old, new, port_words) or [f"{label}s changed"]
 
 
 _ONE_INTERFACE = "a task has one interface, eth0, for all its networks"
@@ -248,10 +247,7 @@ def _aliases_check(value: Any, at: At) -> None:
 
 class Networks(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = (set(side or ()) or {"none"} for side in (old, new))
-        return [f"{label} {each} removed" for each in sorted(was - now)] + [
-            f"{label} {each} added" for each in sorted(now - was)
-        ]
+        return set_changes(label, old or ["none"], new or ["none"], str)
 
 
 class _Hosts(Own):
@@ -284,10 +280,7 @@ class _Hosts(Own):
                 )
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = ({f"{each.name}={each.address}" for each in side or ()} for side in (old, new))
-        return [f"{label} {each} removed" for each in sorted(was - now)] + [
-            f"{label} {each} added" for each in sorted(now - was)
-        ]
+        return set_changes(label, old, new, lambda each: f"{each.name}={each.address}")
 
 
 _DOMAIN_SCHEMA: Schema = {"type": "string"}

@@ -11,6 +11,7 @@ from typing import Any
 from spec.app import NETWORK, VOLUME
 from spec.kinds import Pairs, Schema, word_of
 from spec.service import SERVICE
+from spec.table import mapping_schema
 
 _LINES_DEEP = 5  # below, what belongs to one key stands on one line
 _TEXT: Schema = {"type": "string"}
@@ -72,7 +73,7 @@ def schema() -> dict[str, Any]:
     return {
         "$schema": "http://json-schema.org/draft-07/schema#",
         "title": "A Compose file for Fairway",
-        **_mapping(
+        **mapping_schema(
             {
                 "name": _TEXT,
                 "version": {"type": ["string", "number"]},
@@ -80,19 +81,10 @@ def schema() -> dict[str, Any]:
                 "services": _named(service),
                 "networks": _named(NETWORK.schema()),
                 "volumes": _named(VOLUME.schema()),
-                "configs": _named(_mapping({**_FILE, "content": _TEXT})),
-                "secrets": _named(_mapping(_FILE)),
+                "configs": _named(mapping_schema({**_FILE, "content": _TEXT})),
+                "secrets": _named(mapping_schema(_FILE)),
             }
         ),
-    }
-
-
-def _mapping(properties: dict[str, Schema]) -> Schema:
-    return {
-        "type": ["object", "null"],
-        "properties": properties,
-        "patternProperties": {"^x-": {}},
-        "additionalProperties": False,
     }
 
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from spec.kinds import Own, Text, elements, text_of
+from spec.kinds import Own, Text, elements, set_changes, text_of
 from spec.network import DNS_NAME, address_of
 from spec.placement import FOLLOWING
 from spec.problems import At
@@ -96,9 +96,7 @@ def _check_linked(whole: Any, at: At) -> None:
 
 class _Links(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = ({f"{each.name} to {each.service}" for each in side or ()} for side in (old, new))
-        reasons = [f"{label} {each} removed" for each in sorted(was - now)]
-        return reasons + [f"{label} {each} added" for each in sorted(now - was)]
+        return set_changes(label, old, new, lambda each: f"{each.name} to {each.service}")
 
 
 SINGLE_TASK = (

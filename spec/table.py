@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from spec.kinds import Kind, Schema, elements, entries
+from spec.kinds import Kind, Schema, elements, entries, set_changes
 from spec.problems import At
 
 EXTENSION = "x-fairway"  # the key for what Compose has no keys for
@@ -219,9 +219,7 @@ class Parts(Part):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         if self._shown is None:
             return [f"{label} changed"]
-        was, now = ({self._shown(each) for each in side or ()} for side in (old, new))
-        reasons = [f"{label} {each} removed" for each in sorted(was - now)]
-        return reasons + [f"{label} {each} added" for each in sorted(now - was)] or [f"{label} changed"]
+        return set_changes(label, old, new, self._shown) or [f"{label} changed"]
 
 
 def why_unknown(key: str, known: Iterable[str]) -> str:
@@ -280,6 +278,10 @@ def _schema(known: Mapping[str, Any]) -> Schema:
         else:
             about = {"description": found.about} if found.about else {}
             properties[key] = {**found.kind.schema, **about}
+    return mapping_schema(properties)
+
+
+def mapping_schema(properties: dict[str, Schema]) -> Schema:
     return {
         "type": ["object", "null"],
         "properties": properties,

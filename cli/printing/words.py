@@ -7,6 +7,8 @@ import time
 
 from google.protobuf.descriptor import EnumDescriptor
 
+from spec.words import plural as plural
+
 _UNITS_S = (("y", 31_536_000), ("d", 86_400), ("h", 3600), ("m", 60), ("s", 1))
 
 
@@ -50,10 +52,6 @@ def enum(descriptor: EnumDescriptor, number: int) -> str:
     prefix = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", descriptor.name).upper() + "_"
     word: str = value.name.removeprefix(prefix).lower().replace("_", "-")
     return "" if word == "unspecified" else word
-
-
-def plural(count: int, noun: str) -> str:
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def timestamp(unix_ms: int) -> str:

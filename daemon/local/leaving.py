@@ -18,6 +18,7 @@ from proto import objects_pb2 as objects
 from proto.grpc_trio import call
 from raft.errors import NotServed
 from raft.store import Store
+from spec.words import plural
 
 logger = logging.getLogger(__name__)
 
@@ -105,13 +106,9 @@ async def _ask_leader(parts: Parts, request: leaving.LeaveRequest) -> str:
 def _check_empty(store: Store) -> None:
     apps, volumes = len(store.table(objects.App)), len(store.table(objects.Volume))
     if apps or volumes:
-        held = f"{_count(apps, 'app')} and {_count(volumes, 'volume')}"
+        held = f"{plural(apps, 'app')} and {plural(volumes, 'volume')}"
         raise Refused(
             f"this host is the whole cluster, and {held} would end with it; remove them first "
             "(`fairway rm APP --volumes`), or give them up with --force",
             Kind.NOT_POSSIBLE,
         )
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number} {noun}{'' if number == 1 else 's'}"

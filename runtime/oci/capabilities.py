@@ -5,20 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from runtime.errors import InvalidRequest
+from spec.values import KERNEL_CAPABILITIES
 
 
 def _named(*lines: str) -> tuple[str, ...]:
     return tuple(f"CAP_{name}" for line in lines for name in line.split())
 
 
-# capabilities(7); the order is the kernel's.
-ALL = _named(
-    "CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP LINUX_IMMUTABLE",
-    "NET_BIND_SERVICE NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO SYS_CHROOT",
-    "SYS_PTRACE SYS_PACCT SYS_ADMIN SYS_BOOT SYS_NICE SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE",
-    "AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE MAC_ADMIN SYSLOG WAKE_ALARM BLOCK_SUSPEND AUDIT_READ",
-    "PERFMON BPF CHECKPOINT_RESTORE",
-)
+ALL = _named(KERNEL_CAPABILITIES)
 # What Docker's users have by default.
 DEFAULT = _named(
     "CHOWN DAC_OVERRIDE FSETID FOWNER MKNOD NET_RAW SETGID SETUID SETFCAP SETPCAP NET_BIND_SERVICE",

@@ -16,7 +16,7 @@ from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.tasks import assigned, ended
 from proto import objects_pb2 as objects
 from raft.store import Store
-from spec.words import bytes_text, cpu_text
+from spec.words import bytes_text, cpu_text, plural
 
 MIB = 1 << 20
 Key = tuple[str, int, int, int]  # service, slot, run, and of a blue/green change the version
@@ -158,7 +158,7 @@ def own_volume_refusal(draft: Draft, tenant: str) -> str:
 
 def volumes_words(tenant: str, allowed: int, used: int, more: int) -> str:
     return (
-        f"{_allows(tenant, _plural(allowed, 'volume'))} {used} are there, and {more} more would be made; "
+        f"{_allows(tenant, plural(allowed, 'volume'))} {used} are there, and {more} more would be made; "
         f"{_remedy(tenant, f'--volumes {used + more}')}"
     )
 
@@ -167,7 +167,7 @@ def _task_problems(tenant: str, quota: objects.Quota, used: Use, more: Use) -> I
     """`more`: what would be used besides."""
     if more.tasks and quota.HasField("tasks") and used.tasks + more.tasks > quota.tasks:
         yield (
-            f"{_allows(tenant, _plural(quota.tasks, 'task'))} {used.tasks} are in use; "
+            f"{_allows(tenant, plural(quota.tasks, 'task'))} {used.tasks} are in use; "
             f"{_remedy(tenant, f'--tasks {used.tasks + more.tasks}')}"
         )
     cpu = used.cpu_millis + more.cpu_millis
@@ -196,7 +196,3 @@ def _allows(tenant: str, amount: str) -> str:
 
 def _remedy(tenant: str, change: str) -> str:
     return f"`fairway quota set {tenant} {change}` would be enough"
-
-
-def _plural(count: int, noun: str) -> str:
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
