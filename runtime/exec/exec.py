@@ -46,53 +46,23 @@ class ProcessRequest:
     merge_output: bool = False
 
 
-class ExecSession:
-    """Use it as `async with session:`, or `close` it: where the process still runs then, it is killed with all that it
-    has begun, and nothing is left."""
+class ProcessSession:
+    """Input, terminal, signals and end of a process; that without an `exec_id` is the container's first."""
 
-    def __init__(
-        self,
-        connection: Connection,
-        containers: Containers,
-        settings: RuntimeSettings,
-        request: ProcessRequest,
-    ) -> None:
+    def __init__(self, connection: Connection, containers: Containers, container_id: str, exec_id: str) -> None:
         self._connection = connection
         self._containers = containers
-        self._request = request
-        self._id = f"exec-{random.getrandbits(64):016x}"
-        self._folder: Path = settings.run_folder / "exec" / self._id
-        self._readers: dict[str, fifo.FifoReader] = {}
+        self._container_id = container_id
+        self._id = exec_id
         self._writer: fifo.FifoWriter | None = None
-        self._reading: dict[str, trio.CancelScope] = {}
         self._scope = trio.CancelScope()
-        self._pumping = False
-        self._pumped = trio.Event()
-        self._send, self._receive = trio.open_memory_channel[tuple[str, bytes]](OUTPUT_CHUNKS_MAX)
         self._exit_code: int | None = None
         self._exited = trio.Event()
-        self._process: tuple[int, int] | None = None  # its id, and when it began
-        self._made = False
-        self._closed = False
 
     @property
     def exit_code(self) -> int | None:
         """None while it runs; 128 + n where signal n ended it."""
         return self._exit_code
-
-    async def start(self, nursery: trio.Nursery) -> ExecSession:
-        """Makes and starts the process; returns itself. Raises RuntimeFailure; then all is undone."""
-        try:
-            await self._make()
-            process_id = await self._containers.start(self._request.container_id, self._id)
-            self._process = (process_id, start_time(process_id))
-            left_sessions.note_owner(self._folder, self._request.container_id, self._process)
-            self._pumping = True
-            nursery.start_soon(self._pump)
-        except BaseException:
-            await self.close()
-            raise
-        return self
 
     async def send_stdin(self, data: bytes) -> None:
         """Waits while the process does not read; raises BrokenPipeError once its input is closed."""
@@ -108,33 +78,69 @@ class ExecSession:
         writer, self._writer = self._writer, None
         if writer is not None:
             writer.close()
-            request = api.CloseIORequest(container_id=self._request.container_id, exec_id=self._id, stdin=True)
+            request = api.CloseIORequest(container_id=self._container_id, exec_id=self._id, stdin=True)
             with suppress(NotFound):
                 await self._connection.do("tasks.v1.Tasks/CloseIO", request)
 
     async def resize(self, columns: int, rows: int) -> None:
         """Never fails: containerd refuses to resize the terminal of a process that has just ended, and what it wrote
         and its exit code are still to come."""
-        request = api.ResizePtyRequest(
-            container_id=self._request.container_id, exec_id=self._id, width=columns, height=rows
-        )
+        request = api.ResizePtyRequest(container_id=self._container_id, exec_id=self._id, width=columns, height=rows)
         try:
             await self._connection.do("tasks.v1.Tasks/ResizePty", request)
         except RuntimeFailure as error:
-            log.debug("process %s: %s", self._id, error)
+            log.debug("process %s: %s", self._id or self._container_id, error)
 
     async def signal(self, name_or_number: str | int) -> None:
         with suppress(NotFound):
-            await self._containers.kill(self._request.container_id, signals.number_of(name_or_number), exec_id=self._id)
-
-    def outputs(self) -> AsyncIterable[tuple[str, bytes]]:
-        """("stdout" or "stderr", bytes) until the process has ended and all is read."""
-        return self._receive
+            await self._containers.kill(self._container_id, signals.number_of(name_or_number), exec_id=self._id)
 
     async def wait(self) -> int:
         """Until the process has ended; its output must be read meanwhile, or it may never end."""
         await self._exited.wait()
         return EXIT_CODE_UNKNOWN if self._exit_code is None else self._exit_code
+
+
+class ExecSession(ProcessSession):
+    """Use it as `async with session:`, or `close` it: where the process still runs then, it is killed with all that it
+    has begun, and nothing is left."""
+
+    def __init__(
+        self,
+        connection: Connection,
+        containers: Containers,
+        settings: RuntimeSettings,
+        request: ProcessRequest,
+    ) -> None:
+        super().__init__(connection, containers, request.container_id, f"exec-{random.getrandbits(64):016x}")
+        self._request = request
+        self._folder: Path = settings.run_folder / "exec" / self._id
+        self._readers: dict[str, fifo.FifoReader] = {}
+        self._reading: dict[str, trio.CancelScope] = {}
+        self._pumping = False
+        self._pumped = trio.Event()
+        self._send, self._receive = trio.open_memory_channel[tuple[str, bytes]](OUTPUT_CHUNKS_MAX)
+        self._process: tuple[int, int] | None = None  # its id, and when it began
+        self._made = False
+        self._closed = False
+
+    async def start(self, nursery: trio.Nursery) -> ExecSession:
+        """Makes and starts the process; returns itself. Raises RuntimeFailure; then all is undone."""
+        try:
+            await self._make()
+            process_id = await self._containers.start(self._container_id, self._id)
+            self._process = (process_id, start_time(process_id))
+            left_sessions.note_owner(self._folder, self._container_id, self._process)
+            self._pumping = True
+            nursery.start_soon(self._pump)
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    def outputs(self) -> AsyncIterable[tuple[str, bytes]]:
+        """("stdout" or "stderr", bytes) until the process has ended and all is read."""
+        return self._receive
 
     async def close(self) -> None:
         """Kills the process if it runs and removes all of it; bounded, and safe to repeat or cancel."""
@@ -145,12 +151,12 @@ class ExecSession:
             if self._process is not None and self._exit_code is None:
                 await trio.to_thread.run_sync(process_session.kill_session, *self._process)
             if self._made:
-                await left_sessions.delete_process(self._connection, self._request.container_id, self._id)
+                await left_sessions.delete_process(self._connection, self._container_id, self._id)
             self._scope.cancel()
             if self._pumping:
                 await self._pumped.wait()
         if scope.cancelled_caught:
-            log.warning("process %s of container %s is left", self._id, self._request.container_id)
+            log.warning("process %s of container %s is left", self._id, self._container_id)
         self._release()
 
     async def __aenter__(self) -> ExecSession:
@@ -227,7 +233,7 @@ class ExecSession:
         return b""
 
     async def _wait_process(self) -> int:
-        request = api.WaitRequest(container_id=self._request.container_id, exec_id=self._id)
+        request = api.WaitRequest(container_id=self._container_id, exec_id=self._id)
         while True:
             try:
                 reply = await self._connection.unary("tasks.v1.Tasks/Wait", request, api.WaitResponse, timeout_ms=None)
