@@ -14,6 +14,7 @@ import grpc
 import trio
 
 from daemon.rpc.peers import Peers
+from proto import beat
 from proto import objects_pb2 as objects
 from proto.grpc_trio import call
 from proto.host_pb2 import LeaderMovedRequest
@@ -34,14 +35,15 @@ async def follow_own_address(
     """Calls `moved` with each new address until cancelled. `wait_touched` returns when one may have changed."""
     known = address()
     while True:
-        with trio.move_on_after(LOOK_INTERVAL_S):
+        with trio.move_on_at(beat.due(LOOK_INTERVAL_S)) as untouched:
             await wait_touched()
         now = address()
         if now != known:
             logger.warning("this host has the address %s now, before it had %s", now, known)
             known = now
             await moved(now)
-        await trio.sleep(LOOK_INTERVAL_S_MIN)
+        if not untouched.cancelled_caught:
+            await trio.sleep(LOOK_INTERVAL_S_MIN)
 
 
 async def tell_hosts(peers: Peers, nodes: Iterable[objects.Node], address: str, api_port: int) -> None:

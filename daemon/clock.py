@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-import trio
+from proto import beat
 
-TICK_S = 0.1
+TICK_S = 1 / 3
 STEP_S_MAX = 0.5  # what is longer between two ticks this process has slept through
 
 
@@ -30,7 +30,7 @@ class WakingTime:
         """Ticks until cancelled."""
         while True:
             self.tick()
-            await trio.sleep(TICK_S)
+            await beat.sleep(TICK_S)
 
 
 def now_unix_ms() -> int:

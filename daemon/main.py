@@ -13,7 +13,7 @@ from pathlib import Path
 import trio
 
 from daemon import config as configuration
-from daemon import watchdog
+from daemon import memory, watchdog
 from daemon.cleaning import clean
 from daemon.config_file import load
 from daemon.errors import Refused
@@ -86,6 +86,7 @@ async def _run(config: configuration.Config) -> None:
             gc.freeze()
             notify("READY=1")
             nursery.start_soon(watchdog.feed, daemon.consensus_stalled_s)
+            nursery.start_soon(memory.give_back)
             async for _ in signals:
                 logging.getLogger(__name__).info("stopping; containers go on running")
                 notify("STOPPING=1")

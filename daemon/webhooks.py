@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import hmac
+import importlib
 import json
 import logging
 import ssl
@@ -13,7 +14,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import certifi
-import httpx
 import trio
 
 from daemon.api.event_log import EventLog
@@ -75,6 +75,9 @@ def _trust() -> ssl.SSLContext:
 
 async def post(url: str, body: bytes, secret: bytes, refused: Callable[[str], str] = address_problem) -> Answer:
     """One try, at the first address of the host. `refused` says why an address gets nothing."""
+    await trio.to_thread.run_sync(importlib.import_module, "httpx")  # megabytes that most hosts never need
+    import httpx
+
     try:
         target = httpx.URL(url)
         target.host.encode("idna")

@@ -39,6 +39,7 @@ from net.slow_checks import SlowChecks
 from net.tasks.interfaces import Surroundings, TaskInterfaces
 from net.tasks.listeners import Listener
 from net.tasks.networks import TaskNetworks
+from proto import beat
 from proto.doctor_pb2 import ObservePathRequest, PathObservation
 from proto.host_pb2 import ReadPolicyCountsReply
 
@@ -362,7 +363,7 @@ class Network:
                             self._listeners_changed = trio.Event()
             except NetworkError as error:
                 log.warning("leave ports to the host's own programs: %s; the next check tries again", error)
-            await trio.sleep(_LISTENERS_EVERY_SECONDS)
+            await beat.sleep(_LISTENERS_EVERY_SECONDS)
 
     async def _end_lingering(self) -> None:
         while True:

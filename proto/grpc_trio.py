@@ -7,13 +7,14 @@ for an asyncio task, as the handlers of a gRPC server need it. Both directions p
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
 import outcome
 import trio
+
+from proto import trio_guest
 
 T = TypeVar("T")
 
@@ -30,6 +31,7 @@ def run(main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
         trio.lowlevel.start_guest_run(
             functools.partial(main, *arguments),
             run_sync_soon_threadsafe=loop.call_soon_threadsafe,
+            run_sync_soon_not_threadsafe=trio_guest.schedule,
             done_callback=finished.set_result,
             host_uses_signal_set_wakeup_fd=True,
             restrict_keyboard_interrupt_to_checkpoints=True,
@@ -48,15 +50,10 @@ async def call(awaitable: Awaitable[T]) -> T:
     """
     future = asyncio.ensure_future(awaitable)
     task = trio.lowlevel.current_task()
-    token = trio.lowlevel.current_trio_token()
     raise_cancel: Callable[[], Any] | None = None
 
-    def resume() -> None:
-        trio.lowlevel.reschedule(task)
-
     def done(_: asyncio.Future[T]) -> None:
-        with contextlib.suppress(trio.RunFinishedError):
-            token.run_sync_soon(resume)
+        trio.lowlevel.reschedule(task)  # a host may call its guest's synchronous functions
 
     def abort(cancel: Callable[[], Any]) -> trio.lowlevel.Abort:
         nonlocal raise_cancel

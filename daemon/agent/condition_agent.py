@@ -18,6 +18,7 @@ from daemon.config import Config
 from daemon.host import facts as host_facts
 from daemon.host.conditions import FileSystem, Readings, clock_condition, conditions_of
 from daemon.host.facts import CONTAINERD_FOLDER
+from proto import beat
 from proto.objects_pb2 import NodeCondition
 
 logger = logging.getLogger(__name__)
@@ -52,7 +53,7 @@ class ConditionAgent:
         """Until cancelled."""
         while True:
             await self.look()
-            await trio.sleep(LOOK_INTERVAL_S)
+            await beat.sleep(LOOK_INTERVAL_S)
 
     async def look(self) -> None:
         """Once; a look that does not come back is said, and no other one is begun until it does."""

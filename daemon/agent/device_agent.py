@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import trio
 
 from daemon.agent.reports import Reports
+from proto import beat
 from proto import objects_pb2 as objects
 from runtime.cdi.devices import host_devices
 from runtime.cdi.folders import CdiFolders, missing_node
@@ -32,7 +33,7 @@ class DeviceAgent:
         """Until cancelled."""
         while True:
             await self.look()
-            await trio.sleep(LOOK_INTERVAL_S)
+            await beat.sleep(LOOK_INTERVAL_S)
 
     async def look(self) -> None:
         """Once; devices whose files the host does not have are left out. Where it fails, what was told stays."""

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import trio
-
 from daemon.agent.reports import Reports
 from net.model import Encryption
 from net.network import Network
+from proto import beat
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport
 
@@ -45,7 +44,7 @@ class EncryptionAgent:
     async def run(self) -> None:
         """Looks at the devices until cancelled."""
         while True:
-            await trio.sleep(LOOK_INTERVAL_S)
+            await beat.sleep(LOOK_INTERVAL_S)
             self._look()
 
     def _look(self) -> None:

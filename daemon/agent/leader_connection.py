@@ -17,6 +17,7 @@ import trio
 
 from daemon.rpc.errors import is_removal
 from daemon.rpc.peers import Peers
+from proto import beat
 from proto.grpc_trio import call
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest, HostInstruction, HostReport
 
@@ -202,9 +203,10 @@ class LeaderConnection:
                 await call(stream.write(report))
             except (grpc.aio.UsageError, ConnectionAbortedError, grpc.aio.AioRpcError):
                 return  # the stream has ended; the reader learns why
-            await trio.sleep(REPORT_INTERVAL_S_MIN)
-            with trio.move_on_after(self._heartbeat_s):
+            rested_s = trio.current_time() + REPORT_INTERVAL_S_MIN
+            with trio.move_on_at(beat.due(self._heartbeat_s)):
                 await self._host.wait_report()
+                await trio.sleep_until(rested_s)
             if self._host.address() != address:
                 # The session before hangs on the old one.
                 self.error = "this host has another address now"

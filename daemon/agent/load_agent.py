@@ -15,6 +15,7 @@ from daemon.agent.task_load import connections_of, cpu_seconds_of, memory_bytes_
 from daemon.host.view import HostView
 from net.errors import NetworkError
 from net.tasks.sockets import TaskSockets
+from proto import beat
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
 
@@ -55,7 +56,8 @@ class LoadAgent:
                 for load in loads:
                     self._scraping.tell(load)
                 self._reports.loads(loads)
-                await trio.sleep(min(max(INTERVAL_S_MIN, took_s / SHARE_MAX), INTERVAL_S_MAX))
+                sleep = trio.sleep if tasks else beat.sleep  # a rate is measured over a whole interval
+                await sleep(min(max(INTERVAL_S_MIN, took_s / SHARE_MAX), INTERVAL_S_MAX))
 
     async def _scrape(self) -> None:
         while True:
@@ -64,7 +66,7 @@ class LoadAgent:
                 for task, frontend in self._tasks()
                 if frontend.scraped
             )
-            await trio.sleep(INTERVAL_S_MIN)
+            await (trio.sleep if self._tasks() else beat.sleep)(INTERVAL_S_MIN)
 
     def _tasks(self) -> list[tuple[objects.Task, objects.Frontend]]:
         """The tasks to measure, with their service as this host knows it."""

@@ -20,6 +20,7 @@ from daemon.garbage import garbage_plan, items_plan
 from daemon.garbage.garbage_plan import FileSystem, GarbagePlan, Going, Item
 from daemon.garbage.observation import INCOMING, Need, Observer
 from daemon.host.disk_space import CONDITION
+from proto import beat
 from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
 from runtime.errors import NotFound, RuntimeFailure
@@ -111,7 +112,7 @@ class Collector:
             except Failures as error:
                 logger.warning("garbage is not collected: %s", error)
                 next_full_s = trio.current_time() + FRUITLESS_S
-            await trio.sleep(LOOK_S)
+            await beat.sleep(LOOK_S)
 
     def may_go(self) -> Mapping[int, str]:
         """Of each file system what frees room there, in words, as it was at the last look."""

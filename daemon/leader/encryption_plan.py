@@ -60,6 +60,12 @@ def plan_encryption(store: Store, acknowledged_revision: int, now_unix_ms: int) 
     return builder
 
 
+def is_settled(store: Store, now_unix_ms: int) -> bool:
+    """Whether hosts send and receive by the wanted way alone."""
+    ways = ((way_of(each.encryption), goal_of(each, now_unix_ms)) for each in store.table(objects.Cluster))
+    return all(goal == way.sending and not way.others for way, goal in ways)
+
+
 def goal_of(cluster: objects.Cluster, now_unix_ms: int) -> int:
     """By which way hosts should send; a number that is not in use yet where new keys are due."""
     way, state = way_of(cluster.encryption), cluster.encryption

@@ -18,11 +18,11 @@ from daemon.config import TimingConfig
 from daemon.ids import new_id
 from daemon.leader.autoscaler import Autoscaler
 from daemon.leader.canary import RolloutChecks
-from daemon.leader.encryption_plan import plan_encryption
+from daemon.leader.encryption_plan import is_settled, plan_encryption
 from daemon.leader.feature_level import raise_feature_level
 from daemon.leader.host_probe import Knocking
 from daemon.leader.image_age import keep_image_ages
-from daemon.leader.liveness_plan import Limits, Signs, falling_silent, plan_liveness
+from daemon.leader.liveness_plan import Limits, Signs, calm_s, falling_silent, plan_liveness
 from daemon.leader.load_weights_plan import plan_weights
 from daemon.leader.loops import Failure, Loop, Loops, changes_to
 from daemon.leader.rebalancer import Rebalancer
@@ -40,6 +40,7 @@ logger = logging.getLogger(__name__)
 
 BARRIER_TIMEOUT_S = 5.0
 RESTART_BACK_OFF_S = 0.5
+CLOSE_LOOK_S = 0.25  # while hosts are waited for
 
 
 @dataclass(frozen=True)
@@ -164,12 +165,14 @@ class Leadership:
         knocking = Knocking(clock)
         signs = Signs(sessions.last_heard_s, clock(), knocking.answered_s, sessions.too_old, first)
 
-        async def judge_hosts() -> None:
+        async def judge_hosts() -> float:
             knocking.knock(nursery, falling_silent(writer.store, signs, self._limits, clock()))
             await commit(lambda store, now: plan_liveness(store, signs, self._limits, clock(), now))
+            return max(calm_s(writer.store, signs, self._limits, clock()), CLOSE_LOOK_S)
 
-        async def encrypt() -> None:
+        async def encrypt() -> float | None:
             await commit(lambda store, now: plan_encryption(store, sessions.cluster_network_revision(), now))
+            return None if is_settled(writer.store, now_unix_ms()) else CLOSE_LOOK_S
 
         async def drain_for_shutdowns() -> None:
             await commit(plan_shutdowns)
@@ -181,16 +184,16 @@ class Leadership:
         return [
             Loop("host reports", 0, sessions.commit_reports),
             Loop("host assignments", 0, sessions.distribute),
-            Loop("host liveness", 0.25, judge_hosts, vital=True),
+            Loop("host liveness", 0, judge_hosts, wakes=changes_to("nodes"), settle_s=0.1, vital=True),
             Loop("orchestrator", 30, orchestrator.work, wakes=relevant, share_max=SHARE_MAX, vital=True),
             Loop("voters", 1, voters.work, wakes=lambda _: True, settle_s=0.25),
-            Loop("shutdowns", 1, drain_for_shutdowns),
-            Loop("encryption", 0.25, encrypt),
+            Loop("shutdowns", 10, drain_for_shutdowns, wakes=changes_to("nodes"), settle_s=0.25),
+            Loop("encryption", 10, encrypt, wakes=changes_to("clusters")),
             Loop("feature level", 1, partial(raise_feature_level, self._member, writer)),
             Loop("load balancing", 3, weigh),
             Loop("autoscaling", 2, Autoscaler(writer, loads, clock).work),
             Loop("canaries", 2, RolloutChecks(writer, loads, clock).work),
-            Loop("rebalancing", 0.5, rebalancer.work),
+            Loop("rebalancing", 10, rebalancer.work, wakes=changes_to("clusters"), settle_s=0.25),
             Loop("hosts in trouble", 5, rebalancer.relieve),
             Loop("unused images", 0, partial(keep_image_ages, writer, self._image_keep_days)),
             # A deploy by the command line has pulled already; what else comes may be loaded in the next moment.

@@ -104,6 +104,14 @@ def falling_silent(store: Store, signs: Signs, limits: Limits, now_s: float) -> 
     ]
 
 
+def calm_s(store: Store, signs: Signs, limits: Limits, now_s: float) -> float:
+    """For how long no host can be `falling_silent`; 0 unless every host is ready and in session."""
+    nodes = list(store.table(objects.Node))
+    if not all(node.state == objects.NODE_STATE_READY and signs.in_session(node.meta.id) for node in nodes):
+        return 0.0
+    return max(limits.down_s / 2 - max((signs.silent_s(node.meta.id, now_s) for node in nodes), default=0), 0.0)
+
+
 def host_is_up(node: objects.Node) -> bool:
     """Whether its containers and its data plane count as working."""
     return node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT)

@@ -13,6 +13,7 @@ import trio
 
 from daemon.errors import Refused
 from daemon.watchdog import watched
+from proto import beat
 from raft.errors import NotServed
 from raft.store import Store
 from raft.watch import ChangeBatch
@@ -27,7 +28,7 @@ PAUSE_S_MAX = 1.0  # that a long round is followed by, because of `share_max`
 
 @dataclass(frozen=True)
 class Loop:
-    """`work` is one round. It returns the seconds until the next one, or None for `every_s`."""
+    """`work` is one round. It returns the seconds until the next one, or None for the next beat of `every_s`."""
 
     name: str
     every_s: float
@@ -87,10 +88,12 @@ class Loops:
                     logger.info("%s: works again", loop.name)
                 back_off_s = BACK_OFF_S_MIN
                 rest_s = (trio.current_time() - began_s) / loop.share_max
-                with trio.move_on_after(loop.every_s if wait_s is None else wait_s):
+                with trio.move_on_at(beat.due(loop.every_s) if wait_s is None else trio.current_time() + wait_s):
                     await changed.wait()
                     await trio.sleep(loop.settle_s)
-                await trio.sleep_until(began_s + min(max(rest_s, PAUSE_S_MIN), PAUSE_S_MAX))
+                rested_s = began_s + min(max(rest_s, PAUSE_S_MIN), PAUSE_S_MAX)
+                if rested_s > trio.current_time():
+                    await trio.sleep_until(rested_s)
 
     def _failed(self, name: str, error: Exception) -> None:
         words, expected = _described(error)

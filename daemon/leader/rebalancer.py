@@ -19,7 +19,7 @@ from raft.transaction import TransactionBuilder
 if TYPE_CHECKING:
     from daemon.orchestration.balancing.rebalance import Round
 
-LOOK_S = 0.5  # whether anything is wanted at all
+LOOK_S = 0.5
 LOOK_S_MAX = 10.0
 AT_ONCE_S_MAX = 0.1  # of one look at services; it goes on where it stopped
 SHARE_MAX = 0.05  # of the time, spent on looking for moves
@@ -41,11 +41,11 @@ class Rebalancer:
 
         await self._writer.commit(lambda store, now, new_id: (plan_relief(store, now, new_id), None), actor="leader")
 
-    async def work(self) -> float:
-        """Looks for one move, where any are wanted; seconds until the next look."""
+    async def work(self) -> float | None:
+        """Looks for one move; seconds until the next look, or None where the cluster wants no moves."""
         if not any(wanted_at_all(cluster) for cluster in self._writer.store.table(objects.Cluster)):
             self._round = None
-            return LOOK_S
+            return None
         began_s = trio.current_time()
         again_unix_ms = await self._look()
         took_s = trio.current_time() - began_s

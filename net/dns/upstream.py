@@ -27,6 +27,7 @@ from net.dns.messages import Query
 from net.dns.resolv_conf import HOST_FILE, nameservers, read_resolv_conf
 from net.dns.responses import Response
 from net.model import Counters
+from proto import beat
 
 log = logging.getLogger(__name__)
 
@@ -194,7 +195,7 @@ class Upstream:
 
     async def _follow_host(self) -> None:
         while not self._fixed:
-            await trio.sleep(_RESOLV_CONF_CHECK_SECONDS)
+            await beat.sleep(_RESOLV_CONF_CHECK_SECONDS)
             text = await trio.to_thread.run_sync(read_resolv_conf, self._file)
             self._servers = nameservers(text)
         await trio.sleep_forever()

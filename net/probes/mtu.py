@@ -26,6 +26,7 @@ from net.probes.mtu_plan import (
     sections,
 )
 from net.probes.plan import ring
+from proto import beat
 
 log = logging.getLogger(__name__)
 
@@ -49,7 +50,7 @@ class PathMtu:
         """Looks until cancelled."""
         number = 0
         while True:
-            await trio.sleep(ROUND_SECONDS)
+            await beat.sleep(ROUND_SECONDS)
             sizes = self._sizes()
             if sizes is not None:
                 await self.round(number, *sizes)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import functools
 import ipaddress
 import logging
 import os
@@ -29,6 +30,7 @@ PROBE_PORT = 7447  # UDP, where nobody chose another
 PROBE_SECONDS_MAX = 1.0
 PROBES_OPEN_MAX = 256
 ANSWERS_PER_SECOND_MAX = 2_000
+_ADDRESSES_KEPT_MAX = 256
 _DATAGRAMS_A_WAKE_MAX = 64
 _RECEIVE_BYTES = 1 << 16
 _RECEIVE_BUFFER_BYTES = 1 << 20
@@ -149,7 +151,6 @@ class ProbeSocket:
                     while True:
                         await trio.lowlevel.wait_readable(responder)
                         self._answer_waiting(responder)
-                        await trio.lowlevel.checkpoint()
             except OSError as error:
                 log.warning("answer probes at UDP port %d: %s; next try in %.1f s", self._port, error, wait_seconds)
             if not started:  # asking works all the same
@@ -238,6 +239,7 @@ def _answer_from(ancillary: list[tuple[int, int, bytes]]) -> list[tuple[int, int
     return []
 
 
+@functools.lru_cache(_ADDRESSES_KEPT_MAX)
 def _plain(address: str) -> str:
     """Without the zone of a link-local address, in the one form that Python gives."""
     return str(ipaddress.ip_address(address.partition("%")[0]))

@@ -20,6 +20,7 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import Message
 from grpc import aio
 
+from proto import beat
 from proto import containerd_pb2 as api
 from proto.grpc_trio import call
 from runtime import errors
@@ -281,7 +282,7 @@ class Connection:
                 self._note(healthy=True)
                 on_answer()
             if not unanswered:
-                await trio.sleep(WATCH_INTERVAL_MS / 1000)
+                await beat.sleep(WATCH_INTERVAL_MS / 1000)
 
     async def _answers(self) -> bool | None:
         """None: its connection is over, which the stream of events tells."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+import trio
 
 from proto import grpc_trio
 
@@ -20,3 +21,18 @@ def test_a_call_that_has_ended_already_is_an_aborted_connection() -> None:
             await grpc_trio.call(write())
 
     grpc_trio.run(body)
+
+
+def test_the_guest_waits_without_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("trio._core._run.start_thread_soon")
+    assert grpc_trio.run(_wait_for_both_sides) == "woken"
+
+
+def test_a_trio_with_other_internals_waits_in_its_own_way(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("proto.trio_guest._Guest", lambda _, tick: tick.unknown)
+    assert grpc_trio.run(_wait_for_both_sides) == "woken"
+
+
+async def _wait_for_both_sides() -> str:
+    await trio.sleep(0.01)
+    return await grpc_trio.call(asyncio.sleep(0.01, "woken"))

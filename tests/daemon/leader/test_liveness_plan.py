@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.leader.liveness_plan import Limits, Signs, falling_silent, plan_liveness
+from daemon.leader.liveness_plan import Limits, Signs, calm_s, falling_silent, plan_liveness
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
@@ -114,3 +114,12 @@ def test_the_tasks_of_a_host_are_lost_with_it_in_one_transaction() -> None:
     (node,) = model.store.table(objects.Node)
     assert node.state_message == "not heard of for more than 3 s"
     assert len(plan_liveness(model.store, Signs({}, 0.0), LIMITS, 11.0, model.now_unix_ms)) == 0
+
+
+@pytest.mark.parametrize(
+    ("state", "heard_s", "expected_s"), [(READY, 100.0, 1.0), (READY, 99.9, 0), (SILENT, 100.5, 0), (DOWN, 100.5, 0)]
+)
+def test_hosts_are_left_alone_until_one_can_be_falling_silent(state: int, heard_s: float, expected_s: float) -> None:
+    model = ClusterModel(0)
+    one_node(model, state)
+    assert calm_s(model.store, Signs({"node-a": heard_s}, 100.0), LIMITS, 100.5) == expected_s

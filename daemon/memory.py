@@ -1,0 +1,21 @@
+"""Gives memory that is free back to the kernel; by itself glibc does so only at the end of a heap."""
+
+from __future__ import annotations
+
+import ctypes
+
+import trio
+
+FIRST_S = 3.0  # after the start, whose imports and first plans leave most behind
+EVERY_S = 60.0
+
+
+async def give_back() -> None:
+    """Until cancelled; returns at once with a C library that has no malloc_trim(3)."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if trim is None:
+        return
+    await trio.sleep(FIRST_S)
+    while True:
+        await trio.to_thread.run_sync(trim, ctypes.c_size_t(0))
+        await trio.sleep(EVERY_S)
