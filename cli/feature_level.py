@@ -9,6 +9,7 @@ from proto import control_pb2
 # The levels are described in raft/features.py.
 FILES_LEVEL = ATTACHING_LEVEL = 2
 SHIPPING_LEVEL = HTTP_LEVEL = TOKEN_LIMITS_LEVEL = 3
+STORAGE_LEVEL = 4
 
 
 def require_level(cluster: Cluster, asked: str, level: int, what: str) -> None:

@@ -116,6 +116,21 @@ class ProxyConfig:
 
 
 @dataclass(frozen=True)
+class PoolConfig:
+    name: str = field(metadata=check.pool_name)
+    path: Path = field(metadata=check.absolute_path)
+    classes: tuple[str, ...] = field(default=(), metadata=check.either)
+    size_bytes: int = field(default=0, metadata=check.between(0, 1 << 60))
+
+
+@dataclass(frozen=True)
+class CsiConfig:
+    socket: Path = field(metadata=check.socket_path)
+    controller_socket: str = field(default="", metadata=check.absolute_path_or_empty)
+    secrets_file: str = field(default="", metadata=check.absolute_path_or_empty)
+
+
+@dataclass(frozen=True)
 class StorageConfig:
     volumes_folder: Path = _setting(
         Path("/var/lib/fairway/volumes"),
@@ -124,6 +139,13 @@ class StorageConfig:
     )
     allowed_bind_mounts: tuple[str, ...] = _setting(
         (), check.absolute_paths, "host folders that tasks may mount, in addition to [permissions](permissions.md)"
+    )
+    pools: tuple[PoolConfig, ...] = _setting((), check.pools, "further [disk pools](storage.md#disk-pools)")
+    csi: tuple[CsiConfig, ...] = _setting((), check.either, "[CSI drivers](csi.md) of this host")
+    watchdog: str = _setting(
+        "",
+        check.absolute_path_or_empty,
+        "device that resets the host if its [fence](failover.md#one-writer) fails, such as `/dev/watchdog`",
     )
 
 

@@ -11,11 +11,13 @@ from typing import Any
 from daemon.identity.node_names import node_name_error
 from proto.container_rules import runtime_problem
 from proto.device_rules import is_kind, split_name
+from spec.storage import DEFAULT_POOL, POOL_NAME
 
 CHECK = "check"  # key of the check in a dataclass field's metadata
 
 # A sockaddr_un holds 108 bytes, the last one is the end mark (unix(7)).
 SOCKET_PATH_BYTES_MAX = 107
+POOLS_MAX = 256
 
 
 def _as_metadata(function: Callable[[Any], str | None]) -> Mapping[str, Callable[[Any], str | None]]:
@@ -86,6 +88,14 @@ def _runtimes(values: tuple[str, ...]) -> str | None:
     return next((problem for name in values if (problem := runtime_problem(name))), None)
 
 
+def _pools(pools: tuple[Any, ...]) -> str | None:
+    if len(pools) > POOLS_MAX:
+        return f"{len(pools)} pools are given; the limit is {POOLS_MAX}"
+    if len({DEFAULT_POOL, *(pool.name for pool in pools)}) <= len(pools):
+        return f"each pool needs a name of its own, other than {DEFAULT_POOL!r}"
+    return "two pools have the same path" if len({pool.path for pool in pools}) < len(pools) else None
+
+
 def _pattern(pattern: str, words: str) -> Mapping[str, Callable[[Any], str | None]]:
     expression = re.compile(pattern)
 
@@ -107,6 +117,8 @@ socket_path = _as_metadata(_socket)
 dns_upstreams = _as_metadata(_dns_upstreams)
 device_names = _as_metadata(_device_names)
 runtimes = _as_metadata(_runtimes)
+pools = _as_metadata(_pools)
+pool_name = _pattern(POOL_NAME, "a name of letters, digits, '_', '.', '=' and '-'")
 # containerd's rule for identifiers; they also become folder names.
 containerd_name = _pattern(
     r"[A-Za-z0-9]+(?:[._-][A-Za-z0-9]+)*", "a name of letters and digits, joined by '.', '_' or '-'"

@@ -76,6 +76,9 @@ class _Reader:
             if error is not None:
                 self._fail(table, key, f"{key} in [{table}]: {error}")
             values[key] = value
+        for key, field in fields.items():
+            if field.default is dataclasses.MISSING and key not in values:
+                self._fail(table, "", f"{key} is missing in [[{table}]]")
         return kind(**values)
 
     def _typed(self, table: str, key: str, kind: Any, raw: Any) -> Any:
@@ -86,6 +89,10 @@ class _Reader:
         if kind is Path and isinstance(raw, str):
             return Path(raw)
         listed = typing.get_origin(kind) is tuple
+        if listed and (entry := typing.get_args(kind)[0]) is not str:
+            if not isinstance(raw, list) or not all(isinstance(item, dict) for item in raw):
+                self._fail(table, key, f"{key} in [{table}] must be tables: begin each with [[{table}.{key}]]")
+            return tuple(self._table(f"{table}.{key}", entry, item) for item in raw)
         if listed and isinstance(raw, list) and all(isinstance(item, str) for item in raw):
             return tuple(raw)
         wanted = 'a list of texts, as in ["one", "two"]' if listed else _WORDS[kind]

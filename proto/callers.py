@@ -53,7 +53,7 @@ METHODS: dict[str, dict[str, Rule]] = {
             GetCluster ListNodes ListTokens PlanApp CheckShipped ListApps ListServices ListTasks Why WatchTasks Logs
             Inspect ReadUsage ListProcesses ListImages InspectImage ReadSpace ListRegistries ListEvents RaftStatus
             Doctor TracePath ReadMetrics GetEncryption ListPolicies TestPolicy ListFiles ListQuotas ListPermissions
-            CopyFrom CreateBackup ReadMaintenanceLog ListRoutes ReadTraffic
+            CopyFrom CreateBackup ReadMaintenanceLog ListRoutes ReadTraffic ExportVolume ExplainVolume
             """,
             changes=False,
         ),
@@ -65,18 +65,18 @@ METHODS: dict[str, dict[str, Rule]] = {
             ImportVolume LoadImage RemoveImage PullImage TagImage PruneImages CollectGarbage UpdateRegistry
             RemoveRegistry TransferLeadership UpdateEncryption ApplyPolicies RemovePolicy CreateFile
             RemoveFile CreateObject RemoveObject SetQuota RemoveQuota Allow Disallow Rebalance
-            StartMaintenance SteerMaintenance SetSchedule RemoveSchedule
+            StartMaintenance SteerMaintenance SetSchedule RemoveSchedule ChangeVolume
             """,
         ),
     },
     "fairway.v1.Host": {
-        **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster"),
-        **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets", changes=False),
+        **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy"),
+        **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets RenewClaims ListPoints", changes=False),
         **_each(
             VOTERS,
             """
             ReadRaft Examine ObservePath ReadPolicyCounts ReadMetrics ReadSpace ReadLog ReadUsage ListProcesses CopyFrom
-            CompareVolume ReadMaintenanceLog VerifyHost ReadTraffic
+            CompareVolume ReadMaintenanceLog VerifyHost ReadTraffic ExportVolume
             """,
             changes=False,
         ),

@@ -21,6 +21,7 @@ from proto import policy_api_pb2 as proto_dot_policy__api__pb2
 from proto import registries_pb2 as proto_dot_registries__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
 from proto import standalone_pb2 as proto_dot_standalone__pb2
+from proto import storage_pb2 as proto_dot_storage__pb2
 from proto import volume_data_pb2 as proto_dot_volume__data__pb2
 from proto import why_pb2 as proto_dot_why__pb2
 
@@ -734,6 +735,21 @@ class ControlStub:
                 request_serializer=proto_dot_volume__data__pb2.ImportVolumeRequest.SerializeToString,
                 response_deserializer=proto_dot_volume__data__pb2.ImportVolumeReply.FromString,
                 _registered_method=True)
+        self.ExportVolume = channel.unary_stream(
+                '/fairway.v1.Control/ExportVolume',
+                request_serializer=proto_dot_storage__pb2.ExportVolumeRequest.SerializeToString,
+                response_deserializer=proto_dot_storage__pb2.ExportVolumeReply.FromString,
+                _registered_method=True)
+        self.ChangeVolume = channel.unary_unary(
+                '/fairway.v1.Control/ChangeVolume',
+                request_serializer=proto_dot_storage__pb2.ChangeVolumeRequest.SerializeToString,
+                response_deserializer=proto_dot_storage__pb2.ChangeVolumeReply.FromString,
+                _registered_method=True)
+        self.ExplainVolume = channel.unary_unary(
+                '/fairway.v1.Control/ExplainVolume',
+                request_serializer=proto_dot_storage__pb2.ExplainVolumeRequest.SerializeToString,
+                response_deserializer=proto_dot_storage__pb2.ExplainVolumeReply.FromString,
+                _registered_method=True)
         self.LoadImage = channel.stream_unary(
                 '/fairway.v1.Control/LoadImage',
                 request_serializer=proto_dot_control__pb2.LoadImageRequest.SerializeToString,
@@ -1180,6 +1196,25 @@ class ControlServicer:
     def ImportVolume(self, request_iterator, context):
         """Fills a volume that no task uses; one that does not exist yet is made for the app that will.
         """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ExportVolume(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ChangeVolume(self, request, context):
+        """Returns when the change is stored. The volume shows when its host has made it, or its `failure` why not.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ExplainVolume(self, request, context):
+        """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -1649,6 +1684,21 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ImportVolume,
                     request_deserializer=proto_dot_volume__data__pb2.ImportVolumeRequest.FromString,
                     response_serializer=proto_dot_volume__data__pb2.ImportVolumeReply.SerializeToString,
+            ),
+            'ExportVolume': grpc.unary_stream_rpc_method_handler(
+                    servicer.ExportVolume,
+                    request_deserializer=proto_dot_storage__pb2.ExportVolumeRequest.FromString,
+                    response_serializer=proto_dot_storage__pb2.ExportVolumeReply.SerializeToString,
+            ),
+            'ChangeVolume': grpc.unary_unary_rpc_method_handler(
+                    servicer.ChangeVolume,
+                    request_deserializer=proto_dot_storage__pb2.ChangeVolumeRequest.FromString,
+                    response_serializer=proto_dot_storage__pb2.ChangeVolumeReply.SerializeToString,
+            ),
+            'ExplainVolume': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExplainVolume,
+                    request_deserializer=proto_dot_storage__pb2.ExplainVolumeRequest.FromString,
+                    response_serializer=proto_dot_storage__pb2.ExplainVolumeReply.SerializeToString,
             ),
             'LoadImage': grpc.stream_unary_rpc_method_handler(
                     servicer.LoadImage,
@@ -2799,6 +2849,87 @@ class Control:
             '/fairway.v1.Control/ImportVolume',
             proto_dot_volume__data__pb2.ImportVolumeRequest.SerializeToString,
             proto_dot_volume__data__pb2.ImportVolumeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExportVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/fairway.v1.Control/ExportVolume',
+            proto_dot_storage__pb2.ExportVolumeRequest.SerializeToString,
+            proto_dot_storage__pb2.ExportVolumeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ChangeVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ChangeVolume',
+            proto_dot_storage__pb2.ChangeVolumeRequest.SerializeToString,
+            proto_dot_storage__pb2.ChangeVolumeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExplainVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ExplainVolume',
+            proto_dot_storage__pb2.ExplainVolumeRequest.SerializeToString,
+            proto_dot_storage__pb2.ExplainVolumeReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -25,6 +25,7 @@ from proto import policy_api_pb2 as _policy_api_pb2
 from proto import registries_pb2 as _registries_pb2
 from proto import shipped_pb2 as _shipped_pb2
 from proto import standalone_pb2 as _standalone_pb2
+from proto import storage_pb2 as _storage_pb2
 from proto import volume_data_pb2 as _volume_data_pb2
 from proto import why_pb2 as _why_pb2
 from proto.budgets_api_pb2 import ListQuotasReply as ListQuotasReply
@@ -358,6 +359,10 @@ class ControlStub:
     Forward: _grpc.StreamStreamMultiCallable[_hands_pb2.ForwardInput, _hands_pb2.ForwardOutput]
     ImportVolume: _grpc.StreamUnaryMultiCallable[_volume_data_pb2.ImportVolumeRequest, _volume_data_pb2.ImportVolumeReply]
     """Fills a volume that no task uses; one that does not exist yet is made for the app that will."""
+    ExportVolume: _grpc.UnaryStreamMultiCallable[_storage_pb2.ExportVolumeRequest, _storage_pb2.ExportVolumeReply]
+    ChangeVolume: _grpc.UnaryUnaryMultiCallable[_storage_pb2.ChangeVolumeRequest, _storage_pb2.ChangeVolumeReply]
+    """Returns when the change is stored. The volume shows when its host has made it, or its `failure` why not."""
+    ExplainVolume: _grpc.UnaryUnaryMultiCallable[_storage_pb2.ExplainVolumeRequest, _storage_pb2.ExplainVolumeReply]
     LoadImage: _grpc.StreamUnaryMultiCallable[_control_pb2.LoadImageRequest, _control_pb2.LoadImageReply]
     ListImages: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListImagesRequest, _control_pb2.ListImagesReply]
     RemoveImage: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveImageRequest, _control_pb2.RemoveImageReply]
@@ -471,6 +476,10 @@ class ControlAsyncStub(ControlStub):
     Forward: _aio.StreamStreamMultiCallable[_hands_pb2.ForwardInput, _hands_pb2.ForwardOutput]  # type: ignore[assignment]
     ImportVolume: _aio.StreamUnaryMultiCallable[_volume_data_pb2.ImportVolumeRequest, _volume_data_pb2.ImportVolumeReply]  # type: ignore[assignment]
     """Fills a volume that no task uses; one that does not exist yet is made for the app that will."""
+    ExportVolume: _aio.UnaryStreamMultiCallable[_storage_pb2.ExportVolumeRequest, _storage_pb2.ExportVolumeReply]  # type: ignore[assignment]
+    ChangeVolume: _aio.UnaryUnaryMultiCallable[_storage_pb2.ChangeVolumeRequest, _storage_pb2.ChangeVolumeReply]  # type: ignore[assignment]
+    """Returns when the change is stored. The volume shows when its host has made it, or its `failure` why not."""
+    ExplainVolume: _aio.UnaryUnaryMultiCallable[_storage_pb2.ExplainVolumeRequest, _storage_pb2.ExplainVolumeReply]  # type: ignore[assignment]
     LoadImage: _aio.StreamUnaryMultiCallable[_control_pb2.LoadImageRequest, _control_pb2.LoadImageReply]  # type: ignore[assignment]
     ListImages: _aio.UnaryUnaryMultiCallable[_control_pb2.ListImagesRequest, _control_pb2.ListImagesReply]  # type: ignore[assignment]
     RemoveImage: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveImageRequest, _control_pb2.RemoveImageReply]  # type: ignore[assignment]
@@ -785,6 +794,28 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_volume_data_pb2.ImportVolumeReply, _abc.Awaitable[_volume_data_pb2.ImportVolumeReply]]:
         """Fills a volume that no task uses; one that does not exist yet is made for the app that will."""
+
+    @_abc_1.abstractmethod
+    def ExportVolume(
+        self,
+        request: _storage_pb2.ExportVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_storage_pb2.ExportVolumeReply], _abc.AsyncIterator[_storage_pb2.ExportVolumeReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ChangeVolume(
+        self,
+        request: _storage_pb2.ChangeVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_storage_pb2.ChangeVolumeReply, _abc.Awaitable[_storage_pb2.ChangeVolumeReply]]:
+        """Returns when the change is stored. The volume shows when its host has made it, or its `failure` why not."""
+
+    @_abc_1.abstractmethod
+    def ExplainVolume(
+        self,
+        request: _storage_pb2.ExplainVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_storage_pb2.ExplainVolumeReply, _abc.Awaitable[_storage_pb2.ExplainVolumeReply]]: ...
 
     @_abc_1.abstractmethod
     def LoadImage(

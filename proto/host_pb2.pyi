@@ -14,6 +14,7 @@ from proto import http_pb2 as _http_pb2
 from proto import nodes_pb2 as _nodes_pb2
 from proto import objects_pb2 as _objects_pb2
 from proto import policies_pb2 as _policies_pb2
+from proto import storage_pb2 as _storage_pb2
 from proto.garbage_pb2 import CollectGarbageReply as CollectGarbageReply
 from proto.garbage_pb2 import CollectGarbageRequest as CollectGarbageRequest
 from proto.garbage_pb2 import CollectedGarbage as CollectedGarbage
@@ -102,6 +103,7 @@ class HostReport(_message.Message):
     VOLUMES_UNCHANGED_FIELD_NUMBER: _builtins.int
     VOLUMES_UNCHANGED_KNOWN_FIELD_NUMBER: _builtins.int
     VOLUMES_DISCARDED_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """counts up within a session, from 1"""
     network_revision: _builtins.int
@@ -152,6 +154,10 @@ class HostReport(_message.Message):
     def volumes_discarded(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """ids; all that the cluster still knows, in the first report and when more are"""
 
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedCompositeFieldContainer[_storage_pb2.VolumeReport]:
+        """those that changed; all in the first report"""
+
     def __init__(
         self,
         *,
@@ -172,10 +178,11 @@ class HostReport(_message.Message):
         volumes_unchanged: _abc.Iterable[_builtins.str] | None = ...,
         volumes_unchanged_known: _builtins.bool = ...,
         volumes_discarded: _abc.Iterable[_builtins.str] | None = ...,
+        volumes: _abc.Iterable[_storage_pb2.VolumeReport] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "encryption", b"encryption", "life", b"life"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "encryption", b"encryption", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "tasks", b"tasks", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "encryption", b"encryption", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "tasks", b"tasks", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -419,7 +426,7 @@ class HostItem(_message.Message):
 
     @_builtins.property
     def volume(self) -> _objects_pb2.Volume:
-        """only the host's own"""
+        """the host's own, and under "copy/ID" those that it has a copy of"""
 
     @_builtins.property
     def image(self) -> _objects_pb2.Image: ...

@@ -12,6 +12,7 @@ from proto import http_pb2 as proto_dot_http__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
 from proto import maintenance_pb2 as proto_dot_maintenance__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
+from proto import storage_pb2 as proto_dot_storage__pb2
 from proto import volume_data_pb2 as proto_dot_volume__data__pb2
 
 GRPC_GENERATED_VERSION = '1.86.0'
@@ -132,6 +133,26 @@ class HostStub:
                 '/fairway.v1.Host/ImportVolume',
                 request_serializer=proto_dot_volume__data__pb2.ImportVolumeRequest.SerializeToString,
                 response_deserializer=proto_dot_volume__data__pb2.ImportVolumeReply.FromString,
+                _registered_method=True)
+        self.ExportVolume = channel.unary_stream(
+                '/fairway.v1.Host/ExportVolume',
+                request_serializer=proto_dot_storage__pb2.ExportVolumeRequest.SerializeToString,
+                response_deserializer=proto_dot_storage__pb2.ExportVolumeReply.FromString,
+                _registered_method=True)
+        self.RenewClaims = channel.unary_unary(
+                '/fairway.v1.Host/RenewClaims',
+                request_serializer=proto_dot_storage__pb2.RenewClaimsRequest.SerializeToString,
+                response_deserializer=proto_dot_storage__pb2.RenewClaimsReply.FromString,
+                _registered_method=True)
+        self.ListPoints = channel.unary_unary(
+                '/fairway.v1.Host/ListPoints',
+                request_serializer=proto_dot_storage__pb2.CopyHeader.SerializeToString,
+                response_deserializer=proto_dot_storage__pb2.ListPointsReply.FromString,
+                _registered_method=True)
+        self.WriteCopy = channel.stream_unary(
+                '/fairway.v1.Host/WriteCopy',
+                request_serializer=proto_dot_storage__pb2.WriteCopyRequest.SerializeToString,
+                response_deserializer=proto_dot_storage__pb2.WriteCopyReply.FromString,
                 _registered_method=True)
         self.ReadSpace = channel.unary_unary(
                 '/fairway.v1.Host/ReadSpace',
@@ -328,6 +349,32 @@ class HostServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ExportVolume(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RenewClaims(self, request, context):
+        """To the leader: renews the leases of the caller's volumes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListPoints(self, request, context):
+        """The callee's copy of a volume whose claim the caller has.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WriteCopy(self, request_iterator, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ReadSpace(self, request, context):
         """What is on the callee's disks, and the end of what nobody needs there.
         """
@@ -515,6 +562,26 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.ImportVolume,
                     request_deserializer=proto_dot_volume__data__pb2.ImportVolumeRequest.FromString,
                     response_serializer=proto_dot_volume__data__pb2.ImportVolumeReply.SerializeToString,
+            ),
+            'ExportVolume': grpc.unary_stream_rpc_method_handler(
+                    servicer.ExportVolume,
+                    request_deserializer=proto_dot_storage__pb2.ExportVolumeRequest.FromString,
+                    response_serializer=proto_dot_storage__pb2.ExportVolumeReply.SerializeToString,
+            ),
+            'RenewClaims': grpc.unary_unary_rpc_method_handler(
+                    servicer.RenewClaims,
+                    request_deserializer=proto_dot_storage__pb2.RenewClaimsRequest.FromString,
+                    response_serializer=proto_dot_storage__pb2.RenewClaimsReply.SerializeToString,
+            ),
+            'ListPoints': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListPoints,
+                    request_deserializer=proto_dot_storage__pb2.CopyHeader.FromString,
+                    response_serializer=proto_dot_storage__pb2.ListPointsReply.SerializeToString,
+            ),
+            'WriteCopy': grpc.stream_unary_rpc_method_handler(
+                    servicer.WriteCopy,
+                    request_deserializer=proto_dot_storage__pb2.WriteCopyRequest.FromString,
+                    response_serializer=proto_dot_storage__pb2.WriteCopyReply.SerializeToString,
             ),
             'ReadSpace': grpc.unary_unary_rpc_method_handler(
                     servicer.ReadSpace,
@@ -1073,6 +1140,114 @@ class Host:
             '/fairway.v1.Host/ImportVolume',
             proto_dot_volume__data__pb2.ImportVolumeRequest.SerializeToString,
             proto_dot_volume__data__pb2.ImportVolumeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExportVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/fairway.v1.Host/ExportVolume',
+            proto_dot_storage__pb2.ExportVolumeRequest.SerializeToString,
+            proto_dot_storage__pb2.ExportVolumeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RenewClaims(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/RenewClaims',
+            proto_dot_storage__pb2.RenewClaimsRequest.SerializeToString,
+            proto_dot_storage__pb2.RenewClaimsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListPoints(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/ListPoints',
+            proto_dot_storage__pb2.CopyHeader.SerializeToString,
+            proto_dot_storage__pb2.ListPointsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WriteCopy(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_unary(
+            request_iterator,
+            target,
+            '/fairway.v1.Host/WriteCopy',
+            proto_dot_storage__pb2.WriteCopyRequest.SerializeToString,
+            proto_dot_storage__pb2.WriteCopyReply.FromString,
             options,
             channel_credentials,
             insecure,

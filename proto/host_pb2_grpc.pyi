@@ -16,6 +16,7 @@ from proto import http_pb2 as _http_pb2
 from proto import leaving_pb2 as _leaving_pb2
 from proto import maintenance_pb2 as _maintenance_pb2
 from proto import shipped_pb2 as _shipped_pb2
+from proto import storage_pb2 as _storage_pb2
 from proto import volume_data_pb2 as _volume_data_pb2
 from proto.garbage_pb2 import CollectGarbageReply as CollectGarbageReply
 from proto.garbage_pb2 import CollectGarbageRequest as CollectGarbageRequest
@@ -112,6 +113,12 @@ class HostStub:
     Forward: _grpc.StreamStreamMultiCallable[_hands_pb2.ForwardInput, _hands_pb2.ForwardOutput]
     ImportVolume: _grpc.StreamUnaryMultiCallable[_volume_data_pb2.ImportVolumeRequest, _volume_data_pb2.ImportVolumeReply]
     """Fills a volume that is on the callee, all or nothing."""
+    ExportVolume: _grpc.UnaryStreamMultiCallable[_storage_pb2.ExportVolumeRequest, _storage_pb2.ExportVolumeReply]
+    RenewClaims: _grpc.UnaryUnaryMultiCallable[_storage_pb2.RenewClaimsRequest, _storage_pb2.RenewClaimsReply]
+    """To the leader: renews the leases of the caller's volumes."""
+    ListPoints: _grpc.UnaryUnaryMultiCallable[_storage_pb2.CopyHeader, _storage_pb2.ListPointsReply]
+    """The callee's copy of a volume whose claim the caller has."""
+    WriteCopy: _grpc.StreamUnaryMultiCallable[_storage_pb2.WriteCopyRequest, _storage_pb2.WriteCopyReply]
     ReadSpace: _grpc.UnaryUnaryMultiCallable[_garbage_pb2.ReadSpaceRequest, _garbage_pb2.HostSpace]
     """What is on the callee's disks, and the end of what nobody needs there."""
     CollectGarbage: _grpc.UnaryUnaryMultiCallable[_garbage_pb2.CollectGarbageRequest, _garbage_pb2.CollectedGarbage]
@@ -172,6 +179,12 @@ class HostAsyncStub(HostStub):
     Forward: _aio.StreamStreamMultiCallable[_hands_pb2.ForwardInput, _hands_pb2.ForwardOutput]  # type: ignore[assignment]
     ImportVolume: _aio.StreamUnaryMultiCallable[_volume_data_pb2.ImportVolumeRequest, _volume_data_pb2.ImportVolumeReply]  # type: ignore[assignment]
     """Fills a volume that is on the callee, all or nothing."""
+    ExportVolume: _aio.UnaryStreamMultiCallable[_storage_pb2.ExportVolumeRequest, _storage_pb2.ExportVolumeReply]  # type: ignore[assignment]
+    RenewClaims: _aio.UnaryUnaryMultiCallable[_storage_pb2.RenewClaimsRequest, _storage_pb2.RenewClaimsReply]  # type: ignore[assignment]
+    """To the leader: renews the leases of the caller's volumes."""
+    ListPoints: _aio.UnaryUnaryMultiCallable[_storage_pb2.CopyHeader, _storage_pb2.ListPointsReply]  # type: ignore[assignment]
+    """The callee's copy of a volume whose claim the caller has."""
+    WriteCopy: _aio.StreamUnaryMultiCallable[_storage_pb2.WriteCopyRequest, _storage_pb2.WriteCopyReply]  # type: ignore[assignment]
     ReadSpace: _aio.UnaryUnaryMultiCallable[_garbage_pb2.ReadSpaceRequest, _garbage_pb2.HostSpace]  # type: ignore[assignment]
     """What is on the callee's disks, and the end of what nobody needs there."""
     CollectGarbage: _aio.UnaryUnaryMultiCallable[_garbage_pb2.CollectGarbageRequest, _garbage_pb2.CollectedGarbage]  # type: ignore[assignment]
@@ -337,6 +350,36 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_volume_data_pb2.ImportVolumeReply, _abc.Awaitable[_volume_data_pb2.ImportVolumeReply]]:
         """Fills a volume that is on the callee, all or nothing."""
+
+    @_abc_1.abstractmethod
+    def ExportVolume(
+        self,
+        request: _storage_pb2.ExportVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_storage_pb2.ExportVolumeReply], _abc.AsyncIterator[_storage_pb2.ExportVolumeReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RenewClaims(
+        self,
+        request: _storage_pb2.RenewClaimsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_storage_pb2.RenewClaimsReply, _abc.Awaitable[_storage_pb2.RenewClaimsReply]]:
+        """To the leader: renews the leases of the caller's volumes."""
+
+    @_abc_1.abstractmethod
+    def ListPoints(
+        self,
+        request: _storage_pb2.CopyHeader,
+        context: _ServicerContext,
+    ) -> _typing.Union[_storage_pb2.ListPointsReply, _abc.Awaitable[_storage_pb2.ListPointsReply]]:
+        """The callee's copy of a volume whose claim the caller has."""
+
+    @_abc_1.abstractmethod
+    def WriteCopy(
+        self,
+        request_iterator: _MaybeAsyncIterator[_storage_pb2.WriteCopyRequest],
+        context: _ServicerContext,
+    ) -> _typing.Union[_storage_pb2.WriteCopyReply, _abc.Awaitable[_storage_pb2.WriteCopyReply]]: ...
 
     @_abc_1.abstractmethod
     def ReadSpace(

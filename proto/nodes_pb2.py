@@ -22,6 +22,7 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from proto import storage_pb2 as proto_dot_storage__pb2
 from proto import devices_pb2 as proto_dot_devices__pb2
 from proto import budgets_pb2 as proto_dot_budgets__pb2
 from proto import permissions_pb2 as proto_dot_permissions__pb2
@@ -30,7 +31,7 @@ from proto.devices_pb2 import *
 from proto.budgets_pb2 import *
 from proto.permissions_pb2 import *
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x11proto/nodes.proto\x12\nfairway.v1\x1a\x13proto/devices.proto\x1a\x13proto/budgets.proto\x1a\x17proto/permissions.proto\"\xe0\x01\n\x04Meta\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0e\n\x06tenant\x18\x03 \x01(\t\x12\x0f\n\x07version\x18\x04 \x01(\x04\x12,\n\x06labels\x18\x05 \x03(\x0b\x32\x1c.fairway.v1.Meta.LabelsEntry\x12\x17\n\x0f\x63reated_unix_ms\x18\x06 \x01(\x03\x12\x17\n\x0fupdated_unix_ms\x18\x07 \x01(\x03\x12\x0e\n\x06\x66ormat\x18\x08 \x01(\r\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x89\x03\n\x07\x43luster\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12,\n\x07network\x18\x02 \x01(\x0b\x32\x1b.fairway.v1.NetworkSettings\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x03 \x01(\x0c\x12\x1d\n\x15\x63\x61_private_key_sealed\x18\x04 \x01(\x0c\x12\x15\n\rfeature_level\x18\x05 \x01(\r\x12/\n\nencryption\x18\x06 \x01(\x0b\x32\x1b.fairway.v1.EncryptionState\x12\x30\n\trebalance\x18\x32 \x01(\x0b\x32\x1d.fairway.v1.RebalanceSettings\x12,\n\x0brebalancing\x18\x33 \x01(\x0b\x32\x17.fairway.v1.Rebalancing\x12+\n\x0bpermissions\x18Z \x03(\x0b\x32\x16.fairway.v1.Permission\x12\x0e\n\x06strict\x18< \x01(\x08\x12\x10\n\x08\x63onfined\x18[ \x01(\x08\"\x99\x01\n\x0f\x45ncryptionState\x12\x0f\n\x07sending\x18\x01 \x01(\r\x12\x11\n\treceiving\x18\x02 \x03(\r\x12\x12\n\nepoch_last\x18\x03 \x01(\r\x12\x1d\n\x15sending_since_unix_ms\x18\x04 \x01(\x03\x12\x17\n\x0f\x63hanged_unix_ms\x18\x05 \x01(\x03\x12\x16\n\x0erotation_asked\x18\x06 \x01(\x08\"1\n\x0cWireGuardKey\x12\r\n\x05\x65poch\x18\x01 \x01(\r\x12\x12\n\npublic_key\x18\x02 \x01(\x0c\"\xa5\x02\n\x0fNetworkSettings\x12\x11\n\thost_pool\x18\x01 \x01(\t\x12\x18\n\x10host_prefix_bits\x18\x02 \x01(\r\x12\x10\n\x08vip_pool\x18\x03 \x01(\t\x12\x10\n\x08vxlan_id\x18\x04 \x01(\r\x12\x12\n\nvxlan_port\x18\x05 \x01(\r\x12\x11\n\tmtu_bytes\x18\x06 \x01(\r\x12\x15\n\rtrusted_cidrs\x18\x07 \x03(\t\x12\x12\n\ndns_domain\x18\x08 \x01(\t\x12\x13\n\x0bipv6_prefix\x18\t \x01(\t\x12*\n\nencryption\x18\n \x01(\x0e\x32\x16.fairway.v1.Encryption\x12\x16\n\x0ekey_age_ms_max\x18\x0b \x01(\x03\x12\x16\n\x0ewireguard_port\x18\x0c \x01(\r\"_\n\x06Tenant\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\x12 \n\x05quota\x18\x32 \x01(\x0b\x32\x11.fairway.v1.Quota\"\xf2\x04\n\x04Node\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\"\n\x04role\x18\x02 \x01(\x0e\x32\x14.fairway.v1.NodeRole\x12.\n\x0c\x61vailability\x18\x03 \x01(\x0e\x32\x18.fairway.v1.Availability\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x10\n\x08\x61pi_port\x18\x05 \x01(\r\x12\x11\n\traft_port\x18\x06 \x01(\r\x12\x19\n\x11public_key_sha256\x18\x07 \x01(\x0c\x12#\n\x1b\x63\x65rtificate_expires_unix_ms\x18\x08 \x01(\x03\x12(\n\x07network\x18\t \x01(\x0b\x32\x17.fairway.v1.NodeNetwork\x12\x30\n\x0b\x64\x65scription\x18\n \x01(\x0b\x32\x1b.fairway.v1.NodeDescription\x12%\n\x04life\x18\x96\x01 \x01(\x0b\x32\x16.fairway.v1.DaemonLife\x12$\n\x05state\x18\x0b \x01(\x0e\x32\x15.fairway.v1.NodeState\x12\x1b\n\x13state_since_unix_ms\x18\x0c \x01(\x03\x12\x15\n\rstate_message\x18\r \x01(\t\x12\r\n\x05voter\x18\x0e \x01(\x08\x12\x11\n\tjoin_port\x18\x0f \x01(\r\x12-\n\nconditions\x18\x10 \x03(\x0b\x32\x19.fairway.v1.NodeCondition\x12\x1d\n\x15\x61waited_until_unix_ms\x18\x11 \x01(\x03\x12\x0e\n\x06missed\x18\x12 \x01(\x08\x12#\n\x07\x63ordons\x18\x13 \x03(\x0b\x32\x12.fairway.v1.Cordon\"\xa9\x01\n\x06\x43ordon\x12\x0e\n\x06holder\x18\x01 \x01(\t\x12\r\n\x05owner\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12.\n\x0c\x61vailability\x18\x04 \x01(\x0e\x32\x18.fairway.v1.Availability\x12\x15\n\rsince_unix_ms\x18\x05 \x01(\x03\x12\x11\n\ttemporary\x18\x06 \x01(\x08\x12\x16\n\x0e\x61llow_downtime\x18\x07 \x01(\x08\"\x8e\x02\n\nDaemonLife\x12,\n\x08last_end\x18\x01 \x01(\x0e\x32\x1a.fairway.v1.DaemonLife.End\x12)\n\x04stop\x18\x02 \x01(\x0e\x32\x1b.fairway.v1.DaemonLife.Stop\x12\x11\n\tupgrading\x18\x03 \x01(\x08\"?\n\x03\x45nd\x12\x13\n\x0f\x45ND_UNSPECIFIED\x10\x00\x12\r\n\tEND_CRASH\x10\x01\x12\x14\n\x10\x45ND_HOST_FAILURE\x10\x02\"S\n\x04Stop\x12\x14\n\x10STOP_UNSPECIFIED\x10\x00\x12\x0f\n\x0bSTOP_DAEMON\x10\x01\x12\r\n\tSTOP_HOST\x10\x02\x12\x15\n\x11STOP_HOST_DRAINED\x10\x03\"V\n\rNodeCondition\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x03\"\x9d\x01\n\x0bNodeNetwork\x12\r\n\x05\x62lock\x18\x01 \x01(\t\x12\x16\n\x0etunnel_address\x18\x02 \x01(\t\x12\x12\n\ntunnel_mac\x18\x03 \x01(\t\x12\x0f\n\x07ordinal\x18\x04 \x01(\r\x12&\n\x04keys\x18\x05 \x03(\x0b\x32\x18.fairway.v1.WireGuardKey\x12\x1a\n\x12\x65ncryption_problem\x18\x06 \x01(\t\"\xee\x03\n\x0fNodeDescription\x12\x10\n\x08hostname\x18\x01 \x01(\t\x12\x18\n\x10operating_system\x18\x02 \x01(\t\x12\x0e\n\x06kernel\x18\x03 \x01(\t\x12\x14\n\x0c\x61rchitecture\x18\x04 \x01(\t\x12\x1a\n\x12\x63ontainerd_version\x18\x05 \x01(\t\x12\x17\n\x0f\x66\x61irway_version\x18\x06 \x01(\t\x12\x12\n\ncpu_millis\x18\x07 \x01(\x03\x12\x14\n\x0cmemory_bytes\x18\x08 \x01(\x03\x12\x18\n\x10missing_features\x18\t \x03(\t\x12\x16\n\x0e\x63group_version\x18\n \x01(\t\x12\x15\n\rfeature_level\x18\x0b \x01(\r\x12\x11\n\taddresses\x18\x0c \x03(\t\x12\r\n\x05lacks\x18\r \x03(\t\x12\'\n\x07\x64\x65vices\x18( \x03(\x0b\x32\x16.fairway.v1.HostDevice\x12\x10\n\x08runtimes\x18) \x03(\t\x12+\n\tlisteners\x18\x46 \x03(\x0b\x32\x18.fairway.v1.HostListener\x12%\n\x06routes\x18G \x03(\x0b\x32\x15.fairway.v1.HostRoute\x12\x30\n\x0bpermissions\x18Z \x01(\x0b\x32\x1b.fairway.v1.HostPermissions\")\n\tHostRoute\x12\x0c\n\x04\x63idr\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\"f\n\x0cHostListener\x12\x10\n\x08protocol\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04port\x18\x03 \x01(\r\x12\x0f\n\x07program\x18\x04 \x01(\t\x12\x14\n\x0c\x63ontainer_id\x18\x05 \x01(\t\"\xb9\x02\n\tJoinToken\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x15\n\rsecret_sha256\x18\x02 \x01(\x0c\x12\"\n\x04role\x18\x03 \x01(\x0e\x32\x14.fairway.v1.NodeRole\x12\x17\n\x0f\x65xpires_unix_ms\x18\x04 \x01(\x03\x12\x0f\n\x07revoked\x18\x05 \x01(\x08\x12\x12\n\nused_count\x18\x06 \x01(\r\x12\x0e\n\x06strict\x18< \x01(\x08\x12\x10\n\x08uses_max\x18n \x01(\r\x12\x0f\n\x07used_by\x18o \x03(\t\x12\x31\n\x06labels\x18p \x03(\x0b\x32!.fairway.v1.JoinToken.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01*W\n\nEncryption\x12\x1a\n\x16\x45NCRYPTION_UNSPECIFIED\x10\x00\x12\x13\n\x0f\x45NCRYPTION_NONE\x10\x01\x12\x18\n\x14\x45NCRYPTION_WIREGUARD\x10\x02*P\n\x08NodeRole\x12\x19\n\x15NODE_ROLE_UNSPECIFIED\x10\x00\x12\x13\n\x0fNODE_ROLE_VOTER\x10\x01\x12\x14\n\x10NODE_ROLE_WORKER\x10\x02*{\n\x0c\x41vailability\x12\x1c\n\x18\x41VAILABILITY_UNSPECIFIED\x10\x00\x12\x17\n\x13\x41VAILABILITY_ACTIVE\x10\x01\x12\x19\n\x15\x41VAILABILITY_CORDONED\x10\x02\x12\x19\n\x15\x41VAILABILITY_DRAINING\x10\x03*i\n\tNodeState\x12\x1a\n\x16NODE_STATE_UNSPECIFIED\x10\x00\x12\x14\n\x10NODE_STATE_READY\x10\x01\x12\x13\n\x0fNODE_STATE_DOWN\x10\x02\x12\x15\n\x11NODE_STATE_SILENT\x10\x03P\x00P\x01P\x02\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x11proto/nodes.proto\x12\nfairway.v1\x1a\x13proto/storage.proto\x1a\x13proto/devices.proto\x1a\x13proto/budgets.proto\x1a\x17proto/permissions.proto\"\xe0\x01\n\x04Meta\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0e\n\x06tenant\x18\x03 \x01(\t\x12\x0f\n\x07version\x18\x04 \x01(\x04\x12,\n\x06labels\x18\x05 \x03(\x0b\x32\x1c.fairway.v1.Meta.LabelsEntry\x12\x17\n\x0f\x63reated_unix_ms\x18\x06 \x01(\x03\x12\x17\n\x0fupdated_unix_ms\x18\x07 \x01(\x03\x12\x0e\n\x06\x66ormat\x18\x08 \x01(\r\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x89\x03\n\x07\x43luster\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12,\n\x07network\x18\x02 \x01(\x0b\x32\x1b.fairway.v1.NetworkSettings\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x03 \x01(\x0c\x12\x1d\n\x15\x63\x61_private_key_sealed\x18\x04 \x01(\x0c\x12\x15\n\rfeature_level\x18\x05 \x01(\r\x12/\n\nencryption\x18\x06 \x01(\x0b\x32\x1b.fairway.v1.EncryptionState\x12\x30\n\trebalance\x18\x32 \x01(\x0b\x32\x1d.fairway.v1.RebalanceSettings\x12,\n\x0brebalancing\x18\x33 \x01(\x0b\x32\x17.fairway.v1.Rebalancing\x12+\n\x0bpermissions\x18Z \x03(\x0b\x32\x16.fairway.v1.Permission\x12\x0e\n\x06strict\x18< \x01(\x08\x12\x10\n\x08\x63onfined\x18[ \x01(\x08\"\x99\x01\n\x0f\x45ncryptionState\x12\x0f\n\x07sending\x18\x01 \x01(\r\x12\x11\n\treceiving\x18\x02 \x03(\r\x12\x12\n\nepoch_last\x18\x03 \x01(\r\x12\x1d\n\x15sending_since_unix_ms\x18\x04 \x01(\x03\x12\x17\n\x0f\x63hanged_unix_ms\x18\x05 \x01(\x03\x12\x16\n\x0erotation_asked\x18\x06 \x01(\x08\"1\n\x0cWireGuardKey\x12\r\n\x05\x65poch\x18\x01 \x01(\r\x12\x12\n\npublic_key\x18\x02 \x01(\x0c\"\xa5\x02\n\x0fNetworkSettings\x12\x11\n\thost_pool\x18\x01 \x01(\t\x12\x18\n\x10host_prefix_bits\x18\x02 \x01(\r\x12\x10\n\x08vip_pool\x18\x03 \x01(\t\x12\x10\n\x08vxlan_id\x18\x04 \x01(\r\x12\x12\n\nvxlan_port\x18\x05 \x01(\r\x12\x11\n\tmtu_bytes\x18\x06 \x01(\r\x12\x15\n\rtrusted_cidrs\x18\x07 \x03(\t\x12\x12\n\ndns_domain\x18\x08 \x01(\t\x12\x13\n\x0bipv6_prefix\x18\t \x01(\t\x12*\n\nencryption\x18\n \x01(\x0e\x32\x16.fairway.v1.Encryption\x12\x16\n\x0ekey_age_ms_max\x18\x0b \x01(\x03\x12\x16\n\x0ewireguard_port\x18\x0c \x01(\r\"_\n\x06Tenant\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\x12 \n\x05quota\x18\x32 \x01(\x0b\x32\x11.fairway.v1.Quota\"\xf2\x04\n\x04Node\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\"\n\x04role\x18\x02 \x01(\x0e\x32\x14.fairway.v1.NodeRole\x12.\n\x0c\x61vailability\x18\x03 \x01(\x0e\x32\x18.fairway.v1.Availability\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x10\n\x08\x61pi_port\x18\x05 \x01(\r\x12\x11\n\traft_port\x18\x06 \x01(\r\x12\x19\n\x11public_key_sha256\x18\x07 \x01(\x0c\x12#\n\x1b\x63\x65rtificate_expires_unix_ms\x18\x08 \x01(\x03\x12(\n\x07network\x18\t \x01(\x0b\x32\x17.fairway.v1.NodeNetwork\x12\x30\n\x0b\x64\x65scription\x18\n \x01(\x0b\x32\x1b.fairway.v1.NodeDescription\x12%\n\x04life\x18\x96\x01 \x01(\x0b\x32\x16.fairway.v1.DaemonLife\x12$\n\x05state\x18\x0b \x01(\x0e\x32\x15.fairway.v1.NodeState\x12\x1b\n\x13state_since_unix_ms\x18\x0c \x01(\x03\x12\x15\n\rstate_message\x18\r \x01(\t\x12\r\n\x05voter\x18\x0e \x01(\x08\x12\x11\n\tjoin_port\x18\x0f \x01(\r\x12-\n\nconditions\x18\x10 \x03(\x0b\x32\x19.fairway.v1.NodeCondition\x12\x1d\n\x15\x61waited_until_unix_ms\x18\x11 \x01(\x03\x12\x0e\n\x06missed\x18\x12 \x01(\x08\x12#\n\x07\x63ordons\x18\x13 \x03(\x0b\x32\x12.fairway.v1.Cordon\"\xa9\x01\n\x06\x43ordon\x12\x0e\n\x06holder\x18\x01 \x01(\t\x12\r\n\x05owner\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12.\n\x0c\x61vailability\x18\x04 \x01(\x0e\x32\x18.fairway.v1.Availability\x12\x15\n\rsince_unix_ms\x18\x05 \x01(\x03\x12\x11\n\ttemporary\x18\x06 \x01(\x08\x12\x16\n\x0e\x61llow_downtime\x18\x07 \x01(\x08\"\x8e\x02\n\nDaemonLife\x12,\n\x08last_end\x18\x01 \x01(\x0e\x32\x1a.fairway.v1.DaemonLife.End\x12)\n\x04stop\x18\x02 \x01(\x0e\x32\x1b.fairway.v1.DaemonLife.Stop\x12\x11\n\tupgrading\x18\x03 \x01(\x08\"?\n\x03\x45nd\x12\x13\n\x0f\x45ND_UNSPECIFIED\x10\x00\x12\r\n\tEND_CRASH\x10\x01\x12\x14\n\x10\x45ND_HOST_FAILURE\x10\x02\"S\n\x04Stop\x12\x14\n\x10STOP_UNSPECIFIED\x10\x00\x12\x0f\n\x0bSTOP_DAEMON\x10\x01\x12\r\n\tSTOP_HOST\x10\x02\x12\x15\n\x11STOP_HOST_DRAINED\x10\x03\"V\n\rNodeCondition\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x03\"\x9d\x01\n\x0bNodeNetwork\x12\r\n\x05\x62lock\x18\x01 \x01(\t\x12\x16\n\x0etunnel_address\x18\x02 \x01(\t\x12\x12\n\ntunnel_mac\x18\x03 \x01(\t\x12\x0f\n\x07ordinal\x18\x04 \x01(\r\x12&\n\x04keys\x18\x05 \x03(\x0b\x32\x18.fairway.v1.WireGuardKey\x12\x1a\n\x12\x65ncryption_problem\x18\x06 \x01(\t\"\x98\x04\n\x0fNodeDescription\x12\x10\n\x08hostname\x18\x01 \x01(\t\x12\x18\n\x10operating_system\x18\x02 \x01(\t\x12\x0e\n\x06kernel\x18\x03 \x01(\t\x12\x14\n\x0c\x61rchitecture\x18\x04 \x01(\t\x12\x1a\n\x12\x63ontainerd_version\x18\x05 \x01(\t\x12\x17\n\x0f\x66\x61irway_version\x18\x06 \x01(\t\x12\x12\n\ncpu_millis\x18\x07 \x01(\x03\x12\x14\n\x0cmemory_bytes\x18\x08 \x01(\x03\x12\x18\n\x10missing_features\x18\t \x03(\t\x12\x16\n\x0e\x63group_version\x18\n \x01(\t\x12\x15\n\rfeature_level\x18\x0b \x01(\r\x12\x11\n\taddresses\x18\x0c \x03(\t\x12\r\n\x05lacks\x18\r \x03(\t\x12\'\n\x07\x64\x65vices\x18( \x03(\x0b\x32\x16.fairway.v1.HostDevice\x12\x10\n\x08runtimes\x18) \x03(\t\x12+\n\tlisteners\x18\x46 \x03(\x0b\x32\x18.fairway.v1.HostListener\x12%\n\x06routes\x18G \x03(\x0b\x32\x15.fairway.v1.HostRoute\x12\x30\n\x0bpermissions\x18Z \x01(\x0b\x32\x1b.fairway.v1.HostPermissions\x12(\n\x07storage\x18\x64 \x01(\x0b\x32\x17.fairway.v1.HostStorage\")\n\tHostRoute\x12\x0c\n\x04\x63idr\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\"f\n\x0cHostListener\x12\x10\n\x08protocol\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04port\x18\x03 \x01(\r\x12\x0f\n\x07program\x18\x04 \x01(\t\x12\x14\n\x0c\x63ontainer_id\x18\x05 \x01(\t\"\xb9\x02\n\tJoinToken\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x15\n\rsecret_sha256\x18\x02 \x01(\x0c\x12\"\n\x04role\x18\x03 \x01(\x0e\x32\x14.fairway.v1.NodeRole\x12\x17\n\x0f\x65xpires_unix_ms\x18\x04 \x01(\x03\x12\x0f\n\x07revoked\x18\x05 \x01(\x08\x12\x12\n\nused_count\x18\x06 \x01(\r\x12\x0e\n\x06strict\x18< \x01(\x08\x12\x10\n\x08uses_max\x18n \x01(\r\x12\x0f\n\x07used_by\x18o \x03(\t\x12\x31\n\x06labels\x18p \x03(\x0b\x32!.fairway.v1.JoinToken.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01*W\n\nEncryption\x12\x1a\n\x16\x45NCRYPTION_UNSPECIFIED\x10\x00\x12\x13\n\x0f\x45NCRYPTION_NONE\x10\x01\x12\x18\n\x14\x45NCRYPTION_WIREGUARD\x10\x02*P\n\x08NodeRole\x12\x19\n\x15NODE_ROLE_UNSPECIFIED\x10\x00\x12\x13\n\x0fNODE_ROLE_VOTER\x10\x01\x12\x14\n\x10NODE_ROLE_WORKER\x10\x02*{\n\x0c\x41vailability\x12\x1c\n\x18\x41VAILABILITY_UNSPECIFIED\x10\x00\x12\x17\n\x13\x41VAILABILITY_ACTIVE\x10\x01\x12\x19\n\x15\x41VAILABILITY_CORDONED\x10\x02\x12\x19\n\x15\x41VAILABILITY_DRAINING\x10\x03*i\n\tNodeState\x12\x1a\n\x16NODE_STATE_UNSPECIFIED\x10\x00\x12\x14\n\x10NODE_STATE_READY\x10\x01\x12\x13\n\x0fNODE_STATE_DOWN\x10\x02\x12\x15\n\x11NODE_STATE_SILENT\x10\x03P\x01P\x02P\x03\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -41,50 +42,50 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_META_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_JOINTOKEN_LABELSENTRY']._loaded_options = None
   _globals['_JOINTOKEN_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_ENCRYPTION']._serialized_start=3605
-  _globals['_ENCRYPTION']._serialized_end=3692
-  _globals['_NODEROLE']._serialized_start=3694
-  _globals['_NODEROLE']._serialized_end=3774
-  _globals['_AVAILABILITY']._serialized_start=3776
-  _globals['_AVAILABILITY']._serialized_end=3899
-  _globals['_NODESTATE']._serialized_start=3901
-  _globals['_NODESTATE']._serialized_end=4006
-  _globals['_META']._serialized_start=101
-  _globals['_META']._serialized_end=325
-  _globals['_META_LABELSENTRY']._serialized_start=280
-  _globals['_META_LABELSENTRY']._serialized_end=325
-  _globals['_CLUSTER']._serialized_start=328
-  _globals['_CLUSTER']._serialized_end=721
-  _globals['_ENCRYPTIONSTATE']._serialized_start=724
-  _globals['_ENCRYPTIONSTATE']._serialized_end=877
-  _globals['_WIREGUARDKEY']._serialized_start=879
-  _globals['_WIREGUARDKEY']._serialized_end=928
-  _globals['_NETWORKSETTINGS']._serialized_start=931
-  _globals['_NETWORKSETTINGS']._serialized_end=1224
-  _globals['_TENANT']._serialized_start=1226
-  _globals['_TENANT']._serialized_end=1321
-  _globals['_NODE']._serialized_start=1324
-  _globals['_NODE']._serialized_end=1950
-  _globals['_CORDON']._serialized_start=1953
-  _globals['_CORDON']._serialized_end=2122
-  _globals['_DAEMONLIFE']._serialized_start=2125
-  _globals['_DAEMONLIFE']._serialized_end=2395
-  _globals['_DAEMONLIFE_END']._serialized_start=2247
-  _globals['_DAEMONLIFE_END']._serialized_end=2310
-  _globals['_DAEMONLIFE_STOP']._serialized_start=2312
-  _globals['_DAEMONLIFE_STOP']._serialized_end=2395
-  _globals['_NODECONDITION']._serialized_start=2397
-  _globals['_NODECONDITION']._serialized_end=2483
-  _globals['_NODENETWORK']._serialized_start=2486
-  _globals['_NODENETWORK']._serialized_end=2643
-  _globals['_NODEDESCRIPTION']._serialized_start=2646
-  _globals['_NODEDESCRIPTION']._serialized_end=3140
-  _globals['_HOSTROUTE']._serialized_start=3142
-  _globals['_HOSTROUTE']._serialized_end=3183
-  _globals['_HOSTLISTENER']._serialized_start=3185
-  _globals['_HOSTLISTENER']._serialized_end=3287
-  _globals['_JOINTOKEN']._serialized_start=3290
-  _globals['_JOINTOKEN']._serialized_end=3603
-  _globals['_JOINTOKEN_LABELSENTRY']._serialized_start=280
-  _globals['_JOINTOKEN_LABELSENTRY']._serialized_end=325
+  _globals['_ENCRYPTION']._serialized_start=3668
+  _globals['_ENCRYPTION']._serialized_end=3755
+  _globals['_NODEROLE']._serialized_start=3757
+  _globals['_NODEROLE']._serialized_end=3837
+  _globals['_AVAILABILITY']._serialized_start=3839
+  _globals['_AVAILABILITY']._serialized_end=3962
+  _globals['_NODESTATE']._serialized_start=3964
+  _globals['_NODESTATE']._serialized_end=4069
+  _globals['_META']._serialized_start=122
+  _globals['_META']._serialized_end=346
+  _globals['_META_LABELSENTRY']._serialized_start=301
+  _globals['_META_LABELSENTRY']._serialized_end=346
+  _globals['_CLUSTER']._serialized_start=349
+  _globals['_CLUSTER']._serialized_end=742
+  _globals['_ENCRYPTIONSTATE']._serialized_start=745
+  _globals['_ENCRYPTIONSTATE']._serialized_end=898
+  _globals['_WIREGUARDKEY']._serialized_start=900
+  _globals['_WIREGUARDKEY']._serialized_end=949
+  _globals['_NETWORKSETTINGS']._serialized_start=952
+  _globals['_NETWORKSETTINGS']._serialized_end=1245
+  _globals['_TENANT']._serialized_start=1247
+  _globals['_TENANT']._serialized_end=1342
+  _globals['_NODE']._serialized_start=1345
+  _globals['_NODE']._serialized_end=1971
+  _globals['_CORDON']._serialized_start=1974
+  _globals['_CORDON']._serialized_end=2143
+  _globals['_DAEMONLIFE']._serialized_start=2146
+  _globals['_DAEMONLIFE']._serialized_end=2416
+  _globals['_DAEMONLIFE_END']._serialized_start=2268
+  _globals['_DAEMONLIFE_END']._serialized_end=2331
+  _globals['_DAEMONLIFE_STOP']._serialized_start=2333
+  _globals['_DAEMONLIFE_STOP']._serialized_end=2416
+  _globals['_NODECONDITION']._serialized_start=2418
+  _globals['_NODECONDITION']._serialized_end=2504
+  _globals['_NODENETWORK']._serialized_start=2507
+  _globals['_NODENETWORK']._serialized_end=2664
+  _globals['_NODEDESCRIPTION']._serialized_start=2667
+  _globals['_NODEDESCRIPTION']._serialized_end=3203
+  _globals['_HOSTROUTE']._serialized_start=3205
+  _globals['_HOSTROUTE']._serialized_end=3246
+  _globals['_HOSTLISTENER']._serialized_start=3248
+  _globals['_HOSTLISTENER']._serialized_end=3350
+  _globals['_JOINTOKEN']._serialized_start=3353
+  _globals['_JOINTOKEN']._serialized_end=3666
+  _globals['_JOINTOKEN_LABELSENTRY']._serialized_start=301
+  _globals['_JOINTOKEN_LABELSENTRY']._serialized_end=346
 # @@protoc_insertion_point(module_scope)

@@ -11,6 +11,7 @@ from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from proto import budgets_pb2 as _budgets_pb2
 from proto import devices_pb2 as _devices_pb2
 from proto import permissions_pb2 as _permissions_pb2
+from proto import storage_pb2 as _storage_pb2
 from proto.budgets_pb2 import DisruptionBudget as DisruptionBudget
 from proto.budgets_pb2 import GivenUpMove as GivenUpMove
 from proto.budgets_pb2 import Quota as Quota
@@ -736,6 +737,7 @@ class NodeDescription(_message.Message):
     LISTENERS_FIELD_NUMBER: _builtins.int
     ROUTES_FIELD_NUMBER: _builtins.int
     PERMISSIONS_FIELD_NUMBER: _builtins.int
+    STORAGE_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     operating_system: _builtins.str
     kernel: _builtins.str
@@ -783,6 +785,8 @@ class NodeDescription(_message.Message):
     def permissions(self) -> _permissions_pb2.HostPermissions:
         """absent: the host is of an older build, and says when it starts a task"""
 
+    @_builtins.property
+    def storage(self) -> _storage_pb2.HostStorage: ...
     def __init__(
         self,
         *,
@@ -804,10 +808,11 @@ class NodeDescription(_message.Message):
         listeners: _abc.Iterable[Global___HostListener] | None = ...,
         routes: _abc.Iterable[Global___HostRoute] | None = ...,
         permissions: _permissions_pb2.HostPermissions | None = ...,
+        storage: _storage_pb2.HostStorage | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["permissions", b"permissions"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["permissions", b"permissions", "storage", b"storage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "architecture", b"architecture", "cgroup_version", b"cgroup_version", "containerd_version", b"containerd_version", "cpu_millis", b"cpu_millis", "devices", b"devices", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "hostname", b"hostname", "kernel", b"kernel", "lacks", b"lacks", "listeners", b"listeners", "memory_bytes", b"memory_bytes", "missing_features", b"missing_features", "operating_system", b"operating_system", "permissions", b"permissions", "routes", b"routes", "runtimes", b"runtimes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "architecture", b"architecture", "cgroup_version", b"cgroup_version", "containerd_version", b"containerd_version", "cpu_millis", b"cpu_millis", "devices", b"devices", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "hostname", b"hostname", "kernel", b"kernel", "lacks", b"lacks", "listeners", b"listeners", "memory_bytes", b"memory_bytes", "missing_features", b"missing_features", "operating_system", b"operating_system", "permissions", b"permissions", "routes", b"routes", "runtimes", b"runtimes", "storage", b"storage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -26,6 +26,7 @@ from proto import precedence_pb2 as _precedence_pb2
 from proto import registries_pb2 as _registries_pb2
 from proto import rollouts_pb2 as _rollouts_pb2
 from proto import shipped_pb2 as _shipped_pb2
+from proto import storage_pb2 as _storage_pb2
 from proto.autoscale_pb2 import Autoscale as Autoscale
 from proto.autoscale_pb2 import Autoscaling as Autoscaling
 from proto.autoscale_pb2 import LoadMeasured as LoadMeasured
@@ -1874,6 +1875,21 @@ class Volume(_message.Message):
     SHARED_NAME_FIELD_NUMBER: _builtins.int
     SEEDED_FIELD_NUMBER: _builtins.int
     UNCHANGED_FIELD_NUMBER: _builtins.int
+    STORAGE_FIELD_NUMBER: _builtins.int
+    CLAIM_FIELD_NUMBER: _builtins.int
+    POOL_FIELD_NUMBER: _builtins.int
+    CREATED_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
+    MOVE_FIELD_NUMBER: _builtins.int
+    SNAPSHOTS_FIELD_NUMBER: _builtins.int
+    RESTORE_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    CSI_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    FAILOVER_FIELD_NUMBER: _builtins.int
+    KEPT_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     node_id: _builtins.str
     """host that holds it; empty until a task needs it"""
@@ -1887,10 +1903,54 @@ class Volume(_message.Message):
     """it began with files of the project, and follows them"""
     unchanged: _builtins.bool
     """nothing but what it began with was in it when its host last looked"""
+    pool: _builtins.str
+    """on its host"""
+    created: _builtins.bool
+    """its data exist; no task has it before"""
+    size_bytes: _builtins.int
+    """that it has now"""
+    problem: _builtins.str
+    """why its host cannot use it"""
+    kept_until_unix_ms: _builtins.int
+    """of what a failover has set aside"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
     def driver_options(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def storage(self) -> _storage_pb2.Storage:
+        """50 and above need feature level 4.
+        absent: a folder in the default pool
+        """
+
+    @_builtins.property
+    def claim(self) -> _storage_pb2.Claim:
+        """absent: it has no host yet, or is such a folder and was never moved"""
+
+    @_builtins.property
+    def copies(self) -> _containers.RepeatedCompositeFieldContainer[_storage_pb2.VolumeCopy]: ...
+    @_builtins.property
+    def move(self) -> _storage_pb2.VolumeMove:
+        """under way"""
+
+    @_builtins.property
+    def snapshots(self) -> _containers.RepeatedCompositeFieldContainer[_storage_pb2.VolumeSnapshot]: ...
+    @_builtins.property
+    def restore(self) -> _storage_pb2.VolumeRestore:
+        """under way"""
+
+    @_builtins.property
+    def source(self) -> _storage_pb2.VolumeSource: ...
+    @_builtins.property
+    def csi(self) -> _storage_pb2.CsiVolume: ...
+    @_builtins.property
+    def failure(self) -> _storage_pb2.VolumeFailure:
+        """of the last move, growth, snapshot or restore"""
+
+    @_builtins.property
+    def failover(self) -> _storage_pb2.Failover:
+        """the last one"""
+
     def __init__(
         self,
         *,
@@ -1903,10 +1963,25 @@ class Volume(_message.Message):
         shared_name: _builtins.str = ...,
         seeded: _builtins.bool = ...,
         unchanged: _builtins.bool = ...,
+        storage: _storage_pb2.Storage | None = ...,
+        claim: _storage_pb2.Claim | None = ...,
+        pool: _builtins.str = ...,
+        created: _builtins.bool = ...,
+        size_bytes: _builtins.int = ...,
+        copies: _abc.Iterable[_storage_pb2.VolumeCopy] | None = ...,
+        move: _storage_pb2.VolumeMove | None = ...,
+        snapshots: _abc.Iterable[_storage_pb2.VolumeSnapshot] | None = ...,
+        restore: _storage_pb2.VolumeRestore | None = ...,
+        source: _storage_pb2.VolumeSource | None = ...,
+        csi: _storage_pb2.CsiVolume | None = ...,
+        problem: _builtins.str = ...,
+        failure: _storage_pb2.VolumeFailure | None = ...,
+        failover: _storage_pb2.Failover | None = ...,
+        kept_until_unix_ms: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["claim", b"claim", "csi", b"csi", "failover", b"failover", "failure", b"failure", "meta", b"meta", "move", b"move", "restore", b"restore", "source", b"source", "storage", b"storage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "discard", b"discard", "driver_options", b"driver_options", "meta", b"meta", "node_id", b"node_id", "removing", b"removing", "seeded", b"seeded", "shared_name", b"shared_name", "unchanged", b"unchanged"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "claim", b"claim", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "removing", b"removing", "restore", b"restore", "seeded", b"seeded", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "unchanged", b"unchanged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1942,6 +2017,7 @@ class Task(_message.Message):
     DEVICES_FIELD_NUMBER: _builtins.int
     INHERITS_FIELD_NUMBER: _builtins.int
     INTERRUPTED_FIELD_NUMBER: _builtins.int
+    FENCED_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     service_id: _builtins.str
     service: _builtins.str
@@ -1972,6 +2048,8 @@ class Task(_message.Message):
     """id of the first task that had its volumes without a name; empty: they are new"""
     interrupted: _builtins.bool
     """it was told to stop before it had ended; unset where `desired` was never changed"""
+    fenced: _builtins.bool
+    """its host's fence has ended it, and another host has its volumes"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: SERVICE.SLOT"""
@@ -2023,10 +2101,11 @@ class Task(_message.Message):
         devices: _abc.Iterable[_devices_pb2.AllottedDevice] | None = ...,
         inherits: _builtins.str = ...,
         interrupted: _builtins.bool | None = ...,
+        fenced: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "preempted", b"preempted", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "generation", b"generation", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "preempted", b"preempted", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "status", b"status", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "preempted", b"preempted", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "status", b"status", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__interrupted: _TypeAlias = _typing.Literal["interrupted"]  # noqa: Y015
     _WhichOneofArgType__interrupted: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted"]  # noqa: Y015

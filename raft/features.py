@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 WORKLOADS_LEVEL = 2  # kinds of services that a leader who knows none would run all the time; secrets and configs
 COMPOSE_LEVEL = 3  # files that travel with a deploy, further keys of Compose files
-FEATURE_LEVEL = 3
+STORAGE_LEVEL = 4  # drivers, claims and copies of volumes
+FEATURE_LEVEL = 4
 CLUSTERS = "clusters"
 
 

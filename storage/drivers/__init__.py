@@ -1,0 +1,1 @@
+"""Drivers of named volumes; driver.py has their interface."""

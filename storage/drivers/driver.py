@@ -1,0 +1,100 @@
+"""The interface of volume drivers. What each can do is declared in spec/storage.py."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Sequence
+from pathlib import Path
+
+from proto.objects_pb2 import Volume
+from proto.storage_pb2 import CsiVolume, VolumeSnapshot
+from spec.storage import kind_words
+from storage.errors import StorageFailure
+from storage.mounting import Command, unmount
+
+
+class Driver:
+    """One volume on this host. Every method may be interrupted and repeated, and raises StorageFailure or OSError.
+
+    A *point* is a named, unchanging state of the volume. Points are what hosts send each other.
+    """
+
+    def __init__(self, volume: Volume, folder: Path, mount_point: Path) -> None:
+        """`folder` is the volume's own, in its pool. `mount_point` is in memory, and need not exist."""
+        self.volume = volume  # replaced as the cluster changes it
+        self.folder = folder
+        self.mount_point = mount_point
+
+    @property
+    def data(self) -> Path:
+        """What tasks mount. It is below the top of its file system, so that it can be replaced by a rename."""
+        return self.mount_point / "data"
+
+    @property
+    def mounts(self) -> Sequence[Path]:
+        """What the fence unmounts, in this order."""
+        return (self.mount_point,)
+
+    async def create(self) -> CsiVolume | None:
+        """Returns what other hosts need to find it, if anything."""
+
+    async def mount(self) -> None:
+        """Afterwards `data` exists. The fence may have unmounted it since the last call."""
+
+    async def unmount(self) -> None:
+        await unmount(self.mount_point)
+
+    async def delete(self) -> None:
+        """Deletes what is outside `folder`, after `unmount`."""
+
+    def used_bytes(self) -> int | None:
+        """None where the file system does not tell."""
+        if not self.mount_point.is_mount():
+            return None
+        status = os.statvfs(self.mount_point)
+        return (status.f_blocks - status.f_bfree) * status.f_frsize
+
+    # The rest is called only where the driver has the capability.
+
+    async def grow(self, in_use: bool) -> None:
+        """To `volume.storage.size_bytes`, while mounted."""
+        raise self._cannot("grow")
+
+    async def snapshot(self, name: str) -> str:
+        """While mounted; returns its handle."""
+        raise self._cannot("take snapshots")
+
+    async def delete_snapshot(self, snapshot: VolumeSnapshot) -> None:
+        raise self._cannot("take snapshots")
+
+    async def restore(self, point: str) -> None:
+        """Makes a point or a snapshot the volume's content, while no task uses it."""
+        raise self._cannot("be restored in place")
+
+    def data_at(self, point: str) -> Path:
+        raise self._cannot("show a snapshot's files")
+
+    async def mark(self, point: str) -> None:
+        """Makes a point of the present state. A volume that is not incremental stays unmounted until it is sent."""
+
+    async def points(self) -> Collection[str]:
+        """Those that a stream can build on."""
+        return ()
+
+    async def keep_points(self, names: Collection[str]) -> None:
+        """Deletes the others."""
+
+    def sender(self, point: str, parent: str) -> Command:
+        """A program that prints the changes from `parent` to `point`; without a parent, everything."""
+        raise self._cannot("be sent")
+
+    async def receiver(self, parent: str) -> Command:
+        """A program that reads what a sender printed."""
+        raise self._cannot("be sent")
+
+    async def received(self, point: str) -> None:
+        """The receiver has read a whole stream: makes the point durable."""
+        raise self._cannot("be sent")
+
+    def _cannot(self, what: str) -> StorageFailure:
+        return StorageFailure(f"a volume of the driver {kind_words(self.volume.storage)} cannot {what}")

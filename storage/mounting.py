@@ -1,0 +1,139 @@
+"""Mounts, loop devices and the programs that work on file systems."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import fcntl
+import os
+import struct
+import subprocess
+import tempfile
+import time
+from collections.abc import AsyncIterator, Iterator, Sequence
+from pathlib import Path
+
+import trio
+
+from storage.errors import StorageFailure
+
+Command = Sequence[str | Path]
+
+DETACH_S_MAX = 5.0
+ATTACH_TRIES_MAX = 100
+MESSAGE_BYTES_MAX = 300
+MS_NODEV, MS_REMOUNT = 0x4, 0x20  # <sys/mount.h>
+_LOOP_SET_CAPACITY, _LOOP_CONFIGURE, _LOOP_CTL_GET_FREE = 0x4C07, 0x4C0A, 0x4C82  # <linux/loop.h>
+_AUTOCLEAR, _DIRECT_IO = 4, 16
+_LOOP_CONFIG = struct.Struct("II52xI240x")  # file, block size, flags
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def mount(source: str, target: Path, file_system: str, options: str = "", flags: int = MS_NODEV) -> None:
+    """Blocking."""
+    target.mkdir(mode=0o700, exist_ok=True)
+    if _libc.mount(source.encode(), bytes(target), file_system.encode(), ctypes.c_ulong(flags), options.encode()):
+        code = ctypes.get_errno()
+        why = f"this host's kernel has no {file_system}" if code == errno.ENODEV else os.strerror(code)
+        raise StorageFailure(f"it cannot be mounted: {why}")
+
+
+async def unmount(target: Path) -> None:
+    """Removes the folder too, which detaches it in other mount namespaces."""
+
+    def blocking() -> None:
+        if _libc.umount2(bytes(target), 0) and (code := ctypes.get_errno()) not in (errno.EINVAL, errno.ENOENT):
+            raise StorageFailure(f"{target} cannot be unmounted: {os.strerror(code)}")
+        with contextlib.suppress(FileNotFoundError):
+            target.rmdir()
+
+    await trio.to_thread.run_sync(blocking)
+
+
+@contextlib.contextmanager
+def detached(image: Path) -> Iterator[int]:
+    """The image, locked; blocking. A loop device keeps the lock of its file, so no image ever has two of them."""
+    with image.open("r+b", 0) as file:
+        until_s = time.monotonic() + DETACH_S_MAX
+        while True:
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            except BlockingIOError:
+                if time.monotonic() > until_s:
+                    raise StorageFailure(f"{image} is still in use; `losetup -j {image}` shows its device") from None
+                time.sleep(0.02)
+        yield file.fileno()
+
+
+def mount_image(image: Path, target: Path, file_system: str, options: str) -> None:
+    """Blocking. The device goes with the mount. Direct I/O keeps the data from being cached twice."""
+    with detached(image) as file, Path("/dev/loop-control").open("rb", 0) as control:
+        for _ in range(ATTACH_TRIES_MAX):
+            name = f"/dev/loop{fcntl.ioctl(control, _LOOP_CTL_GET_FREE)}"
+            with contextlib.ExitStack() as stack:
+                try:
+                    device = stack.enter_context(Path(name).open("r+b", 0))
+                    fcntl.ioctl(device, _LOOP_CONFIGURE, _LOOP_CONFIG.pack(file, 512, _AUTOCLEAR | _DIRECT_IO))
+                except OSError as error:
+                    if error.errno in (errno.EBUSY, errno.ENXIO):  # another program was quicker
+                        continue
+                    raise
+                mount(name, target, file_system, options)
+                return
+    raise StorageFailure("this host has no free loop device")
+
+
+async def resize_device(target: Path) -> str:
+    """Tells the loop device that is mounted there the size of its file; returns its name."""
+    name = (await run(["findmnt", "--noheadings", "--nofsroot", "--output=SOURCE", "--mountpoint", target])).strip()
+    async with await trio.open_file(name, "rb") as device:
+        await trio.to_thread.run_sync(fcntl.ioctl, device.fileno(), _LOOP_SET_CAPACITY)
+    return name
+
+
+def sync(path: Path) -> None:
+    """Makes a file, or the names in a folder, durable; blocking."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+@contextlib.asynccontextmanager
+async def running(command: Command, codes: Sequence[int] = (0,)) -> AsyncIterator[trio.abc.Stream]:
+    """The program's input and output. It is killed where the block fails; else its exit code must be one of `codes`."""
+    with tempfile.TemporaryFile(dir="/run") as errors:
+        try:
+            process = await trio.lowlevel.open_process(
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors
+            )
+        except FileNotFoundError:
+            raise StorageFailure(f"{command[0]} is not installed on this host") from None
+        assert process.stdio is not None
+        whole = False
+        try:
+            with contextlib.suppress(trio.BrokenResourceError):  # it has ended, and says why
+                yield process.stdio
+                whole = True
+            await process.stdio.send_eof()
+            await process.wait()
+        finally:
+            process.kill()
+            with trio.CancelScope(shield=True):
+                await process.stdio.aclose()
+                await process.wait()
+        if process.returncode not in codes or not whole:
+            errors.seek(max(errors.seek(0, os.SEEK_END) - MESSAGE_BYTES_MAX, 0))
+            said = " ".join(errors.read().decode(errors="replace").split())
+            raise StorageFailure(said or f"{command[0]} ended with {process.returncode}")
+
+
+async def run(command: Command, codes: Sequence[int] = (0,)) -> str:
+    """What the program printed. It runs to its end: a file system must not be left half changed."""
+    with trio.CancelScope(shield=True):
+        async with running(command, codes) as stream:
+            printed = b"".join([data async for data in stream])
+    return printed.decode(errors="replace")
