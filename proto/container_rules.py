@@ -68,7 +68,8 @@ _TAKEN_ANNOTATIONS = (
     "nvidia.cdi.k8s.io/",
 )
 _ANNOTATION = re.compile(r"[!-~]{1,253}")
-REMOTE_FILE_SYSTEMS = ("nfs", "nfs4", "cifs")
+STORAGE_LEVEL_FILE_SYSTEMS = ("smb3", "ceph", "glusterfs")  # need feature level 4
+REMOTE_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", *STORAGE_LEVEL_FILE_SYSTEMS)
 # Of a bind mount, as mount(8) calls them.
 PROPAGATIONS = ("private", "rprivate", "slave", "rslave", "shared", "rshared")
 # Of a tmpfs, besides those that have fields of their own: mount(8) and tmpfs(5).

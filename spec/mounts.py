@@ -7,11 +7,12 @@ from collections.abc import Callable
 from typing import Any
 
 from proto import objects_pb2 as objects
-from proto.container_rules import PROPAGATIONS, remote_option_problem, tmpfs_option_problem
+from proto.container_rules import PROPAGATIONS, tmpfs_option_problem
 from proto.shipped_files import is_digest
 from spec import values, words
 from spec.kinds import Flag, Integer, Own, Schema, Size, elements, entries, one_of, text_of, word_of
 from spec.problems import At
+from spec.remotes import remote_problem
 from spec.table import Field
 
 MOUNTS_MAX = 256  # of one service
@@ -205,8 +206,10 @@ def _shipped_changes(old: Any, new: Any) -> list[str]:
     ]
 
 
-def _option_rule(mount: objects.Mount) -> Callable[[str], str]:
-    return remote_option_problem if mount.kind == objects.Mount.KIND_REMOTE else tmpfs_option_problem
+def _options_problem(mount: objects.Mount) -> str:
+    if mount.kind == objects.Mount.KIND_REMOTE:
+        return remote_problem(mount)
+    return next(filter(None, map(tmpfs_option_problem, mount.options)), "")
 
 
 def _check_mounts(value: Any, at: At) -> None:
@@ -232,7 +235,7 @@ def _check_mounts(value: Any, at: At) -> None:
             place.refuse(f"{mount.tmpfs_mode:o} is not an octal mode between 1 and {_TMPFS_MODE_MAX:o}")
         elif mount.propagation and mount.propagation not in PROPAGATIONS:
             place.refuse(f"{mount.propagation!r} is not {one_of(PROPAGATIONS)}")
-        elif problem := next(filter(None, map(_option_rule(mount), mount.options)), "") or _shipped_problem(mount):
+        elif problem := _options_problem(mount) or _shipped_problem(mount):
             place.refuse(problem)
         targets.add(mount.target)
 

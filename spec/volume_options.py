@@ -13,6 +13,7 @@ from proto.container_rules import REMOTE_FILE_SYSTEMS, remote_option_problem
 from spec.kinds import one_of
 from spec.mounts import tmpfs_option
 from spec.problems import At
+from spec.remotes import remote_problem
 
 BIND, TMPFS = "bind", "tmpfs"
 _KEYS = ("type", "o", "device")
@@ -44,13 +45,16 @@ def mount_of(said: Mapping[str, str]) -> objects.Mount:
         for option in options:
             tmpfs_option(mount, option)
         return mount
-    return objects.Mount(
+    mount = objects.Mount(
         kind=objects.Mount.KIND_REMOTE,
         file_system=kind,
         source=device,
         options=options,
         read_only="ro" in options,
     )
+    if problem := remote_problem(mount):
+        raise ValueError(problem)
+    return mount
 
 
 def volume_options_problem(said: Mapping[str, str]) -> str:

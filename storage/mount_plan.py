@@ -7,9 +7,9 @@ import posixpath
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from proto.container_rules import REMOTE_FILE_SYSTEMS
 from proto.objects_pb2 import Mount
 from proto.shipped_pb2 import ShippedFiles
+from spec.remotes import remote_problem
 from storage.errors import InvalidMount
 
 
@@ -138,7 +138,9 @@ def _need(mount: Mount) -> Need:
         if not mount.source.startswith("/"):
             raise InvalidMount(f"mount {target}: the source {mount.source!r} must be an absolute path")
         return BindNeed(mount.source, target, mount.read_only, mount.create_host_path, mount.propagation)
-    if mount.kind == Mount.Kind.KIND_REMOTE and mount.file_system in REMOTE_FILE_SYSTEMS:
+    if mount.kind == Mount.Kind.KIND_REMOTE:
+        if problem := remote_problem(mount):
+            raise InvalidMount(f"mount {target}: it {problem}")
         return RemoteNeed(mount.source, target, mount.file_system, tuple(mount.options), mount.read_only)
     if mount.kind == Mount.Kind.KIND_SHIPPED:
         return ShippedNeed(mount.shipped.digest, _file_name(mount.shipped, target), target, mount.read_only)

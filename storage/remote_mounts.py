@@ -1,35 +1,26 @@
-"""File systems of other machines (NFS, CIFS), mounted on this host for one task each, and bound into its container."""
+"""File systems of other machines, mounted on this host for one task each, and bound into its container."""
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
-import errno
 import hashlib
 import os
 import socket
+import subprocess
 from pathlib import Path
 
+from spec.remotes import CEPH, FLAGS, GLUSTER, GLUSTER_BACKUPS, PROTOCOLS, servers_in, split_source
 from storage.errors import NotFound, StorageFailure
 from storage.mount_plan import RemoteNeed
+from storage.mounting import mount
 
+GLUSTER_S_MAX = 25.0
+GLUSTER_LOG = "/var/log/glusterfs/fairway.log"  # the client's package rotates what is in this folder
+_FUSE = Path("/dev/fuse")
+_ALWAYS = ("nosuid", "nodev")  # what is there is nobody's of this host
+_MNT_DETACH = 0x2  # <sys/mount.h>
 _libc = ctypes.CDLL(None, use_errno=True)
-_MS_RDONLY, _MS_NOSUID, _MS_NODEV = 0x1, 0x2, 0x4  # <sys/mount.h>
-_MNT_DETACH = 0x2
-# Options of mount(8) that are flags of the system call; others are for the file system.
-_FLAGS = {
-    "ro": _MS_RDONLY,
-    "noexec": 0x8,
-    "sync": 0x10,
-    "noatime": 0x400,
-    "nodiratime": 0x800,
-    "relatime": 0x200000,
-    "rw": 0,
-    "defaults": 0,
-    "nosuid": 0,  # always so, as the next one: what is there is nobody's of this host
-    "nodev": 0,
-    "soft": 0,
-}
 
 
 def mount_remote(folder: Path, task_id: str, need: RemoteNeed) -> Path:
@@ -38,23 +29,17 @@ def mount_remote(folder: Path, task_id: str, need: RemoteNeed) -> Path:
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     if os.path.ismount(path):
         return path
-    flags, data = _MS_NOSUID | _MS_NODEV, []
-    for option in need.options:
-        name, _, value = option.partition("=")
-        if option in _FLAGS:
-            flags |= _FLAGS[option]
-        elif name == "addr":
-            data.append(f"addr={_address(need, value)}")
+    flags = sorted(FLAGS.keys() & {*need.options, *_ALWAYS})
+    options = [option for option in need.options if option not in FLAGS]
+    try:
+        if need.file_system == GLUSTER:
+            _mount_gluster(need.source, path, options, flags)
         else:
-            data.append(option)
-    arguments = (need.source, os.fspath(path), need.file_system, ctypes.c_ulong(flags), ",".join(data))
-    if _libc.mount(*(each.encode() if isinstance(each, str) else each for each in arguments)):
-        code = ctypes.get_errno()
-        why = os.strerror(code)
-        if code == errno.ENODEV:
-            why = f"this host's kernel has no {need.file_system}"
-        path.rmdir()
-        raise StorageFailure(f"mount {need.target}: {need.source} cannot be mounted by {need.file_system}: {why}")
+            source, options = _resolved(need.file_system, need.source, options)
+            mount(source, path, need.file_system, ",".join(options), sum(FLAGS[flag] for flag in flags))
+    except StorageFailure as error:
+        _detach(path)
+        raise type(error)(f"mount {need.target}: {need.source} ({need.file_system}): {error}") from None
     return path
 
 
@@ -64,16 +49,74 @@ def unmount_remotes(folder: Path, task_id: str) -> None:
     if not own.is_dir():
         return
     for path in own.iterdir():
-        _libc.umount2(os.fsencode(path), _MNT_DETACH)
-        with contextlib.suppress(OSError):
-            path.rmdir()
+        _detach(path)
     with contextlib.suppress(OSError):
         own.rmdir()
 
 
-def _address(need: RemoteNeed, name: str) -> str:
-    """The kernel looks up no names."""
+def _detach(path: Path) -> None:
+    """Does not wait for a server that is gone."""
+    _libc.umount2(os.fsencode(path), _MNT_DETACH)
+    with contextlib.suppress(OSError):
+        path.rmdir()
+
+
+def _mount_gluster(source: str, path: Path, options: list[str], flags: list[str]) -> None:
+    """The client goes into the background once the volume answers, and ends with the mount."""
+    if not _FUSE.exists():
+        raise StorageFailure(f"this host's kernel has no FUSE: {_FUSE} is missing")
+    [(server, _)], inner = split_source(GLUSTER, source)
+    volume, _, below = inner.lstrip("/").partition("/")
+    arguments = [
+        *(f"volfile-server={each}" for each in dict.fromkeys([server, *servers_in(options, (GLUSTER_BACKUPS,))])),
+        f"volfile-id={volume}",
+        *([f"subdir-mount=/{below}"] if below else []),
+        *(option for option in options if not option.startswith(GLUSTER_BACKUPS)),
+        f"fuse-mountopts={','.join(flag for flag in flags if FLAGS[flag])}",
+        f"log-file={GLUSTER_LOG}",
+        "log-level=WARNING",
+    ]
+    command, null = [GLUSTER, *(f"--{each}" for each in arguments), str(path)], subprocess.DEVNULL
+    try:
+        done = subprocess.run(command, stdin=null, stdout=null, stderr=null, timeout=GLUSTER_S_MAX, check=False)
+    except FileNotFoundError:
+        raise StorageFailure("this host has no Gluster client; install glusterfs-client") from None
+    except subprocess.TimeoutExpired:
+        raise StorageFailure(f"it did not answer within {GLUSTER_S_MAX:.0f} s") from None
+    if done.returncode or not os.path.ismount(path):
+        raise StorageFailure(f"it cannot be mounted; {GLUSTER_LOG} on this host says why")
+
+
+def _resolved(file_system: str, source: str, options: list[str]) -> tuple[str, list[str]]:
+    """Source and options with addresses: the kernel looks up no names."""
+    if file_system == CEPH:
+        return _ceph_source(source), options
+    if file_system in PROTOCOLS and not servers_in(options, PROTOCOLS[file_system].instead):
+        [(server, _)], _ = split_source(file_system, source)
+        options = [*options, f"addr={server}"]
+    return source, [
+        name + equals + (_address(value) if name in ("addr", "ip", "mountaddr") else value)
+        for name, equals, value in (option.partition("=") for option in options)
+    ]
+
+
+def _ceph_source(source: str) -> str:
+    """One monitor whose address is known is enough."""
+    monitors, path = split_source(CEPH, source)
+    known, unknown = [], []
+    for name, port in monitors:
+        try:
+            address = _address(name)
+            known.append((f"[{address}]" if ":" in address else address) + port)
+        except NotFound as error:
+            unknown.append(error)
+    if not known:
+        raise unknown[0]
+    return f"{','.join(known)}:{path}"
+
+
+def _address(name: str) -> str:
     try:
         return str(socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)[0][4][0])
     except (OSError, UnicodeError) as error:
-        raise NotFound(f"mount {need.target}: the address of {name} is not known: {error}") from None
+        raise NotFound(f"the address of {name} is not known: {error}") from None

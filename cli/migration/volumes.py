@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import posixpath
 import shlex
 from collections.abc import Mapping
 
@@ -10,6 +9,8 @@ from cli.migration.app import App, Part, escaped
 from cli.migration.hidden_values import option_list
 from cli.migration.mounts import allow
 from proto.container_rules import REMOTE_FILE_SYSTEMS
+from proto.objects_pb2 import Mount
+from spec.remotes import remote_names
 
 
 def drivers(listed: Part | None) -> dict[str, tuple[str, Mapping[str, str]]]:
@@ -23,11 +24,9 @@ def remote(app: App, driver: str, options: Mapping[str, str]) -> Part | None:
     kind, device = options.get("type", ""), options.get("device", "")
     if driver not in ("", "local") or kind not in REMOTE_FILE_SYSTEMS:
         return None
-    server, _, path = device.lstrip("/").partition("/" if device.startswith("//") else ":")
-    said = dict(option.partition("=")[::2] for option in options.get("o", "").split(","))
-    path = posixpath.normpath(f"/{path.lstrip('/')}")
-    place = f"{kind.rstrip('4')}://{said.get('addr') or server}{path}".rstrip("/")
-    allow(app, f"mount {shlex.quote(place)} --app {app.name}")
+    said = [option.strip() for option in options.get("o", "").split(",")]
+    for place in remote_names(Mount(file_system=kind, source=device, options=said)):
+        allow(app, f"mount {shlex.quote(place)} --app {app.name}")
     found = {name: escaped(value) for name, value in options.items()}
     if options.get("o"):
         found["o"] = option_list(app, kind, options["o"])

@@ -1,4 +1,4 @@
-"""Which specs say what hosts and leaders of feature level 2 would ignore. Pure.
+"""Which specs say what hosts and leaders of an older feature level would ignore. Pure.
 
 Fields that came with level 3 have numbers of their own in each message, so no list of them has to be kept.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 from google.protobuf.message import Message
 
 from proto import objects_pb2 as objects
+from proto.container_rules import STORAGE_LEVEL_FILE_SYSTEMS
 
 # First and last number of the fields that came with the level.
 _FIELDS: dict[str, tuple[int, int]] = {
@@ -23,6 +24,11 @@ def says_compose(spec: objects.ServiceSpec) -> bool:
     """Whether it takes COMPOSE_LEVEL to carry it out."""
     parts: list[Message] = [spec, spec.container, *spec.container.mounts, *spec.depends_on, *spec.ports]
     return any(_says(part) for part in parts)
+
+
+def says_storage(spec: objects.ServiceSpec) -> bool:
+    """Whether it takes STORAGE_LEVEL to carry it out."""
+    return any(mount.file_system in STORAGE_LEVEL_FILE_SYSTEMS for mount in spec.container.mounts)
 
 
 def _says(part: Message) -> bool:

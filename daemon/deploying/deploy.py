@@ -23,7 +23,7 @@ from daemon.commands.services import (
 )
 from daemon.deploying.autoscaled_replicas import settled_app
 from daemon.deploying.checks import check_app
-from daemon.deploying.compose_level import says_compose
+from daemon.deploying.compose_level import says_compose, says_storage
 from daemon.deploying.diff import quiet_changes, spec_changes
 from daemon.deploying.external import check_shared_name, names_external, settle_external
 from daemon.deploying.external_links import settle_external_links
@@ -45,7 +45,7 @@ from daemon.orchestration.state.routes import check_routes
 from daemon.orchestration.state.services import external_ids, follows_hosts, is_job, slots_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import COMPOSE_LEVEL, WORKLOADS_LEVEL
+from raft.features import COMPOSE_LEVEL, STORAGE_LEVEL, WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
@@ -271,6 +271,8 @@ class _Deploy:
     def services(self) -> None:
         newer = any(says_compose(spec) for spec in self.app.services.values())
         self.builder.needs(COMPOSE_LEVEL if newer else WORKLOADS_LEVEL)
+        if any(says_storage(spec) for spec in self.app.services.values()):
+            self.builder.needs(STORAGE_LEVEL)
         known = {service.meta.name: service for service in self.store.table(objects.Service).by("app", self.key)}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
         removed = [service for service in removed if not service.spec.job.once]  # which is not of the file

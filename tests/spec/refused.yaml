@@ -154,7 +154,7 @@
 # Volumes that are something else
 - web: {volumes: [{type: volume, source: data, target: /data}]}
   file: {volumes: {data: {driver_opts: {type: ext4, device: /dev/sda1}}}}
-  says: ["volumes.data.driver_opts: has the type 'ext4' with o=''; Fairway mounts none with o=bind, tmpfs, nfs, nfs4 or cifs"]
+  says: ["volumes.data.driver_opts: has the type 'ext4' with o=''; Fairway mounts none with o=bind, tmpfs, nfs, nfs4, cifs, smb3, ceph or glusterfs"]
 - web: {volumes: [{type: volume, source: data, target: /data}]}
   file: {volumes: {data: {driver_opts: {type: none, o: bind, device: ../data}}}}
   says: ["volumes.data.driver_opts: has the device '../data', which is not an absolute path without '..'"]

@@ -18,6 +18,7 @@ from proto.objects_pb2 import Permission
 from raft.store import Store
 from runtime.errors import InvalidRequest
 from runtime.oci.capabilities import DEFAULT, normalise
+from spec.remotes import remote_names
 from storage.bind_mounts import is_docker_socket, is_harmless
 
 PRIVILEGED, HOST_NETWORK = Permission.KIND_PRIVILEGED, Permission.KIND_HOST_NETWORK
@@ -112,7 +113,7 @@ def _asks(spec: objects.ContainerSpec) -> Iterator[Ask]:
         if mount.kind == objects.Mount.KIND_BIND and not (is_harmless(mount.source) or is_docker_socket(mount.source)):
             yield Ask(MOUNT, clean_path(mount.source), not mount.read_only)
         elif mount.kind == objects.Mount.KIND_REMOTE:
-            yield Ask(MOUNT, remote_name(mount), not mount.read_only)
+            yield from (Ask(MOUNT, name, not mount.read_only) for name in remote_names(mount))
     if spec.privileged:
         yield Ask(PRIVILEGED)
     else:
@@ -133,15 +134,6 @@ def _asks(spec: objects.ContainerSpec) -> Iterator[Ask]:
     ):
         if wanted:
             yield Ask(kind)
-
-
-def remote_name(mount: objects.Mount) -> str:
-    """ "nfs://192.0.2.1/export", whose parts stand for all below them as those of paths do."""
-    address = next((each[5:] for each in mount.options if each.startswith("addr=")), "")
-    windows = mount.source.startswith("//")  # "//server/share"; else "server:/path" or ":/path"
-    host, _, path = mount.source.lstrip("/").partition("/" if windows else ":")
-    path = posixpath.normpath(f"/{path.lstrip('/')}")
-    return f"{mount.file_system.rstrip('4')}://{address or host}{path}".rstrip("/")
 
 
 def _capabilities(spec: objects.ContainerSpec) -> Iterator[str]:

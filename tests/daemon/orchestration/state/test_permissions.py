@@ -7,10 +7,11 @@ import pytest
 from daemon.commands.nodes import plan_remove_node
 from daemon.commands.permissions import permission_views, plan_allow, plan_disallow
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.permissions import Ask, Asker, asks, confines, refused, remote_name
+from daemon.orchestration.state.permissions import Ask, Asker, asks, confines, refused
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import HostPermissions, Mount, Permission
+from spec.remotes import remote_names
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
 
 BIND = Mount.KIND_BIND
@@ -204,7 +205,7 @@ def test_volumes_that_are_something_else_become_mounts() -> None:
     model.deploy(app(type="tmpfs", o="size=64m,uid=5", device="tmpfs"))
     assert mounted() == Mount(kind=Mount.KIND_TMPFS, target="/d", tmpfs_size_bytes=64 << 20, options=["uid=5"])
     share = Mount(kind=Mount.KIND_REMOTE, source="//nas/films/new", file_system="cifs")
-    assert remote_name(share) == "cifs://nas/films/new"
+    assert remote_names(share) == ["cifs://nas/films/new"]
     for bad in ({"type": "ext4", "device": "/dev/sda"}, {"type": "nfs"}, {"kind": "x"}):
         with pytest.raises(Refused, match=r"volumes\.data\.driver_opts"):
             model.deploy(app(**bad))
