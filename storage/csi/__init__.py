@@ -1,0 +1,1 @@
+"""Volumes of Container Storage Interface drivers."""

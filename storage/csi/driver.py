@@ -1,0 +1,224 @@
+"""The life of one CSI volume. The host keeps no record of it: every call of the interface may be repeated."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+
+import trio
+
+from proto import csi_pb2 as csi
+from proto.objects_pb2 import Volume
+from proto.storage_pb2 import CsiVolume, Topology, VolumeSnapshot
+from storage.csi.calls import Declined
+from storage.csi.plugin import Plugin
+from storage.drivers.driver import Driver, make_data
+from storage.errors import StorageFailure
+from storage.mounting import run, unmount
+
+NAME_PREFIX = "fairway-"
+READY_WAITS_S = (0.1, 0.5, 1, 2, 4, 8, 16)  # for a snapshot
+
+
+class Csi(Driver):
+    """Published once on a host, however many tasks use it."""
+
+    def __init__(
+        self, volume: Volume, folder: Path, mount_point: Path, plugin: Callable[[], Awaitable[Plugin]]
+    ) -> None:
+        super().__init__(volume, folder, mount_point)
+        self._plugin = plugin
+        self._staging = mount_point.with_name(f"{mount_point.name}.staging")
+        self._created = CsiVolume()  # until the cluster knows it
+
+    @property
+    def mounts(self) -> Sequence[Path]:
+        return self.mount_point, self._staging
+
+    @property
+    def _disk(self) -> CsiVolume:
+        return self.volume.csi if self.volume.csi.handle else self._created
+
+    @property
+    def _capacity(self) -> csi.CapacityRange:
+        return csi.CapacityRange(required_bytes=self.volume.storage.size_bytes)
+
+    @property
+    def _capability(self) -> csi.VolumeCapability:
+        kind = csi.VolumeCapability
+        return kind(
+            mount=kind.MountVolume(fs_type=self.volume.storage.file_system),
+            access_mode=kind.AccessMode(mode=kind.AccessMode.SINGLE_NODE_WRITER),
+        )
+
+    async def create(self) -> CsiVolume:
+        if self._disk.handle:
+            return self._disk
+        plugin = await self._plugin()
+        request = csi.CreateVolumeRequest(
+            name=NAME_PREFIX + self.volume.meta.id,
+            capacity_range=self._capacity,
+            volume_capabilities=[self._capability],
+            parameters=self.volume.storage.parameters,
+        )
+        if self.volume.HasField("source"):
+            request.volume_content_source.snapshot.snapshot_id = self.volume.source.snapshot.handle
+        if plugin.description.topology:
+            request.accessibility_requirements.requisite.add(segments=plugin.description.topology)
+            request.accessibility_requirements.preferred.add(segments=plugin.description.topology)
+        made = (await plugin.controller.ask(request, csi.CreateVolumeResponse)).volume
+        if not made.volume_id:
+            raise StorageFailure("its CSI driver gave it no id")
+        reachable = [Topology(segments=each.segments) for each in made.accessible_topology]
+        self._created = CsiVolume(handle=made.volume_id, context=made.volume_context, reachable_from=reachable)
+        return self._created
+
+    async def mount(self) -> None:
+        if not await self._is_mounted():
+            plugin = await self._plugin()
+            with contextlib.suppress(Declined):  # the driver may believe in mounts that the fence or a reboot has ended
+                await self._unpublish(plugin)
+            await self._detach(plugin, {*self.volume.claim.csi_node_ids} - {plugin.description.node_id})
+            await self._publish(plugin, await self._attach(plugin))
+            if not await self._is_mounted():  # tasks would write to memory
+                raise StorageFailure(
+                    f"its CSI driver has mounted nothing that this host sees; it must share its mounts below "
+                    f"{self.mount_point.parent} with the host"
+                )
+        await make_data(self.data)
+
+    async def unmount(self) -> None:
+        if self._disk.handle:
+            plugin = await self._plugin()
+            await self._unpublish(plugin)
+            await self._detach(plugin, [plugin.description.node_id])
+
+    async def delete(self) -> None:
+        plugin = await self._plugin()
+        try:
+            await self.create()  # the only way to learn what an interrupted call has made
+        except Declined:
+            return
+        await self._detach(plugin, self.volume.claim.csi_node_ids)
+        for snapshot in self.volume.snapshots:
+            await self.delete_snapshot(snapshot)
+        await plugin.controller.undo(csi.DeleteVolumeRequest(volume_id=self._disk.handle))
+
+    async def grow(self, in_use: bool) -> None:
+        plugin = await self._plugin()
+        if not plugin.description.grows:
+            raise self._cannot("grow")
+        if plugin.grows_offline:
+            if in_use:
+                raise self._cannot("grow while it is in use; stop its tasks first")
+            await self.unmount()
+        on_node = plugin.node_grows
+        if plugin.controller_grows:
+            request = csi.ControllerExpandVolumeRequest(
+                volume_id=self._disk.handle, capacity_range=self._capacity, volume_capability=self._capability
+            )
+            on_node &= (
+                await plugin.controller.ask(request, csi.ControllerExpandVolumeResponse)
+            ).node_expansion_required
+        if plugin.grows_offline:  # not `mount`: by now another host may have it, and must keep it
+            await self._publish(plugin, await self._attach(plugin))
+        if on_node:
+            await plugin.node.do(
+                csi.NodeExpandVolumeRequest(
+                    volume_id=self._disk.handle,
+                    volume_path=str(self.mount_point),
+                    capacity_range=self._capacity,
+                    staging_target_path=str(self._staging) if plugin.stages else "",
+                    volume_capability=self._capability,
+                )
+            )
+
+    async def snapshot(self, name: str) -> str:
+        """One that is cut but not yet ready counts in the end: an upload may take hours, and tasks wait meanwhile."""
+        plugin = await self._plugin()
+        if not plugin.description.snapshots:
+            raise self._cannot("take snapshots")
+        await run(["sync", "--file-system", self.mount_point])
+        taken = await self._cut(plugin, name)
+        try:
+            for wait_s in READY_WAITS_S:
+                if taken.ready_to_use:
+                    break
+                await trio.sleep(wait_s)
+                taken = await self._cut(plugin, name)
+        except StorageFailure:
+            await self.delete_snapshot(VolumeSnapshot(handle=taken.snapshot_id))
+            raise
+        return taken.snapshot_id
+
+    async def delete_snapshot(self, snapshot: VolumeSnapshot) -> None:
+        plugin = await self._plugin()
+        try:
+            handle = snapshot.handle or (await self._cut(plugin, snapshot.id)).snapshot_id  # as in `delete`
+        except Declined:
+            return
+        await plugin.controller.undo(csi.DeleteSnapshotRequest(snapshot_id=handle))
+
+    async def _cut(self, plugin: Plugin, name: str) -> csi.Snapshot:
+        request = csi.CreateSnapshotRequest(source_volume_id=self._disk.handle, name=NAME_PREFIX + name)
+        taken = (await plugin.controller.ask(request, csi.CreateSnapshotResponse)).snapshot
+        if not taken.snapshot_id:
+            raise StorageFailure("its CSI driver gave the snapshot no id")
+        return taken
+
+    async def _is_mounted(self) -> bool:
+        return await trio.to_thread.run_sync(os.path.ismount, self.mount_point, abandon_on_cancel=True)
+
+    async def _attach(self, plugin: Plugin) -> Mapping[str, str]:
+        """Returns what the node service needs to find the disk."""
+        if not plugin.attaches:
+            return {}
+        request = csi.ControllerPublishVolumeRequest(
+            volume_id=self._disk.handle,
+            node_id=plugin.description.node_id,
+            volume_capability=self._capability,
+            volume_context=self._disk.context,
+        )
+        return (await plugin.controller.ask(request, csi.ControllerPublishVolumeResponse)).publish_context
+
+    async def _detach(self, plugin: Plugin, node_ids: Iterable[str]) -> None:
+        for node_id in sorted(filter(None, node_ids)) if plugin.attaches else ():
+            request = csi.ControllerUnpublishVolumeRequest(volume_id=self._disk.handle, node_id=node_id)
+            await plugin.controller.undo(request)
+
+    async def _publish(self, plugin: Plugin, attached: Mapping[str, str]) -> None:
+        await trio.Path(self.mount_point.parent).mkdir(mode=0o700, exist_ok=True)
+        if plugin.stages:
+            await trio.Path(self._staging).mkdir(mode=0o700, exist_ok=True)
+            await plugin.node.do(
+                csi.NodeStageVolumeRequest(
+                    volume_id=self._disk.handle,
+                    publish_context=attached,
+                    staging_target_path=str(self._staging),
+                    volume_capability=self._capability,
+                    volume_context=self._disk.context,
+                )
+            )
+        await plugin.node.do(
+            csi.NodePublishVolumeRequest(
+                volume_id=self._disk.handle,
+                publish_context=attached,
+                staging_target_path=str(self._staging) if plugin.stages else "",
+                target_path=str(self.mount_point),
+                volume_capability=self._capability,
+                volume_context=self._disk.context,
+            )
+        )
+
+    async def _unpublish(self, plugin: Plugin) -> None:
+        """Also unmounts what the driver has forgotten: a disk must not be detached below its file system."""
+        handle = self._disk.handle
+        await plugin.node.undo(csi.NodeUnpublishVolumeRequest(volume_id=handle, target_path=str(self.mount_point)))
+        await unmount(self.mount_point)
+        if plugin.stages:
+            request = csi.NodeUnstageVolumeRequest(volume_id=handle, staging_target_path=str(self._staging))
+            await plugin.node.undo(request)
+            with contextlib.suppress(OSError):  # the driver has left files of its own in the folder
+                await unmount(self._staging)

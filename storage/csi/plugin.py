@@ -1,0 +1,90 @@
+"""What one CSI driver says of itself and of this host."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from proto import csi_pb2 as csi
+from proto.storage_pb2 import CsiPlugin
+from storage.csi.calls import Service, read_secrets
+from storage.errors import StorageFailure
+
+_SERVICE, _EXPANSION = csi.PluginCapability.Service, csi.PluginCapability.VolumeExpansion
+_CONTROLLER, _NODE = csi.ControllerServiceCapability.RPC, csi.NodeServiceCapability.RPC
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    socket: Path
+    controller_socket: str = ""  # empty: `socket` has that service too
+    secrets_file: str = ""
+
+    @property
+    def identities(self) -> list[Service]:
+        """The node's first, the controller's last."""
+        sockets = filter(None, (str(self.socket), self.controller_socket))
+        return [Service("Identity", socket, self.secrets_file) for socket in sockets]
+
+
+@dataclass(frozen=True)
+class Plugin:
+    description: CsiPlugin
+    controller: Service
+    node: Service
+    attaches: bool
+    stages: bool
+    controller_grows: bool
+    node_grows: bool
+    grows_offline: bool
+
+
+async def probe(endpoint: Endpoint) -> None:
+    """Raises StorageFailure unless it is ready."""
+    await read_secrets(endpoint.secrets_file)
+    for identity in endpoint.identities:
+        reply = await identity.ask(csi.ProbeRequest(), csi.ProbeResponse)
+        if reply.HasField("ready") and not reply.ready.value:
+            raise StorageFailure(f"the CSI driver at {identity.socket} is not ready yet")
+
+
+async def discover(endpoint: Endpoint) -> Plugin:
+    """Raises StorageFailure where Fairway cannot use it."""
+    identities = endpoint.identities
+    node = Service("Node", identities[0].socket, endpoint.secrets_file)
+    controller = Service("Controller", identities[-1].socket, endpoint.secrets_file)
+    names = [(await each.ask(csi.GetPluginInfoRequest(), csi.GetPluginInfoResponse)).name for each in identities]
+    if names[0] != names[-1]:
+        raise StorageFailure(f"the CSI driver at {node.socket} is {names[0]}, but its controller is {names[-1]}")
+    general = await identities[-1].ask(csi.GetPluginCapabilitiesRequest(), csi.GetPluginCapabilitiesResponse)
+    services = {each.service.type for each in general.capabilities}
+    expansion = {each.volume_expansion.type for each in general.capabilities}
+    controller_can = set()
+    if _SERVICE.CONTROLLER_SERVICE in services:
+        reply = await controller.ask(csi.ControllerGetCapabilitiesRequest(), csi.ControllerGetCapabilitiesResponse)
+        controller_can = {each.rpc.type for each in reply.capabilities}
+    if _CONTROLLER.CREATE_DELETE_VOLUME not in controller_can:
+        raise StorageFailure(f"the CSI driver at {controller.socket} cannot create volumes; check controller_socket")
+    of_node = await node.ask(csi.NodeGetCapabilitiesRequest(), csi.NodeGetCapabilitiesResponse)
+    node_can = {each.rpc.type for each in of_node.capabilities}
+    host = await node.ask(csi.NodeGetInfoRequest(), csi.NodeGetInfoResponse)
+    if not names[0] or not host.node_id:
+        raise StorageFailure(f"the CSI driver at {node.socket} does not tell its name, or that of this host")
+    controller_grows, node_grows = _CONTROLLER.EXPAND_VOLUME in controller_can, _NODE.EXPAND_VOLUME in node_can
+    return Plugin(
+        CsiPlugin(
+            name=names[0],
+            node_id=host.node_id,
+            topology=host.accessible_topology.segments if _SERVICE.VOLUME_ACCESSIBILITY_CONSTRAINTS in services else {},
+            grows=controller_grows or node_grows,
+            snapshots=_CONTROLLER.CREATE_DELETE_SNAPSHOT in controller_can,
+            volumes_max=max(host.max_volumes_per_node, 0),
+        ),
+        controller,
+        node,
+        attaches=_CONTROLLER.PUBLISH_UNPUBLISH_VOLUME in controller_can,
+        stages=_NODE.STAGE_UNSTAGE_VOLUME in node_can,
+        controller_grows=controller_grows,
+        node_grows=node_grows,
+        grows_offline=_EXPANSION.OFFLINE in expansion and _EXPANSION.ONLINE not in expansion,
+    )

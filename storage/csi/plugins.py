@@ -1,0 +1,72 @@
+"""The CSI drivers of this host, by their names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+import trio
+
+from proto.objects_pb2 import Volume
+from proto.storage_pb2 import CsiPlugin
+from storage.csi.driver import Csi
+from storage.csi.plugin import Endpoint, Plugin, discover, probe
+from storage.drivers.driver import Driver
+from storage.errors import StorageFailure
+
+__all__ = ["Endpoint", "Plugins"]
+
+ANSWER_S_MAX = 10.0
+
+
+class Plugins:
+    def __init__(self, endpoints: Iterable[Endpoint]) -> None:
+        self._endpoints = list(endpoints)
+        self._discovered: dict[Endpoint, tuple[list[int], Plugin]] = {}  # with the times at which its sockets were made
+        self._ready: dict[str, Plugin] = {}
+
+    async def describe(self) -> tuple[list[CsiPlugin], list[str]]:
+        """Those that are ready, and what is wrong with the others. Takes at most ANSWER_S_MAX."""
+        found: dict[Endpoint, Plugin | str] = {}
+
+        async def look(endpoint: Endpoint) -> None:
+            found[endpoint] = await self._look(endpoint)
+
+        async with trio.open_nursery() as nursery:
+            for endpoint in self._endpoints:
+                nursery.start_soon(look, endpoint)
+        self._ready, problems = {}, []
+        for endpoint in self._endpoints:
+            plugin = found[endpoint]
+            if isinstance(plugin, str):
+                problems.append(plugin)
+            elif self._ready.setdefault(plugin.description.name, plugin) is not plugin:
+                problems.append(
+                    f"the CSI driver at {endpoint.socket} is a second {plugin.description.name}; remove one"
+                )
+        return [plugin.description for plugin in self._ready.values()], problems
+
+    def driver(self, volume: Volume, folder: Path, mount_point: Path) -> Driver:
+        return Csi(volume, folder, mount_point, lambda: self._named(volume.storage.plugin))
+
+    async def _named(self, name: str) -> Plugin:
+        if name not in self._ready:
+            _, problems = await self.describe()
+            if name not in self._ready:
+                raise StorageFailure("; ".join([f"this host has no working CSI driver {name}", *problems]))
+        return self._ready[name]
+
+    async def _look(self, endpoint: Endpoint) -> Plugin | str:
+        """Or its problem. Only a driver that has started anew is asked more than a probe: it may ask its cloud."""
+        with trio.move_on_after(ANSWER_S_MAX):
+            try:
+                made_ns = [(await trio.Path(each.socket).stat()).st_ctime_ns for each in endpoint.identities]
+                await probe(endpoint)
+                if endpoint not in self._discovered or self._discovered[endpoint][0] != made_ns:
+                    self._discovered[endpoint] = made_ns, await discover(endpoint)
+                return self._discovered[endpoint][1]
+            except OSError as error:
+                return f"no CSI driver listens at {error.filename}: {error.strerror}"
+            except StorageFailure as error:
+                return str(error)
+        return f"the CSI driver at {endpoint.socket} does not answer"
