@@ -12,12 +12,16 @@ SHIPPING_LEVEL = HTTP_LEVEL = TOKEN_LIMITS_LEVEL = 3
 STORAGE_LEVEL = 4
 
 
+def level_of(cluster: Cluster, asked: str) -> int:
+    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest())
+    return max(reply.cluster.feature_level, 1)
+
+
 def require_level(cluster: Cluster, asked: str, level: int, what: str) -> None:
     """Raises CommandFailed where the cluster's feature level is below the one that `what`, a plural, needs."""
-    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest())
-    if reply.cluster.feature_level < level:
+    if (present := level_of(cluster, asked)) < level:
         raise CommandFailed(
             asked,
-            f"{what} need feature level {level}, the cluster is at {max(reply.cluster.feature_level, 1)}: upgrade "
+            f"{what} need feature level {level}, the cluster is at {present}: upgrade "
             "fairway on the hosts that run an older build (`fairway node ls -o wide` shows them)",
         )

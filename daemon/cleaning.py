@@ -16,6 +16,7 @@ from daemon.ingress.proxy_agent import remove_proxy
 from daemon.only_daemon import only_daemon
 from daemon.settings import proxy_settings, runtime_settings
 from daemon.systemd import DescriptorStore
+from daemon.volumes.disks import holds_of, unmount_all
 from net.network import Network
 from runtime.errors import RuntimeFailure
 from runtime.oci.mount_trees import unmount
@@ -39,6 +40,7 @@ async def clean(config: Config) -> None:
                 log.error("containerd does not answer: containers of tasks, if there are any, stay: %s", runtime.error)
             else:
                 await _end_containers(runtime)
+                await unmount_all(holds_of(config))
             nursery.cancel_scope.cancel()
         await trio.to_thread.run_sync(remove_proxy, proxy_settings(config))
         network = Network(config.host.state_folder, config.host.run_folder, config.network.interface_prefix)

@@ -32,7 +32,6 @@ from daemon.agent.task_host import ContainerHost
 from daemon.agent.task_notes import TaskNotes
 from daemon.agent.unchanged_volumes import watch_unchanged
 from daemon.agent.volume_agent import VolumeAgent
-from daemon.agent.volume_import import VolumeImports
 from daemon.api.event_log import EventLog
 from daemon.api.host_api import HostServices
 from daemon.api.leader_proxy import Forwarder
@@ -72,6 +71,12 @@ from daemon.rpc.peers import Peers
 from daemon.settings import proxy_settings, raft_settings, runtime_settings
 from daemon.systemd import DescriptorStore
 from daemon.upgrade.fetching import PackageFetcher
+from daemon.volumes.disks import Disks, holds_of, unmount_all
+from daemon.volumes.importing import VolumeImports
+from daemon.volumes.keeper import VolumeKeeper
+from daemon.volumes.metrics import volume_metrics
+from daemon.volumes.role import Host
+from daemon.volumes.serving import VolumeServing
 from daemon.webhooks import WebhookSender
 from net.addresses import tunnel_mac
 from net.network import Network
@@ -114,6 +119,7 @@ class Parts:
     doctor: HostDoctor
     garbage: Collector
     proxy: ProxyAgent
+    keeper: VolumeKeeper
 
 
 class ClusterHost:
@@ -166,9 +172,11 @@ class ClusterHost:
                 parts.host_services.attachments,
                 HostGuard(view, own_permissions(config)),
                 parts.proxy.routes_ready,
+                parts.keeper.open,
             )
             nursery.start_soon(parts.agent.run, host)
             nursery.start_soon(parts.proxy.run)
+            nursery.start_soon(parts.keeper.run)
             if parts.host_services.debugging is not None:
                 nursery.start_soon(parts.host_services.debugging.run)
             if parts.host_services.maintenance is not None:
@@ -201,6 +209,7 @@ class ClusterHost:
             await parts.proxy.remove()
             await network.remove()
             nursery.cancel_scope.cancel()
+        await unmount_all(parts.keeper.host.holds)
         return True
 
     async def _start_member(self, nursery: trio.Nursery, peers: Peers, first: Transaction | None) -> VoterContext:
@@ -354,6 +363,13 @@ class ClusterHost:
         proxy = ProxyAgent(proxy_settings(config), identity.node_id, view, reports, sources)
         agent.followers.append(proxy.changed)
         doctor.metrics.collect(lambda: http_metrics(proxy.traffic.counts))
+        holds = holds_of(config)
+        keeper = VolumeKeeper(
+            Host(identity.node_id, view, reports, peers, Disks(config, holds, reports), holds, agent.may_have), leader
+        )
+        serving = VolumeServing(keeper.host, volumes)
+        agent.followers.append(keeper.changed)
+        doctor.metrics.collect(partial(volume_metrics, keeper.host))
         return Parts(
             config=config,
             identity=identity,
@@ -378,7 +394,8 @@ class ClusterHost:
                 BlobSending(runtime.images, config.images.send_bytes_per_second_max, may_read_files),
                 garbage,
                 debugging=DebugContainers(runtime, images, view, task_folders(config)),
-                volume_imports=VolumeImports(volumes, view),
+                volume_imports=VolumeImports(volumes, view, serving),
+                volume_serving=serving,
                 faults=HostFaults(runtime, config.garbage.low_percent),
                 volumes=volumes,
                 maintenance=HostMaintenance(config, subject, reports, packages),
@@ -390,6 +407,7 @@ class ClusterHost:
             doctor=doctor,
             garbage=garbage,
             proxy=proxy,
+            keeper=keeper,
         )
 
     def _file_agent(self, peers: Peers, view: HostView, voter: VoterContext | None) -> FileAgent:

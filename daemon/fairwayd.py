@@ -32,7 +32,7 @@ from daemon.api.control.secrets import ControlFiles
 from daemon.api.control.standalone import ControlStandalone
 from daemon.api.control.task_access import ControlHands
 from daemon.api.control.tasks import ControlTasks
-from daemon.api.control.volume_data import ControlVolumeData
+from daemon.api.control.volumes import ControlVolumes
 from daemon.api.host_api import HostApi
 from daemon.chaos.experiment import ControlChaos
 from daemon.cluster_host import ClusterHost, Parts
@@ -304,7 +304,7 @@ class Fairwayd:
             ControlImages(parts.voter, parts.runtime.images, folder, parts.images.changed, parts.pulls),
             ControlRegistries(parts.voter, parts.pulls),
             ControlGarbage(parts.voter),
-            ControlVolumeData(parts.voter),
+            ControlVolumes(parts.voter),
             ControlMaintenance(parts.voter),
         ):
             function: Callable[..., Any] | None = getattr(part, name, None)

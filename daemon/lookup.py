@@ -141,3 +141,19 @@ def find_policy(store: Store, text: str) -> objects.Policy:
             f"the policy {text} is in the Compose file of its app: change it there and deploy again", Kind.NOT_POSSIBLE
         )
     raise Refused(f"there is no policy {text!r}; `fairway net policy ls` lists them", Kind.NOT_FOUND)
+
+
+def find_volume(store: Store, text: str, *, exact: bool = False) -> objects.Volume:
+    """By id, APP/NAME, or as files call it; unless `exact`, also by a NAME that only one app has. Raises Refused."""
+    volumes = [(f"{each.app}/{each.meta.name}".removeprefix("/"), each) for each in store.table(objects.Volume)]
+    for means in (
+        lambda name, each: text in (name, each.meta.id),
+        lambda _, each: text == (each.shared_name or f"{each.app}_{each.meta.name}"),
+        lambda _, each: text == each.meta.name and not exact,
+    ):
+        found = [(name, each) for name, each in volumes if means(name, each)]  # type: ignore[no-untyped-call]
+        if len(found) > 1:
+            raise Refused(f"{text!r} may be volume {' or '.join(sorted(name for name, _ in found)[:5])}; name one")
+        if found:
+            return found[0][1]
+    raise Refused(f"there is no volume {text!r}{did_you_mean(text, (name for name, _ in volumes))}", Kind.NOT_FOUND)

@@ -90,3 +90,11 @@ def _inherited() -> dict[str, int]:
         else:
             found[name] = file
     return found
+
+
+def detaching(unit: str, *properties: str) -> list[str]:
+    """Before a command that is to outlive the daemon. Under systemd it becomes a unit of its own."""
+    if "INVOCATION_ID" in os.environ and Path("/run/systemd/system").is_dir():
+        settings = [f"--property={each}" for each in properties]
+        return ["systemd-run", "--quiet", "--collect", f"--unit={unit}", *settings, "--"]
+    return ["setsid", "--fork"]

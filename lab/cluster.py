@@ -81,6 +81,7 @@ class Lab:
         beside: Sequence[str] = (),
         bare: bool = False,
         systemd: bool = False,
+        settings: dict[str, str] | None = None,
         keep_on_failure: bool = False,
         on_failure: Callable[[Lab], None] | None = None,
         progress: Progress = _silent,
@@ -93,7 +94,7 @@ class Lab:
         have addresses of both families, reach each other by IPv6. `debian`: the release that hosts run (a key of
         trees.RELEASES), the machine's own system by default. `beside`: other programs that each host runs (keys of
         neighbours.NEIGHBOURS). `bare`: hosts without Fairway, to install it there; no cluster is formed.
-        `systemd`: such hosts, booted by systemd.
+        `systemd`: such hosts, booted by systemd. `settings`: by host, further tables for its fairwayd.toml.
         """
         checked_name(name, "lab name")
         if not 1 <= hosts <= HOST_COUNT_MAX:
@@ -120,6 +121,7 @@ class Lab:
             beside=others,
             bare=bare,
             systemd=systemd,
+            settings=settings or {},
         )
         with records.locked(name):
             if paths.record.exists():

@@ -52,6 +52,7 @@ def prepare_disk(record: LabRecord, paths: LabPaths, host: str) -> None:
         f"[host]\nname = {json.dumps(host)}\n\n"
         f"[containerd]\ncgroup_parent = {json.dumps(cgroups.cgroup_parent(record.name, host))}\n\n"
         f"[resources]\ncpu_millis = {record.host_cpu_millis}\nmemory_bytes = {record.host_memory_bytes}\n"
+        + record.settings.get(host, "")
     )
     disabled = ", ".join(json.dumps(name) for name in _DISABLED_PLUGINS)
     (state / "etc/containerd.toml").write_text(

@@ -51,6 +51,7 @@ class LabRecord:
     beside: list[str] = field(default_factory=list)  # keys of neighbours.NEIGHBOURS
     bare: bool = False  # hosts have no Fairway until it is installed there
     systemd: bool = False  # is the first process of bare hosts
+    settings: dict[str, str] = field(default_factory=dict)  # by host: the end of its fairwayd.toml
 
 
 def boot_id() -> str:

@@ -1125,6 +1125,7 @@ class PlanAppReply(_message.Message):
     NETWORKS_CREATED_FIELD_NUMBER: _builtins.int
     NETWORKS_REMOVED_FIELD_NUMBER: _builtins.int
     VOLUMES_CREATED_FIELD_NUMBER: _builtins.int
+    VOLUMES_CHANGED_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     OTHER_PROJECT_FIELD_NUMBER: _builtins.int
     other_project: _builtins.bool
@@ -1138,6 +1139,8 @@ class PlanAppReply(_message.Message):
     @_builtins.property
     def volumes_created(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
+    def volumes_changed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """"service db is bound to the host that holds volume data" """
 
@@ -1148,12 +1151,13 @@ class PlanAppReply(_message.Message):
         networks_created: _abc.Iterable[_builtins.str] | None = ...,
         networks_removed: _abc.Iterable[_builtins.str] | None = ...,
         volumes_created: _abc.Iterable[_builtins.str] | None = ...,
+        volumes_changed: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         other_project: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "networks_created", b"networks_created", "networks_removed", b"networks_removed", "other_project", b"other_project", "volumes_created", b"volumes_created", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "networks_created", b"networks_created", "networks_removed", b"networks_removed", "other_project", b"other_project", "volumes_changed", b"volumes_changed", "volumes_created", b"volumes_created", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1890,6 +1890,7 @@ class Volume(_message.Message):
     FAILURE_FIELD_NUMBER: _builtins.int
     FAILOVER_FIELD_NUMBER: _builtins.int
     KEPT_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
+    GROW_PROBLEM_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     node_id: _builtins.str
     """host that holds it; empty until a task needs it"""
@@ -1913,6 +1914,8 @@ class Volume(_message.Message):
     """why its host cannot use it"""
     kept_until_unix_ms: _builtins.int
     """of what a failover has set aside"""
+    grow_problem: _builtins.str
+    """why it is smaller than asked; tried again when a task stops"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
@@ -1945,7 +1948,7 @@ class Volume(_message.Message):
     def csi(self) -> _storage_pb2.CsiVolume: ...
     @_builtins.property
     def failure(self) -> _storage_pb2.VolumeFailure:
-        """of the last move, growth, snapshot or restore"""
+        """of the last move, snapshot or restore"""
 
     @_builtins.property
     def failover(self) -> _storage_pb2.Failover:
@@ -1978,10 +1981,11 @@ class Volume(_message.Message):
         failure: _storage_pb2.VolumeFailure | None = ...,
         failover: _storage_pb2.Failover | None = ...,
         kept_until_unix_ms: _builtins.int = ...,
+        grow_problem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["claim", b"claim", "csi", b"csi", "failover", b"failover", "failure", b"failure", "meta", b"meta", "move", b"move", "restore", b"restore", "source", b"source", "storage", b"storage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "claim", b"claim", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "removing", b"removing", "restore", b"restore", "seeded", b"seeded", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "unchanged", b"unchanged"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "claim", b"claim", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "removing", b"removing", "restore", b"restore", "seeded", b"seeded", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "unchanged", b"unchanged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -360,6 +360,7 @@ class Claim(_message.Message):
     LEASE_MS_FIELD_NUMBER: _builtins.int
     HEARD_UNIX_MS_FIELD_NUMBER: _builtins.int
     CSI_NODE_IDS_FIELD_NUMBER: _builtins.int
+    REVOKED_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """the fencing number: rises with each claim"""
     state: Global___Claim.State.ValueType
@@ -367,6 +368,8 @@ class Claim(_message.Message):
     """0: no other host could take over, so it never expires"""
     heard_unix_ms: _builtins.int
     """of an expired one: when its host was last heard"""
+    revoked: _builtins.bool
+    """not renewed: a volume of its tasks fails here, and another host can take over"""
     @_builtins.property
     def csi_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """hosts that it may still be attached to"""
@@ -379,10 +382,11 @@ class Claim(_message.Message):
         lease_ms: _builtins.int = ...,
         heard_unix_ms: _builtins.int = ...,
         csi_node_ids: _abc.Iterable[_builtins.str] | None = ...,
+        revoked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["csi_node_ids", b"csi_node_ids", "heard_unix_ms", b"heard_unix_ms", "lease_ms", b"lease_ms", "number", b"number", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["csi_node_ids", b"csi_node_ids", "heard_unix_ms", b"heard_unix_ms", "lease_ms", b"lease_ms", "number", b"number", "revoked", b"revoked", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -436,21 +440,25 @@ class VolumeMove(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     DRAIN_FIELD_NUMBER: _builtins.int
     COPIED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     drain: _builtins.bool
     """else an operator asked for it"""
     copied_unix_ms: _builtins.int
     """the state that the target had when it began"""
+    problem: _builtins.str
+    """why its host cannot release it"""
     def __init__(
         self,
         *,
         node_id: _builtins.str = ...,
         drain: _builtins.bool = ...,
         copied_unix_ms: _builtins.int = ...,
+        problem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_unix_ms", b"copied_unix_ms", "drain", b"drain", "node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_unix_ms", b"copied_unix_ms", "drain", b"drain", "node_id", b"node_id", "problem", b"problem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -646,7 +654,6 @@ class VolumeReport(_message.Message):
     RELEASED_FIELD_NUMBER: _builtins.int
     DISCARDED_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
-    SIZE_BYTES_FIELD_NUMBER: _builtins.int
     COPIES_FIELD_NUMBER: _builtins.int
     DONE_FIELD_NUMBER: _builtins.int
     FAILED_FIELD_NUMBER: _builtins.int
@@ -660,16 +667,15 @@ class VolumeReport(_message.Message):
     """id of the volume or copy whose data are gone from here"""
     problem: _builtins.str
     """why the volume cannot be used"""
-    size_bytes: _builtins.int
     @_builtins.property
     def copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeCopy]: ...
     @_builtins.property
     def done(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """id of a snapshot or restore -> handle; empty for a deleted snapshot"""
+        """id of a snapshot -> handle; id of a restore, "delete ID" or "grow BYTES" -> empty"""
 
     @_builtins.property
     def failed(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """id of a snapshot or restore, or "grow", "release" -> why"""
+        """the same keys, or "release" -> why"""
 
     @_builtins.property
     def csi(self) -> Global___CsiVolume: ...
@@ -682,7 +688,6 @@ class VolumeReport(_message.Message):
         released: _builtins.bool = ...,
         discarded: _builtins.str = ...,
         problem: _builtins.str = ...,
-        size_bytes: _builtins.int = ...,
         copies: _abc.Iterable[Global___VolumeCopy] | None = ...,
         done: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         failed: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
@@ -690,7 +695,7 @@ class VolumeReport(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["csi", b"csi"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "claim", b"claim", "copies", b"copies", "csi", b"csi", "discarded", b"discarded", "done", b"done", "failed", b"failed", "problem", b"problem", "released", b"released", "size_bytes", b"size_bytes", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "claim", b"claim", "copies", b"copies", "csi", b"csi", "discarded", b"discarded", "done", b"done", "failed", b"failed", "problem", b"problem", "released", b"released", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -904,7 +909,7 @@ class ChangeVolumeRequest(_message.Message):
     """to this node"""
     remove: _builtins.bool
     from_snapshot: _builtins.str
-    """of a clone; empty: a new one"""
+    """of a clone"""
     force: _builtins.bool
     def __init__(
         self,

@@ -8,14 +8,16 @@ from typing import Any
 
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.container_rules import REMOTE_FILE_SYSTEMS
+from spec import storage
 from spec.files import settle_files
 from spec.http.service import check_routes_together
-from spec.kinds import Choice, Flag, Own, Pairs, Text, entries, ignored, text_of, word_of
+from spec.kinds import Choice, Flag, Own, Pairs, Text, entries, ignored, one_of, text_of, word_of
 from spec.network import DEFAULT_NETWORK, clash
 from spec.problems import At, Findings, Path, Problem
 from spec.service import Whole, check_service, read_service
 from spec.sharing import owner_of_tasks, settle_containers
-from spec.table import Field, Table, why_unknown
+from spec.table import Field, Part, Table, why_unknown
 from spec.volume_options import settle_volume_options, volume_options_problem
 
 DEFAULT_TENANT = "default"
@@ -67,6 +69,24 @@ def _check_volume_options(volume: Any, at: At) -> None:
         at.refuse(problem)
 
 
+def _volume_driver(value: Any, volume: Any, at: At) -> None:
+    if (name := text_of(value)) not in ("", "default", *storage.DRIVERS):
+        at.refuse(f"{name!r} is not supported by Fairway (use {one_of(storage.DRIVERS)})")
+    elif name in storage.DRIVERS and name != storage.LOCAL:
+        volume.storage.driver = name
+
+
+def _check_storage(volume: Any, at: At) -> None:
+    storage.check_together(volume.storage, at)
+    whole, shared = At(at.findings, at.path[:-1]), volume.storage.driver == storage.SHARED
+    if volume.external:
+        at.refuse("has no effect together with external; set it where the volume is defined")
+    elif shared and volume.driver_options.get("type") not in REMOTE_FILE_SYSTEMS:
+        whole["driver"].refuse(f"needs driver_opts with the type {one_of(REMOTE_FILE_SYSTEMS)}")
+    elif volume.driver_options and not shared:
+        at.refuse("does not apply to a volume that driver_opts mount from elsewhere")
+
+
 def _ipv4(value: Any, network: Any, at: At) -> None:
     if not Flag().parse(value):
         at.refuse("is not supported by Fairway (every task has an IPv4 address)")
@@ -110,15 +130,18 @@ NETWORK = Table(
 )
 VOLUME = Table(
     *_SHARED,
-    Field("driver", "", _driver(("local",)), "Only `local`"),
+    Field(
+        "driver", "", Own(_volume_driver, schema=word_of(storage.DRIVERS)), "See [storage](storage.md#choose-a-driver)"
+    ),
     Field(
         "driver_opts",
         "driver_options",
         Pairs(),
-        "NFS, CIFS, tmpfs and bind mounts. Most need a [permission](volumes.md#network-volumes)",
+        "Options of the driver, or a [network, tmpfs or bind mount](volumes.md#network-volumes)",
         rule=_check_volume_options,
     ),
     Field("labels", "labels", Pairs(), "As in Docker"),
+    Field("x-fairway", "storage", Part(storage.STORAGE), "See [storage](storage.md#options)", rule=_check_storage),
 )
 
 
@@ -137,6 +160,8 @@ def read_app(data: Mapping[str, Any], findings: Findings, values: Mapping[Path, 
             part.SetInParent()
             place = top[section][name]
             table.read(each, part, place)
+            if table is VOLUME:
+                storage.take_driver_options(part.driver_options, part.storage, place["driver_opts"])
             for key in _said(each) - {"name", "external"} if part.external else ():
                 place[key].refuse("has no effect together with external; set it in the app that defines it")
             if not part.external and part.shared_name == f"{app.name}_{name}":

@@ -13,6 +13,7 @@ from spec import values, words
 from spec.kinds import Flag, Integer, Own, Schema, Size, elements, entries, one_of, text_of, word_of
 from spec.problems import At
 from spec.remotes import remote_problem
+from spec.storage import BLOCK
 from spec.table import Field
 
 MOUNTS_MAX = 256  # of one service
@@ -345,6 +346,10 @@ def _check_volume_names(whole: Any, at: At) -> None:
     for mount in whole.spec.container.mounts:
         if mount.kind == objects.Mount.KIND_VOLUME and mount.source and mount.source not in whole.app.volumes:
             at.refuse(f"names the volume {mount.source!r}, which the file does not define under volumes")
+        elif mount.kind == objects.Mount.KIND_VOLUME and mount.source:
+            device = whole.app.volumes[mount.source].storage.driver == BLOCK
+            if device and (mount.subpath or not mount.target.startswith("/dev/")):
+                at.refuse(f"the volume {mount.source!r} is a device; mount it below /dev, without a subpath")
 
 
 _MOUNT: Schema = {
@@ -388,7 +393,7 @@ MOUNTS = (
         "volumes",
         "container.mounts",
         Mounts(_volumes, _check_mounts, schema={"type": "array", "items": {"anyOf": [{"type": "string"}, _MOUNT]}}),
-        "Named volumes are on one host, and their service always runs there. Relative paths are [project "
+        "Tasks run where their [named volumes](storage.md) are. Relative paths are [project "
         "files](project-files.md). Host paths need a [permission](permissions.md)",
         label="mount",
         rule=_check_volume_names,

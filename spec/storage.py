@@ -1,13 +1,15 @@
-"""What users may ask of a volume, and what each driver can do."""
+"""What users may ask of a volume, what each driver can do, and how a volume is doing."""
 
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterator, MutableMapping
 from dataclasses import dataclass
 
-from proto.storage_pb2 import Storage
+from proto.objects_pb2 import Volume
+from proto.storage_pb2 import Claim, Storage, VolumeCopy
 from spec.kinds import Choice, Duration, Integer, Size, Text, Texts, one_of
-from spec.problems import At
+from spec.problems import At, Findings, Problem
 from spec.table import Field, Table
 from spec.words import bytes_text
 
@@ -18,6 +20,7 @@ DEFAULT_POOL = "default"
 INTERVAL_MS_DEFAULT = 60_000
 LEASE_MS_DEFAULT = 10_000
 COPIES_MAX = 4
+SIZE_BYTES_MAX = 1 << 50
 POOL_NAME = r"[A-Za-z0-9][A-Za-z0-9._=-]{0,62}"
 
 
@@ -59,9 +62,9 @@ DRIVERS = {
 _OF_IMAGES = {XFS: Can.REPLICATE, BTRFS: Can.REPLICATE | Can.SNAPSHOT}
 _NAME = Text(POOL_NAME, what="a name (letters, digits, _, ., = and -)")
 
-DRIVER = Choice({name: name for name in DRIVERS})
+SIZE = Size(1 << 20, SIZE_BYTES_MAX)
 STORAGE = Table(
-    Field("size", "size_bytes", Size(1 << 20, 1 << 50), "size limit, such as 10g; it can grow but not shrink"),
+    Field("size", "size_bytes", SIZE, "size limit, such as 10g; it can grow but not shrink"),
     Field(
         "filesystem",
         "file_system",
@@ -91,6 +94,13 @@ def file_system_of(storage: Storage) -> str:
     if storage.file_system or storage.driver != IMAGE:
         return storage.file_system
     return BTRFS if storage.copies else XFS if storage.size_bytes >= IMAGE_BYTES_MIN[XFS] else EXT4
+
+
+def settled(storage: Storage) -> Storage:
+    """As it is stored: the file system must not change with the size."""
+    found = Storage(file_system=file_system_of(storage))
+    found.MergeFrom(storage)
+    return found
 
 
 def capabilities(storage: Storage) -> Can:
@@ -140,3 +150,62 @@ def check_together(storage: Storage, at: At) -> None:
     for key, value in (("interval", storage.interval_ms), ("lease", storage.lease_ms)):
         if value and not storage.copies:
             at[key].refuse("has no effect without copies")
+
+
+def take_driver_options(said: MutableMapping[str, str], storage: Storage, at: At) -> None:
+    """Moves `driver_opts` into `storage`, except those that describe a mount (spec/volume_options.py)."""
+    if driver_of(storage) in (LOCAL, SHARED):
+        return
+    if storage.driver == CSI:
+        storage.parameters.update(said)
+    else:
+        for field in STORAGE.fields:
+            if field.key in said and getattr(storage, field.target):
+                at[field.key].refuse("is given twice")
+        STORAGE.read(dict(said), storage, at)
+    said.clear()
+
+
+def standalone_problems(storage: Storage) -> list[Problem]:
+    """Of a volume outside any app."""
+    at = At(Findings())
+    STORAGE.check(storage, at)
+    check_together(storage, at)
+    if storage.driver == SHARED:
+        at["driver"].refuse(f"{SHARED} volumes are defined in the Compose files that use them")
+    return at.findings.problems
+
+
+def reservations(volume: Volume) -> Iterator[tuple[str, str]]:
+    """Node id and pool of each place where it takes its size."""
+    if volume.node_id and volume.HasField("claim"):
+        yield volume.node_id, volume.pool
+    yield from ((copy.node_id, copy.pool) for copy in volume.copies)
+
+
+def lag_ms(copy: VolumeCopy, now_unix_ms: int) -> int | None:
+    """None: it is not complete."""
+    if not copy.taken_unix_ms:
+        return None
+    return 0 if copy.current else max(now_unix_ms - copy.taken_unix_ms, 1)
+
+
+def state_words(volume: Volume) -> str:
+    """Empty where there is nothing to note."""
+    granted = volume.HasField("claim") and volume.claim.state == Claim.STATE_GRANTED
+    copies = [copy for copy in volume.copies if not copy.discard]
+    whole, failing = sum(bool(copy.taken_unix_ms) for copy in copies), [each.problem for each in copies if each.problem]
+    states = (
+        (volume.removing, "removing"),
+        (volume.problem, volume.problem),
+        (not volume.node_id, "no host yet"),
+        (volume.claim.state == Claim.STATE_EXPIRED, "its lease has run out"),
+        (volume.HasField("move"), "moving"),
+        (volume.HasField("restore"), "restoring"),
+        (volume.kept_until_unix_ms, "set aside by a failover"),
+        (granted, "opening" if volume.created else "creating"),
+        (volume.grow_problem, volume.grow_problem),
+        (failing, f"a copy fails: {''.join(failing[:1])}"),
+        (whole < volume.storage.copies, f"{whole} of {volume.storage.copies} copies"),
+    )
+    return next((words for holds, words in states if holds), "")

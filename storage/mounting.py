@@ -23,6 +23,7 @@ Command = Sequence[str | Path]
 DETACH_S_MAX = 5.0
 ATTACH_TRIES_MAX = 100
 MESSAGE_BYTES_MAX = 300
+PIPE_BYTES = 1 << 20
 MS_NODEV, MS_REMOUNT = 0x4, 0x20  # <sys/mount.h>
 _LOOP_SET_CAPACITY, _LOOP_CONFIGURE, _LOOP_CTL_GET_FREE = 0x4C07, 0x4C0A, 0x4C82  # <linux/loop.h>
 _AUTOCLEAR, _DIRECT_IO = 4, 16
@@ -114,6 +115,9 @@ async def running(command: Command, codes: Sequence[int] = (0,)) -> AsyncIterato
             raise StorageFailure(f"{command[0]} is not installed on this host") from None
         assert process.stdio is not None
         whole = False
+        for pipe in (process.stdin, process.stdout):
+            with contextlib.suppress(OSError):  # only slower without
+                fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, PIPE_BYTES)  # type: ignore[call-overload]
         try:
             with contextlib.suppress(trio.BrokenResourceError):  # it has ended, and says why
                 yield process.stdio

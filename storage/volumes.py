@@ -100,23 +100,23 @@ class LocalVolumes:
         """Those of the volumes that have nothing but what they began with."""
         paths = {self.path(volume_id): volume_id for volume_id in volume_ids}
         async with self._following:
-            return [each for path, each in paths.items() if await trio.to_thread.run_sync(self._looked.look, path)]
+            return await trio.to_thread.run_sync(lambda: [paths[path] for path in paths if self._looked.look(path)])
 
     async def remove(self, volume_id: str) -> None:
         """Removes the volume and its data; harmless where it is gone."""
-        path = self.path(volume_id).parent
-        await trio.to_thread.run_sync(_remove_folder, path, path.with_name(f"{_REMOVING}{volume_id}"))
+        await trio.to_thread.run_sync(remove_folder, self.path(volume_id).parent)
 
     async def remove_anonymous(self, task_id: str) -> None:
         """Removes a task's anonymous volumes, and lets go of what was mounted for it."""
         await trio.to_thread.run_sync(unmount_remotes, self._folder / _REMOTE, task_id)
-        for volume in await self.list():
+        for volume in await self.list(named=False):
             if volume.task_id == task_id:
                 await self.remove(volume.id)
 
     async def leave_anonymous(self, task_id: str) -> None:
         """The task has ended, and another one may take over its anonymous volumes: from now on their age counts."""
-        for volume in await self.list():
+        await trio.to_thread.run_sync(unmount_remotes, self._folder / _REMOTE, task_id)
+        for volume in await self.list(named=False):
             if volume.task_id == task_id:
                 await trio.to_thread.run_sync(_touch, self.path(volume.id).with_name(DESCRIPTION))
 
@@ -128,10 +128,10 @@ class LocalVolumes:
         except OSError as error:  # a disk that fails must not keep fairwayd from starting
             log.warning("what broken imports left below %s stays: %s", self._folder, error)
 
-    async def list(self) -> Sequence[LocalVolume]:
+    async def list(self, named: bool = True) -> Sequence[LocalVolume]:
         """All volumes here, by id; what an interrupted removal left is removed for good."""
         async with self._making:
-            found, left = await trio.to_thread.run_sync(_list_folder, self._folder)
+            found, left = await trio.to_thread.run_sync(_list_folder, self._folder, named)
         for folder in left:  # with much data in it this takes long, and nobody waits for it to make a volume
             await trio.to_thread.run_sync(_remove_left, folder)
         return found
@@ -145,10 +145,11 @@ class LocalVolumes:
         allowed: AllowedPaths = AllowedPaths(),
         files: Mapping[str, Path] | None = None,
         inherits: str = "",
+        opened: Mapping[str, Path] | None = None,
     ) -> Sequence[PreparedMount]:
         """Makes ready what `mount_plan.plan` asks for; `volume_ids`: name within the app -> id; `files`: digest of a
         project's files -> where they are unpacked; `inherits`: the task that had the anonymous volumes
-        first, where this one takes them over.
+        first, where this one takes them over; `opened`: name -> data of the volumes that a driver has mounted.
 
         Raises NotAllowed, NotFound, InvalidMount or NoSpace; volumes made before that stay.
         """
@@ -173,7 +174,7 @@ class LocalVolumes:
                 prepared.append(PreparedMount(need.target, path / need.file if need.file else path, need.read_only))
             else:
                 volume = self._volume(task_id, app, need, volume_ids, inherits)
-                path = await self._ensure(volume)
+                path = (opened or {}).get(need.name) or await self._ensure(volume)
                 if need.digest:
                     await self._follow(volume, path, (files or {})[need.digest], need.digest)
                 if need.make_subpath:
@@ -262,10 +263,14 @@ def _make_folder(path: Path, volume: LocalVolume) -> None:
         return
     path.parent.mkdir(parents=True, exist_ok=True)
     path.parent.parent.chmod(0o711)  # tasks' users pass through, nobody lists
-    fresh = path.with_name(f"{DESCRIPTION}.new")
-    fresh.write_text(json.dumps(asdict(volume)) + "\n")
-    fresh.replace(path.with_name(DESCRIPTION))
+    describe_folder(path.parent, volume)
     path.mkdir(mode=0o755, exist_ok=True)
+
+
+def describe_folder(folder: Path, volume: LocalVolume) -> None:
+    fresh = folder / f"{DESCRIPTION}.new"
+    fresh.write_text(json.dumps(asdict(volume)) + "\n")
+    fresh.replace(folder / DESCRIPTION)
 
 
 def _touch(path: Path) -> None:
@@ -273,7 +278,9 @@ def _touch(path: Path) -> None:
         os.utime(path)
 
 
-def _remove_folder(path: Path, removing: Path) -> None:
+def remove_folder(path: Path) -> None:
+    """Of a volume; blocking."""
+    removing = path.with_name(f"{_REMOVING}{path.name}")
     if path.exists():
         _remove_left(removing)
         path.replace(removing)  # from now on it is gone, whatever interrupts the rest
@@ -284,16 +291,16 @@ def _remove_left(removing: Path) -> None:
     shutil.rmtree(removing, ignore_errors=True)
 
 
-def _list_folder(folder: Path) -> tuple[Sequence[LocalVolume], Sequence[Path]]:
+def _list_folder(folder: Path, named: bool) -> tuple[Sequence[LocalVolume], Sequence[Path]]:
     """The volumes, and the folders that an interrupted removal left."""
     if not folder.is_dir():
         return [], []
     found, left = [], []
-    for entry in sorted(folder.iterdir()):
-        if entry.name == _REMOTE:
-            continue
+    # Only the ids of anonymous volumes have a dash.
+    for entry in (folder / name for name in sorted(os.listdir(folder)) if named or "-" in name):  # noqa: PTH208
         if entry.name.startswith(_REMOVING):
             left.append(entry)
+        if entry.name.startswith("."):
             continue
         try:
             found.append(LocalVolume(**json.loads((entry / DESCRIPTION).read_text())))

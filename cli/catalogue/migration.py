@@ -35,14 +35,14 @@ MIGRATION: tuple[Command, ...] = (
     ),
     Command(
         "volume import",
-        "cli.commands.volume_data:import_volume",
+        "cli.commands.volumes.data:import_volume",
         "Import a tar archive, plain or gzip, into a volume. Stop services that use the volume first.",
         (
             "fairway volume import shop/data data.tar",
             "ssh old-host 'tar -C /srv/data -c .' | fairway volume import shop/data --node host-2",
         ),
         (
-            option("volume", metavar="APP/VOLUME", help="target volume; created if missing"),
+            option("volume", metavar="VOLUME|APP/VOLUME", help="target volume; APP/VOLUME is created if missing"),
             option("file", metavar="FILE", nargs="?", default="-", help="tar archive (default: standard input)"),
             option("--node", metavar="NODE", default="", help="node for a new volume"),
             flag("--replace", help="replace existing data"),

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeated
+from cli.catalogue.command import NODE, OUTPUT, QUIET, TIMEOUT, Command, flag, option, repeated
 
 _APP = option("app", metavar="APP", nargs="?", default="", help="limit to this app")
 _NAMES = option("names", metavar="NAME", nargs="+")
+_VOLUME = option("volume", metavar="VOLUME|APP/VOLUME")
 _LABEL = repeated("--label", metavar="NAME=VALUE", help="set a label; may be repeated")
 
 STORED: tuple[Command, ...] = (
     Command(
         "volume ls",
         "cli.commands.stored:ls_volumes",
-        "List volumes. For their sizes, run 'fairway df -v'.",
+        "List volumes. For the space they use, run 'fairway df -v'.",
         ("fairway volume ls", "fairway volume ls shop"),
         (_APP, QUIET, OUTPUT),
     ),
@@ -39,17 +40,107 @@ STORED: tuple[Command, ...] = (
     ),
     Command(
         "volume create",
-        "cli.commands.standalone:create",
+        "cli.commands.volumes.changes:create",
         "Create a volume outside any app. Compose files refer to it with 'external: true'.",
-        ("fairway volume create photos",),
-        (_NAMES, _LABEL),
+        ("fairway volume create photos", "fairway volume create photos --driver image --size 50g --copies 1"),
+        (
+            _NAMES,
+            _LABEL,
+            option("-d", "--driver", metavar="DRIVER", default="", help="local (default), image, memory, block or csi"),
+            repeated("--opt", metavar="NAME=VALUE", help="option of the driver; may be repeated"),
+            option("--node", metavar="NODE", default="", help="create it now on this node"),
+            TIMEOUT,
+        ),
+        form="spec.storage:STORAGE",
     ),
     Command(
         "volume rm",
-        "cli.commands.standalone:remove",
-        "Remove a volume created with 'fairway volume create', and its data.",
-        ("fairway volume rm photos",),
-        (_NAMES,),
+        "cli.commands.volumes.changes:remove",
+        "Remove a volume that no service uses, with its data, snapshots and copies.",
+        ("fairway volume rm photos", "fairway volume rm shop/data.3"),
+        (
+            option("names", metavar="VOLUME|APP/VOLUME", nargs="+"),
+            flag("--force", help="remove what a failover set aside, or forget a volume whose removal is stuck"),
+        ),
+    ),
+    Command(
+        "volume grow",
+        "cli.commands.volumes.changes:grow",
+        "Raise the size limit of a volume.",
+        ("fairway volume grow shop/data 40g",),
+        (_VOLUME, option("size", metavar="SIZE", help="new size, such as 40g"), TIMEOUT, OUTPUT),
+    ),
+    Command(
+        "volume snapshot",
+        "cli.commands.volumes.changes:snapshot",
+        "Take or remove a snapshot of a volume. 'fairway volume why' lists them.",
+        ("fairway volume snapshot shop/data monday", "fairway volume snapshot --rm shop/data monday"),
+        (
+            _VOLUME,
+            option("name", metavar="SNAPSHOT", nargs="?", default="", help="default: the time in UTC"),
+            flag("--rm", help="remove the snapshot"),
+            TIMEOUT,
+            OUTPUT,
+        ),
+    ),
+    Command(
+        "volume restore",
+        "cli.commands.volumes.changes:restore",
+        "Replace the data of a volume with a snapshot. Stop services that use the volume first.",
+        ("fairway volume restore shop/data monday",),
+        (_VOLUME, option("snapshot", metavar="SNAPSHOT"), TIMEOUT, OUTPUT),
+    ),
+    Command(
+        "volume clone",
+        "cli.commands.volumes.changes:clone",
+        "Copy a volume to a new one outside any app.",
+        ("fairway volume clone shop/data test-data",),
+        (
+            _VOLUME,
+            option("name", metavar="NAME"),
+            option("--snapshot", metavar="SNAPSHOT", default="", help="use this snapshot instead of the present state"),
+            TIMEOUT,
+            OUTPUT,
+        ),
+    ),
+    Command(
+        "volume export",
+        "cli.commands.volumes.data:export_volume",
+        "Write the files of a volume to a tar archive.",
+        ("fairway volume export shop/data data.tar.gz --snapshot monday",),
+        (
+            _VOLUME,
+            option("file", metavar="FILE", nargs="?", default="-", help="default: standard output"),
+            option("--snapshot", metavar="SNAPSHOT", default="", help="use this snapshot instead of the present state"),
+            flag("--live", help="export while tasks write; the archive may be inconsistent"),
+        ),
+    ),
+    Command(
+        "volume move",
+        "cli.commands.volumes.changes:move",
+        "Move a volume and its tasks to another node. Naming its present node cancels a move.",
+        ("fairway volume move shop/data host-2",),
+        (
+            _VOLUME,
+            NODE,
+            flag("--force", help="if its node fails: take over at once, and lose the newest changes"),
+            TIMEOUT,
+            OUTPUT,
+        ),
+    ),
+    Command(
+        "volume why",
+        "cli.commands.volumes.views:why",
+        "Explain where a volume is, what it waits for, and which nodes could take it over.",
+        ("fairway volume why shop/data",),
+        (_VOLUME, OUTPUT),
+    ),
+    Command(
+        "volume pools",
+        "cli.commands.volumes.views:pools",
+        "List the disk pools of all nodes.",
+        ("fairway volume pools",),
+        (OUTPUT,),
     ),
     Command(
         "network create",

@@ -12,7 +12,7 @@ from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK
-from cli.feature_level import FILES_LEVEL, HTTP_LEVEL, require_level
+from cli.feature_level import FILES_LEVEL, HTTP_LEVEL, STORAGE_LEVEL, require_level
 from cli.moments import option_duration_ms
 from cli.origin import origin_of
 from cli.ownership import confirm_take_over, from_elsewhere, removed
@@ -101,6 +101,8 @@ def _require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec)
         require_level(cluster, asked, FILES_LEVEL, "secrets and configs")
     if any(spec.HasField("http") for spec in app.services.values()):
         require_level(cluster, asked, HTTP_LEVEL, "routes and the mesh")
+    if any(spec.HasField("storage") for spec in app.volumes.values()):
+        require_level(cluster, asked, STORAGE_LEVEL, "drivers and pools of volumes")
 
 
 def _request(options: argparse.Namespace) -> tuple[Project, control_pb2.DeployAppRequest]:
@@ -133,6 +135,7 @@ def render_plan(name: str, reply: control_pb2.PlanAppReply, colour: bool) -> lis
         ("+", "green", "network", reply.networks_created),
         ("-", "red", "network", reply.networks_removed),
         ("+", "green", "volume", reply.volumes_created),
+        ("~", "yellow", "volume", reply.volumes_changed),
     ):
         lines.extend(output.paint(f"{sign} {kind} {each}", paint_with, colour) for each in names)
     return [*lines, f"{name}: {counts(reply)}"]

@@ -6,6 +6,7 @@ import argparse
 import sys
 import time
 
+from cli.commands.inspect import fetch
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.moments import option_duration_ms
@@ -189,8 +190,21 @@ def _wait_until_empty(cluster: Cluster, node: objects_pb2.Node, timeout_ms: int,
             progress = drain_progress(reply, node, why)
         live.show(progress)
         if progress.done:
+            _wait_for_volumes(cluster, node, started + timeout_ms / 1000)
             print(f"Drained {node.meta.name} in {time.monotonic() - started:.1f}s.", file=live.stream)
             return
+
+
+def _wait_for_volumes(cluster: Cluster, node: objects_pb2.Node, until_s: float) -> None:
+    """Their last changes are sent after their tasks have stopped. Raises WaitedTooLong."""
+    while node.description.HasField("storage"):  # an older build moves none
+        if not any(
+            each.node_id == node.meta.id and each.HasField("move") for each in fetch(cluster, "volume", "").volumes
+        ):
+            return
+        if time.monotonic() > until_s:
+            raise WaitedTooLong
+        time.sleep(0.2)
 
 
 def _pending_reasons(cluster: Cluster, services: set[tuple[str, str]]) -> dict[str, list[str]]:

@@ -13,6 +13,8 @@ from cli.failure import EXIT_OK
 from cli.printing import output, words
 from cli.targets import list_services
 from proto import control_pb2, objects_pb2
+from spec.storage import kind_words, state_words
+from spec.words import bytes_text
 
 Stored = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
 
@@ -22,25 +24,36 @@ def ls_volumes(options: argparse.Namespace) -> int:
     volumes = _of_app(fetch(cluster, "volume", "").volumes, options.app)
     if options.quiet or options.output == "json":
         return _print_plain(options, volumes)
-    hosts = _node_names(cluster)
+    hosts = {node.meta.id: node.meta.name for node in list_nodes(cluster)}
     users: dict[tuple[str, str], list[str]] = {}
     for view in list_services(cluster, "list volumes"):
         for mount in view.service.spec.container.mounts:
             if mount.kind == objects_pb2.Mount.KIND_VOLUME:
-                users.setdefault((view.service.app, mount.source), []).append(view.service.meta.name)
+                external = view.service.spec.external_volumes.get(mount.source)
+                key = ("", external) if external else (view.service.app, mount.source)
+                users.setdefault(key, []).append(view.service.meta.name)
     now = time.time_ns() // 1_000_000
     rows = [
         (
             _full_name(volume),
             hosts.get(volume.node_id, volume.node_id) or "-",
-            ", ".join(dict.fromkeys(users.get((volume.app, volume.meta.name), []))) or "-",
+            ", ".join(dict.fromkeys(name for key in _user_keys(volume) for name in users.get(key, []))) or "-",
             words.age(volume.meta.created_unix_ms, now),
-            "removing" if volume.removing else "",
+            kind_words(volume.storage),
+            bytes_text(volume.storage.size_bytes) if volume.storage.size_bytes else "-",
+            ", ".join(hosts.get(copy.node_id, copy.node_id) for copy in volume.copies if not copy.discard) or "-",
+            state_words(volume) if volume.node_id or volume.removing else "",
         )
         for volume in volumes
     ]
-    output.print_table(("VOLUME", "NODE", "USED BY", "AGE", "MESSAGE"), rows)
+    output.print_table(("VOLUME", "NODE", "USED BY", "AGE", "DRIVER", "SIZE", "COPIES", "MESSAGE"), rows)
     return EXIT_OK
+
+
+def _user_keys(volume: objects_pb2.Volume) -> list[tuple[str, str]]:
+    """Services name it by its id, its name, or the name that it has without its slot."""
+    stem, _, slot = volume.meta.name.rpartition(".")
+    return [("", volume.meta.id), (volume.app, volume.meta.name), *([(volume.app, stem)] if slot.isdecimal() else [])]
 
 
 def ls_networks(options: argparse.Namespace) -> int:
@@ -91,13 +104,13 @@ def _print_plain(options: argparse.Namespace, stored: Sequence[objects_pb2.Volum
     return EXIT_OK
 
 
-def _node_names(cluster: Cluster) -> dict[str, str]:
+def list_nodes(cluster: Cluster) -> list[objects_pb2.Node]:
     reply = cluster.call(
         "list nodes",
         lambda control: control.ListNodes(control_pb2.ListNodesRequest(), timeout=CALL_SECONDS_MAX),
         repeatable=True,
     )
-    return {view.node.meta.id: view.node.meta.name for view in reply.nodes}
+    return [view.node for view in reply.nodes]
 
 
 def inspect_volumes(options: argparse.Namespace) -> int:

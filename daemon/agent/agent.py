@@ -177,6 +177,10 @@ class Agent:
         """Whether this host is not done with a task."""
         return task_id in self._runners
 
+    def may_have(self, task_id: str) -> bool:
+        """Whether a task may still have processes here."""
+        return not self.settled() or (task_id in self._runners and not self._runners[task_id].gone)
+
     def settled(self) -> bool:
         """Whether all of this host's tasks are known: from a leader, and from containerd."""
         return self.view.complete and self._containers_known

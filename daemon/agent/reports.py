@@ -7,6 +7,7 @@ import trio
 from daemon.host.description import fairway_version
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport, HostReport, TaskLoad, TaskReport
+from proto.storage_pb2 import HostStorage, VolumeReport
 from raft.features import FEATURE_LEVEL
 
 
@@ -36,6 +37,9 @@ class Reports:
         self._volumes_unsent = False
         self._volumes_unchanged: list[str] | None = None  # nobody has looked yet
         self._unchanged_unsent = False
+        self._storage: HostStorage | None = None
+        self._claims: dict[str, VolumeReport] = {}
+        self._claims_unsent: set[str] = set()
         self._news = trio.Event()
 
     def task(self, task_id: str, status: objects.TaskStatus, gone: bool, now_unix_ms: int) -> None:
@@ -56,6 +60,24 @@ class Reports:
         if digests != self._images:
             self._images, self._images_unsent = digests, True
             self._news.set()
+
+    def storage(self, storage: HostStorage) -> None:
+        """Notes the pools and CSI drivers of the host; they go with its description."""
+        if storage != self._storage:
+            self._storage, self._description_unsent = storage, True
+            self._news.set()
+
+    def volume(self, report: VolumeReport) -> None:
+        """Notes all that this host has to say of a volume with a claim."""
+        known = self._claims.setdefault(report.volume_id, VolumeReport())
+        if report != known:
+            known.CopyFrom(report)
+            self._claims_unsent.add(report.volume_id)
+            self._news.set()
+
+    def forget_volume(self, volume_id: str) -> None:
+        self._claims.pop(volume_id, None)
+        self._claims_unsent.discard(volume_id)
 
     def volumes_discarded(self, ids: list[str]) -> None:
         """Notes the volumes whose data is gone from here as the cluster wished."""
@@ -144,6 +166,7 @@ class Reports:
             feature_level=FEATURE_LEVEL,
             fairway_version=fairway_version(),
             encryption=self._encryption,
+            volumes=self._claims.values(),
             volumes_discarded=self._volumes_discarded,
             volumes_unchanged=self._volumes_unchanged or (),
             volumes_unchanged_known=self._volumes_unchanged is not None,
@@ -161,6 +184,7 @@ class Reports:
             conditions=self._all_conditions() if self._conditions_unsent else (),
             conditions_changed=self._conditions_unsent,
             loads=self._loads,
+            volumes=[self._claims[volume_id] for volume_id in sorted(self._claims_unsent)],
             life=self._life if self._life_unsent else None,
             volumes_discarded=self._volumes_discarded if self._volumes_unsent else (),
             volumes_unchanged=(self._volumes_unchanged or ()) if self._unchanged_unsent else (),
@@ -180,6 +204,8 @@ class Reports:
         if self._description is not None:
             report.description.CopyFrom(self._description)
             report.description.devices.extend(self._devices)
+            if self._storage is not None:
+                report.description.storage.CopyFrom(self._storage)
             if self._lacking:
                 report.description.missing_features.append(self._lacking)
 
@@ -188,6 +214,7 @@ class Reports:
 
     def _sent(self) -> None:
         self._unsent.clear()
+        self._claims_unsent.clear()
         self._images_unsent = self._description_unsent = self._encryption_unsent = self._conditions_unsent = False
         self._volumes_unsent = self._unchanged_unsent = self._life_unsent = False
         self._news = trio.Event()

@@ -23,7 +23,9 @@ from daemon.agent.task_hooks import TaskHooks
 from daemon.agent.task_notes import TaskNotes
 from daemon.agent.task_probes import TaskProbes
 from daemon.agent.task_runner import Readiness, TaskFailure
+from daemon.agent.task_volumes import OpenVolume, TaskVolume, with_volumes
 from daemon.host.view import HostView
+from daemon.orchestration.state.tasks import named_volumes
 from net.addresses import GATEWAY_ADDRESS
 from net.errors import NetworkError
 from net.network import Network
@@ -78,6 +80,7 @@ class ContainerHost:
         attachments: Attachments,
         guard: HostGuard,
         routes_ready: Callable[[objects.Task, Callable[[str], None]], Awaitable[None]],
+        open_volume: OpenVolume,
     ) -> None:
         self._runtime = runtime
         self._network = network
@@ -91,6 +94,7 @@ class ContainerHost:
         self._attachments = attachments
         self._guard = guard
         self._routes_ready = routes_ready
+        self._open_volume = open_volume
         self._hooks = TaskHooks(runtime, folders.notes)
         self._init_tasks = InitTasks(runtime, images, view)
         self._keep_data: set[str] = set()  # ids of tasks with anonymous volumes
@@ -118,7 +122,8 @@ class ContainerHost:
         await self._images.ensure(task.image_digest, task.spec.container.image, progress)
         await wait_for_owner(task, self._view, self._runtime, progress)
         await self._routes_ready(task, progress)
-        request = await self._request(task, await self._shipped.prepare(task, progress))
+        shipped, opened = await self._shipped.prepare(task, progress), await self._open_volumes(task, progress)
+        request = with_volumes(await self._request(task, shipped, opened), opened)
         if task.spec.container.init_tasks:
             with self._runtime.log_held(task.meta.id):
                 with trio.move_on_after(ADMISSION_S_USUAL):  # they may need others, as a migration does
@@ -132,7 +137,9 @@ class ContainerHost:
         self._notes.note_starting(task.meta.id)
         return await self._runtime.start(task.meta.id)
 
-    async def _request(self, task: objects.Task, shipped: Mapping[str, Path]) -> ContainerRequest:
+    async def _request(
+        self, task: objects.Task, shipped: Mapping[str, Path], opened: Mapping[str, TaskVolume]
+    ) -> ContainerRequest:
         spec = task.spec.container
         self._guard.check(task)
         namespace = None
@@ -170,7 +177,7 @@ class ContainerHost:
             },
             hostname=hostname,
             network_namespace=namespace,
-            mounts=await self._mounts(task, shipped),
+            mounts=await self._mounts(task, shipped, opened),
             files=(*files, *await self._secrets.prepare(task, self._folders.files / task.meta.id)),
             allowed_devices=self._guard.devices(task),
             cdi_devices=tuple(f"{device.kind}={device.name}" for device in task.devices),
@@ -180,24 +187,47 @@ class ContainerHost:
             confined=self._guard.confined,
         )
 
-    async def _mounts(self, task: objects.Task, shipped: Mapping[str, Path]) -> tuple[BindMount | TmpfsMount, ...]:
+    def _volume_ids(self, task: objects.Task) -> dict[str, str]:
+        """By the names that the task has for them."""
+        names, app = named_volumes(task.spec), (task.meta.tenant, task.app)
+        own = (each for each in (self._view.volumes if names else ()) if each.meta.name in names)
+        return {each.meta.name: each.meta.id for each in own if (each.meta.tenant, each.app) == app} | {
+            **task.spec.external_volumes
+        }
+
+    async def _open_volumes(self, task: objects.Task, progress: Callable[[str], None]) -> dict[str, TaskVolume]:
+        """Those with a claim."""
+        opened = {}
+        for name, volume_id in self._volume_ids(task).items():
+            if (volume := self._view.volume(volume_id)) is None:
+                raise TaskFailure(f"volume {name} is not on this host")
+            if volume.HasField("claim"):
+                opened[name] = await self._open_volume(task.meta.id, volume, progress)
+        return opened
+
+    async def _mounts(
+        self, task: objects.Task, shipped: Mapping[str, Path], opened: Mapping[str, TaskVolume]
+    ) -> tuple[BindMount | TmpfsMount, ...]:
         """Volumes made ready; Docker's rule: a fresh volume begins with what the image has there. `shipped`: digest ->
         where the project's files are."""
         config = await self._runtime.images.config(task.image_digest)
         needs = mount_plan.plan(task.spec.container.mounts, config.volumes)
         if not needs:
             return ()
-        volume_ids = {volume.meta.name: volume.meta.id for volume in self._view.volumes if volume.app == task.app}
-        volume_ids.update(task.spec.external_volumes)
+        devices = {name for name, each in opened.items() if each.is_device}
+        needs = [need for need in needs if not (isinstance(need, mount_plan.VolumeNeed) and need.name in devices)]
+        paths = {name: each.path for name, each in opened.items()}
         if any(isinstance(need, mount_plan.VolumeNeed) and not need.name for need in needs):
             self._keep_data.add(task.meta.id)
         allowed = self._guard.mounts(task)
         prepared = await self._volumes.prepare(
-            task.meta.id, task.app, needs, volume_ids, allowed, shipped, task.inherits
+            task.meta.id, task.app, needs, self._volume_ids(task), allowed, shipped, task.inherits, paths
         )
         fresh = [mount for mount in prepared if mount.wants_image_content]
         if fresh:
             await self._runtime.images.with_files(task.image_digest, lambda root: _populate(fresh, root))
+        for each in opened.values():
+            await trio.to_thread.run_sync(each.set_owner)
         return tuple(
             TmpfsMount(mount.target, mount.tmpfs_size_bytes, mount.tmpfs_mode, mount.read_only, mount.tmpfs_options)
             if mount.source is None

@@ -50,7 +50,11 @@ class VolumeAgent:
         while True:
             await self._wake.wait()
             self._wake = trio.Event()
-            due = {volume.meta.id: volume for volume in self._view.volumes if volume.discard}
+            due = {
+                volume.meta.id: volume
+                for volume in self._view.volumes
+                if volume.discard and not volume.HasField("claim")
+            }
             self._discarded &= due.keys()
             for volume_id in sorted(due.keys() - self._discarded):
                 name = f"{due[volume_id].app}/{due[volume_id].meta.name}"
@@ -75,7 +79,7 @@ class VolumeAgent:
         if not (self._view.complete and self._view.names_logs):
             return
         try:
-            for volume in await self._volumes.list():
+            for volume in await self._volumes.list(named=False):
                 if volume.task_id and not self._view.keeps_log(volume.task_id):
                     await self._volumes.remove(volume.id)
         except (StorageFailure, OSError) as error:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import cast
 
 from daemon.orchestration.services.secrets import kind_word
+from daemon.orchestration.state.claims import failover_words
 from daemon.orchestration.state.services import follows_hosts, is_job
 from daemon.orchestration.state.tasks import ending
 from proto import objects_pb2 as objects
@@ -54,6 +55,8 @@ def _words(change: Change) -> list[Words]:
             if after.problem and not before.problem:
                 return [("failed", after.problem, True)]
             return [("issued", f"by {after.issuer}", False)] if after.chain_pem != before.chain_pem else []
+        case "volumes" if isinstance(before, objects.Volume) and isinstance(after, objects.Volume):
+            return _volume(before, after)
         case "task_files":
             version = cast(objects.TaskFile, after or before).version
             return [(CREATED if before is None else REMOVED, f"version {version}", False)]
@@ -86,6 +89,18 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Words
     if told and after.desired == objects.DESIRED_STATE_STOPPED and after.desired_message:
         words.append(("stopping", after.desired_message, False))
     return words
+
+
+def _volume(before: objects.Volume, after: objects.Volume) -> list[Words]:
+    if after.failover != before.failover:
+        return [("failed-over", failover_words(after.failover), True)]
+    if before.HasField("move") and after.node_id == before.move.node_id:
+        return [("moved", "", False)]
+
+    def troubles(volume: objects.Volume) -> set[str]:
+        return {volume.problem, volume.grow_problem, volume.failure.message, *(each.problem for each in volume.copies)}
+
+    return [("failed", each, True) for each in sorted(troubles(after) - troubles(before)) if each]
 
 
 def _node(before: objects.Node | None, after: objects.Node | None) -> list[Words]:

@@ -11,7 +11,6 @@ import trio
 from daemon.agent.attachments import Attachments
 from daemon.agent.debug_containers import DebugContainers
 from daemon.agent.leader_connection import Leader
-from daemon.agent.volume_import import VolumeImports
 from daemon.api.attaching import serve_attach, serve_visit
 from daemon.api.control.cluster import remove_node
 from daemon.api.debugging import serve_debug
@@ -35,6 +34,8 @@ from daemon.pulling.blob_sending import BlobSending
 from daemon.rpc.caller import Caller, require_node
 from daemon.rpc.service import Receive, Send
 from daemon.runtime_failures import refused
+from daemon.volumes.importing import VolumeImports
+from daemon.volumes.serving import VolumeServing
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from proto import host_pb2 as host
@@ -42,6 +43,7 @@ from proto import http_pb2 as http
 from proto import leaving_pb2 as leaving
 from proto import maintenance_pb2 as maintenance
 from proto import shipped_pb2 as shipped
+from proto import storage_pb2 as storage
 from proto import volume_data_pb2 as volume_data
 from proto.chaos_pb2 import HoldFaultRequest
 from runtime.errors import NotFound
@@ -75,6 +77,7 @@ class HostServices:
     attachments: Attachments = field(default_factory=Attachments)
     debugging: DebugContainers | None = None
     volume_imports: VolumeImports | None = None
+    volume_serving: VolumeServing | None = None
     faults: HostFaults | None = None
     volumes: LocalVolumes | None = None
     maintenance: HostMaintenance | None = None
@@ -151,6 +154,24 @@ class HostApi(HostHands):
                     return None if message is None else message.data
 
         return await self._services.volume_imports.run(first.start, archive)
+
+    async def export_volume(self, request: storage.ExportVolumeRequest, caller: Caller, send: Send) -> None:
+        await self._volumes().export(request, send)
+
+    async def list_points(self, request: storage.CopyHeader, caller: Caller) -> storage.ListPointsReply:
+        return await self._volumes().list_points(request, require_node(caller))
+
+    async def write_copy(self, receive: Receive, caller: Caller) -> storage.WriteCopyReply:
+        return await self._volumes().write_copy(receive, require_node(caller))
+
+    async def renew_claims(self, request: storage.RenewClaimsRequest, caller: Caller) -> storage.RenewClaimsReply:
+        voter = self._voter()
+        await voter.current_store()
+        return storage.RenewClaimsReply(lease_ms=voter.leading().leases.renew(require_node(caller), request.claims))
+
+    def _volumes(self) -> VolumeServing:
+        assert self._services.volume_serving is not None
+        return self._services.volume_serving
 
     async def read_log(self, request: host.ReadLogRequest, caller: Caller, send: Send) -> None:
         task = next((t for t in self._services.view.tasks if t.meta.id == request.task_id), None)

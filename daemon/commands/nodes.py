@@ -6,6 +6,7 @@ from daemon.commands.permissions import without_permissions_on
 from daemon.errors import Kind, Refused
 from daemon.identity.node_names import labels_error
 from daemon.lookup import find_node
+from daemon.orchestration.state.claims import outlives_host
 from daemon.orchestration.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
 from daemon.orchestration.state.leases import leases_held_by
 from daemon.orchestration.state.task_steps import mark_lost
@@ -82,7 +83,7 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
         builder.delete(lease)
     for task in tasks:
         _lose(store, builder, task, f"host {node.meta.name} was removed from the cluster")
-    for volume in volumes:
+    for volume in (each for each in volumes if not each.HasField("claim")):  # the others must wait for their leases
         unbound = objects.Volume()
         unbound.CopyFrom(volume)
         unbound.node_id = ""
@@ -98,7 +99,9 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
             builder.update(without_permissions_on(cluster, node.meta.id))
     builder.delete(node)
     message = f"{node.meta.name} was removed."
-    if volumes:
+    if kept := [each for each in volumes if outlives_host(each)]:
+        message += f" Other hosts take over {_volumes(kept)}."
+    if volumes := [each for each in volumes if each not in kept]:
         message += f" What it held of {_volumes(volumes)} is no longer in the cluster; they start empty on other hosts."
     return message, builder
 
@@ -119,8 +122,9 @@ def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: lis
         )
     if volumes:
         raise Refused(
-            f"{name} holds the data of {_volumes(volumes)}, which would be lost to the cluster; remove them with "
-            "their app (`fairway rm APP --volumes`), or give them up with --force",
+            f"{name} holds the data of {_volumes(volumes)}, which would be lost to the cluster; move them "
+            "(`fairway volume move`), remove them with their app (`fairway rm APP --volumes`), "
+            "or give them up with --force",
             Kind.NOT_POSSIBLE,
         )
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_app
+from daemon.orchestration.state.claims import is_lost
 from daemon.orchestration.state.services import Part, called, external_ids, follows_hosts, is_job
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -82,7 +83,7 @@ def plan_remove_app(
             builder.update(mark_removing(service))
     if request.volumes:
         for volume in store.table(objects.Volume).by("app", key):
-            if not volume.removing:
+            if not volume.removing and not is_lost(volume):
                 marked = objects.Volume()
                 marked.CopyFrom(volume)
                 marked.removing = True

@@ -5,14 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from daemon.errors import Kind, Refused
+from daemon.lookup import find_node
+from daemon.orchestration.state.claims import is_lost
+from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.leases import LeasePool, leases_held_by
 from daemon.orchestration.state.quota import check_volumes
 from daemon.orchestration.state.services import Part, called, external_ids
+from daemon.orchestration.state.volumes import bind
 from proto import objects_pb2 as objects
 from proto.standalone_pb2 import StandalonePart
+from raft.features import STORAGE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import part_name_problem
+from spec.storage import settled, standalone_problems
 
 TENANT = "default"
 NO_APP = ""
@@ -24,21 +30,49 @@ def plan_create_part(
     """Whether it was there before. Raises Refused: INVALID, CONFLICT where an app has one of that name."""
     if problem := part_name_problem(asked.name):
         raise Refused(f"{_word(asked)} {problem}")
+    if problems := standalone_problems(asked.storage):
+        raise Refused("; ".join(map(str, problems)))
     builder = TransactionBuilder()
     for part in _parts(store, asked):
         if part.meta.tenant == TENANT and called(part) == asked.name:
+            if (
+                isinstance(part, objects.Volume)
+                and asked.HasField("storage")
+                and part.storage != settled(asked.storage)
+            ):
+                raise Refused(f"volume {asked.name} exists with other options", Kind.CONFLICT)
             if part.app == NO_APP:
                 return True, builder
             raise Refused(f"app {part.app} has a {_word(asked)} {asked.name} already; use that one", Kind.CONFLICT)
+    if not asked.network:
+        return False, _create_volume(Draft(store, now_unix_ms, new_id), asked)
     meta = objects.Meta(
         id=new_id(), name=asked.name, tenant=TENANT, labels=asked.labels, created_unix_ms=now_unix_ms, format=1
     )
-    if not asked.network:
-        check_volumes(store, TENANT, 1)
-        return False, builder.create(objects.Volume(meta=meta, app=NO_APP, shared_name=asked.name))
     network = objects.Network(meta=meta, app=NO_APP, shared_name=asked.name, internal=asked.internal)
     lease, network.ordinal = LeasePool(store).network_ordinal(network.meta.id)
     return False, builder.create(lease).create(network)
+
+
+def _create_volume(draft: Draft, asked: StandalonePart) -> TransactionBuilder:
+    volume = new_volume(draft, TENANT, asked.name)
+    volume.meta.labels.update(asked.labels)
+    if asked.HasField("storage"):
+        volume.storage.CopyFrom(settled(asked.storage))
+    if asked.node:
+        bind(draft, volume, find_node(draft.store, asked.node))
+    return draft.builder().needs(STORAGE_LEVEL) if asked.HasField("storage") else draft.builder()
+
+
+def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:
+    """Adds one without an app to the draft. Raises Refused."""
+    if problem := part_name_problem(name):
+        raise Refused(f"volume {problem}")
+    if any(each.meta.tenant == tenant and called(each) == name for each in draft.volumes()):
+        raise Refused(f"there is a volume {name} already", Kind.CONFLICT)
+    check_volumes(draft.store, tenant, 1)
+    meta = objects.Meta(id=draft.new_id(), name=name, tenant=tenant, created_unix_ms=draft.now_unix_ms, format=1)
+    return draft.create(objects.Volume(meta=meta, app=NO_APP, shared_name=name))
 
 
 def plan_remove_part(store: Store, asked: StandalonePart) -> TransactionBuilder:
@@ -53,6 +87,8 @@ def plan_remove_part(store: Store, asked: StandalonePart) -> TransactionBuilder:
         raise Refused(f"{_word(asked)} {asked.name} is used by {user}; remove that service first", Kind.NOT_POSSIBLE)
     builder = TransactionBuilder()
     if isinstance(part, objects.Volume):
+        if is_lost(part):
+            raise Refused(f"volume {asked.name} was set aside by a failover, and needs --force", Kind.NOT_POSSIBLE)
         removing = objects.Volume()
         removing.CopyFrom(part)
         removing.removing = True

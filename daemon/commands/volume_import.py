@@ -6,13 +6,17 @@ from collections.abc import Callable
 
 from daemon import lookup
 from daemon.errors import Kind, Refused
+from daemon.orchestration.state.claims import needs_claim, storage_of
+from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.quota import check_volumes
-from daemon.orchestration.state.volumes import check_unused
+from daemon.orchestration.state.storage_changes import require
+from daemon.orchestration.state.volumes import bind, check_unused
 from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT, app_name_problem, part_name_problem
+from spec.storage import Can
 
 
 def plan_import(
@@ -21,19 +25,23 @@ def plan_import(
     """The volume as it will be, bound to its host; made where the app has none of this name yet.
 
     Raises Refused: NOT_POSSIBLE while a task uses it or where it is on another host than the one that is named."""
-    builder = TransactionBuilder()
+    builder, draft = TransactionBuilder(), Draft(store, now_unix_ms, new_id)
     app = next((app for app in store.table(objects.App) if app.meta.name == target.app), None)
     tenant = app.meta.tenant if app is not None else DEFAULT_TENANT
     before = store.table(objects.Volume).unique("name", (tenant, target.app, target.volume))
     volume = objects.Volume()
     if before is None:
+        if not target.app:
+            raise Refused(f"there is no volume {target.volume!r}; create it, or name APP/VOLUME", Kind.NOT_FOUND)
         if problem := app_name_problem(target.app):
             raise Refused(f"{target.app!r} cannot be the name of an app: {problem}")
         if problem := part_name_problem(target.volume):
             raise Refused(f"volume {problem}")
         check_volumes(store, tenant, 1)
         meta = objects.Meta(id=new_id(), name=target.volume, tenant=tenant, created_unix_ms=now_unix_ms, format=1)
-        volume = objects.Volume(meta=meta, app=target.app)
+        stem, _, slot = target.volume.rpartition(".")
+        template = store.table(objects.Volume).unique("name", (tenant, target.app, stem)) if slot.isdecimal() else None
+        volume = objects.Volume(meta=meta, app=target.app, storage=storage_of(template or volume))
     else:
         volume.CopyFrom(before)
     name = f"volume {target.app}/{target.volume}"
@@ -41,12 +49,14 @@ def plan_import(
         raise Refused(f"{name} is being removed; try again when it is gone", Kind.NOT_POSSIBLE)
     if volume.driver_options:
         raise Refused(f"{name} is mounted from elsewhere by its driver_opts; put the data there", Kind.NOT_POSSIBLE)
+    require(draft, volume, Can.FILES, "be imported into")
     check_unused(volume, store.table(objects.Task))
     wanted = lookup.find_node(store, target.node).meta.id if target.node else ""
     if volume.node_id and wanted not in ("", volume.node_id):
         held = store.get(objects.Node, volume.node_id)
         raise Refused(f"{name} is on {held.meta.name if held else volume.node_id} already", Kind.NOT_POSSIBLE)
-    volume.node_id = volume.node_id or wanted or _host_for(store, volume)
+    if not volume.node_id:
+        bind(draft, volume, lookup.find_node(store, wanted or _host_for(draft, volume)))
     if before is None:
         builder.create(volume)
     elif volume != before:
@@ -54,8 +64,9 @@ def plan_import(
     return volume, builder
 
 
-def _host_for(store: Store, volume: objects.Volume) -> str:
+def _host_for(draft: Draft, volume: objects.Volume) -> str:
     """Where the app's other volumes are, since one service may need all of them; else where the fewest are."""
+    store = draft.store
     ready = {
         node.meta.id: node
         for node in store.table(objects.Node)
@@ -65,4 +76,5 @@ def _host_for(store: Store, volume: objects.Volume) -> str:
         raise Refused("no host takes new volumes now; `fairway node ls` shows them", Kind.NOT_POSSIBLE)
     near = {each.node_id for each in store.table(objects.Volume).by("app", (volume.meta.tenant, volume.app))}
     counts = {node_id: len(store.table(objects.Volume).by("node", node_id)) for node_id in ready}
-    return min(ready, key=lambda node_id: (node_id not in near, counts[node_id], ready[node_id].meta.name))
+    full = {each for each, node in ready.items() if needs_claim(volume) and draft.pools.refusal(node, [volume])}
+    return min(ready, key=lambda each: (each in full, each not in near, counts[each], ready[each].meta.name))

@@ -36,6 +36,7 @@ from daemon.deploying.shared_networks import settle_network_sharing
 from daemon.deploying.warnings import warnings_of
 from daemon.errors import Kind, Refused
 from daemon.orchestration.services.revisions import start_rollout
+from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.host_listeners import check_listeners
 from daemon.orchestration.state.images import find_image
 from daemon.orchestration.state.leases import LeasePool
@@ -43,6 +44,7 @@ from daemon.orchestration.state.ports import PortLeases, settle_vip
 from daemon.orchestration.state.quota import check_volumes
 from daemon.orchestration.state.routes import check_routes
 from daemon.orchestration.state.services import external_ids, follows_hosts, is_job, slots_of
+from daemon.orchestration.state.storage_changes import change_storage
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import COMPOSE_LEVEL, STORAGE_LEVEL, WORKLOADS_LEVEL
@@ -52,6 +54,7 @@ from spec.app import DEFAULT_TENANT
 from spec.http.files import all_files
 from spec.kinds import Pairs
 from spec.problems import At, Findings
+from spec.storage import settled
 from spec.volume_options import settle_volume_options
 
 __all__ = [
@@ -233,9 +236,13 @@ class _Deploy:
             self.reply.networks_removed.extend(name for name in sorted(leaving) if known[name].meta.id not in elsewhere)
 
     def volumes(self) -> None:
-        table = self.store.table(objects.Volume)
+        if not self.app.volumes:
+            return
+        table, draft = self.store.table(objects.Volume), Draft(self.store, self.now_unix_ms, self.new_id)
         for name in sorted(self.app.volumes):
             spec = self.app.volumes[name]
+            if spec.HasField("storage"):
+                self.builder.needs(STORAGE_LEVEL)
             if spec.external:
                 continue
             check_shared_name(table, self.tenant, self.app.name, name, spec.shared_name)
@@ -246,6 +253,7 @@ class _Deploy:
                         meta=self.meta(name, spec.labels),
                         app=self.app.name,
                         driver_options=spec.driver_options,
+                        storage=settled(spec.storage) if spec.HasField("storage") else None,
                         shared_name=spec.shared_name,
                         seeded=spec.seeded,
                     )
@@ -260,13 +268,22 @@ class _Deploy:
                 )
             if before.driver_options != spec.driver_options:
                 self.reply.warnings.append(f"volume {name} exists already and keeps the options that it has")
-            if before.shared_name != spec.shared_name or (spec.seeded and not before.seeded):
-                volume = objects.Volume()
-                volume.CopyFrom(before)
-                volume.shared_name = spec.shared_name
-                volume.seeded = before.seeded or spec.seeded
-                self.builder.update(volume)
+            volume = draft.edit(before)
+            volume.shared_name, volume.seeded = spec.shared_name, before.seeded or spec.seeded
+            if spec.HasField("storage") or before.HasField("storage"):
+                self._change_storage(draft, name)
+        self.builder.extend(draft.builder())
         check_volumes(self.store, self.tenant, len(self.reply.volumes_created))
+
+    def _change_storage(self, draft: Draft, name: str) -> None:
+        """Of a volume, and of those that slots have of it."""
+        for before in self.store.table(objects.Volume).by("app", self.key):
+            stem, _, slot = before.meta.name.rpartition(".")
+            own = stem == name and slot.isdecimal() and before.meta.name not in self.app.volumes
+            if own or before.meta.name == name:
+                self.reply.warnings.extend(change_storage(draft, before, self.app.volumes[name].storage))
+                if draft.edit(before).storage != before.storage:
+                    self.reply.volumes_changed.append(before.meta.name)
 
     def services(self) -> None:
         newer = any(says_compose(spec) for spec in self.app.services.values())

@@ -15,6 +15,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
+from spec.storage import MEMORY, fails_over
 from spec.words import bytes_text, cpu_text, names_text
 
 SERVICES_SHOWN_MAX = 6
@@ -35,8 +36,13 @@ def _of_new_volumes(store: Store, app: control.AppSpec, changed: bool) -> Iterat
     """Of services whose volumes this deploy creates; later ones need not repeat it. `changed`: of those whose volumes
     can all be made again as they began until something in them has changed."""
     tenant = app.tenant or DEFAULT_TENANT
+    mobile = {name for name, each in app.volumes.items() if fails_over(each.storage) or each.storage.driver == MEMORY}
     named = {
-        name: [each for each in named_volumes(spec) if volume_of(store, tenant, app.name, spec, each) is None]
+        name: [
+            each
+            for each in named_volumes(spec)
+            if volume_of(store, tenant, app.name, spec, each) is None and each not in mobile
+        ]
         for name, spec in sorted(app.services.items())
         if not follows_hosts(spec)
     }

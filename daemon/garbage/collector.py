@@ -254,7 +254,7 @@ class Collector:
                     return False
                 await self._runtime.remove_logs(item.id)
             case "volume":
-                if item.id in {volume.meta.id for volume in self._view.volumes}:
+                if item.id in self._view.kept_volume_ids:
                     return False
                 await self._volumes.remove(item.id)
             case "upload":

@@ -11,10 +11,12 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from proto.objects_pb2 import Node, NodeCondition
+from proto.storage_pb2 import Pool
 
 MEMORY, CPU, DISK, PIDS = "memory pressure", "CPU pressure", "disk pressure", "PID pressure"
 READ_ONLY, FAILING, CONTAINERD, CLOCK = "read-only file system", "file system", "containerd", "clock skew"
 PROXY, FAILING_ROUTES = "proxy", "failing routes"
+POOL_FULL, POOL_FAILING, CSI_DRIVER = "pool full", "pool failing", "CSI driver"
 REBOOT_NEEDED, SECURITY_UPDATES = "reboot needed", "security updates"  # daemon/maintenance/updates.py
 
 # What keeps new tasks away: what such a host has, and what would end it.
@@ -99,6 +101,16 @@ def conditions_of(readings: Readings, holding: Collection[str]) -> list[NodeCond
     if readings.containerd_error and readings.containerd_silent_s >= CONTAINERD_SILENT_S:
         found[CONTAINERD] = "containerd does not answer"
     return [NodeCondition(kind=kind, message=message) for kind, message in found.items()]
+
+
+def pool_conditions(pools: Sequence[Pool], csi_problems: Sequence[str]) -> list[NodeCondition]:
+    """They keep only volumes away, not other tasks."""
+    found = {
+        POOL_FAILING: [f"pool {each.name}: {each.problem}" for each in pools if each.problem],
+        POOL_FULL: [f"the disk of pool {each.name} is full" for each in pools if not (each.free_bytes or each.problem)],
+        CSI_DRIVER: csi_problems,
+    }
+    return [NodeCondition(kind=kind, message="; ".join(messages)) for kind, messages in found.items() if messages]
 
 
 def clock_condition(ahead_ms: float, uncertain_ms: float, holding: bool) -> list[NodeCondition]:

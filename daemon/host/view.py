@@ -126,6 +126,21 @@ class HostView:
     def volumes(self) -> list[Volume]:
         return [item.volume for item in self._of("volume")]
 
+    def volume(self, volume_id: str) -> Volume | None:
+        item = self._get(f"volume/{volume_id}")
+        return None if item is None else item.volume
+
+    @property
+    def copies(self) -> list[Volume]:
+        """Volumes of other hosts that this one has a copy of."""
+        return [item.volume for item in self._of("copy")]
+
+    @property
+    def kept_volume_ids(self) -> set[str]:
+        """Of all folders in pools that the cluster needs."""
+        known = [*self.volumes, *self.copies]
+        return {each.meta.id for each in known} | {each.source.volume_id for each in known if not each.created}
+
     @property
     def images(self) -> list[Image]:
         return [item.image for item in self._of("image")]

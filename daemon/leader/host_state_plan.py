@@ -50,7 +50,8 @@ class HostStates:
             for own in _task_items(task.meta.id, task):
                 self._set_own(*own)
         for volume in store.table(objects.Volume):
-            self._set_own(f"volume/{volume.meta.id}", *_volume_item(volume))
+            for own in _volume_items(volume):
+                self._set_own(*own)
 
     def complete(self, node_id: str) -> HostState:
         """All that one host has to know."""
@@ -81,8 +82,10 @@ class HostStates:
         if change.table == "tasks":
             return _task_items(change.id, self._store.get(objects.Task, change.id))
         if change.table == "volumes":
-            volume = self._store.get(objects.Volume, change.id)
-            return [(f"volume/{change.id}", *(_volume_item(volume) if volume is not None else (None, "")))]
+            now = _volume_items(self._store.get(objects.Volume, change.id))
+            past = (cast(objects.Volume | None, each) for each in (change.before, change.after))
+            left = {key for each in past for key, _, _ in _volume_items(each)} - {key for key, _, _ in now}
+            return [*((key, None, "") for key in sorted(left)), *now]
         return []
 
     def _derived(self, batch: ChangeBatch) -> Iterator[tuple[str, HostItem | None]]:
@@ -262,7 +265,9 @@ def _task_items(task_id: str, task: objects.Task | None) -> list[OwnItem]:
     return [(key, item, task.node_id), (log_key, HostItem(key=log_key), task.node_id)]
 
 
-def _volume_item(volume: objects.Volume) -> tuple[HostItem | None, str]:
-    if not volume.node_id:
-        return None, ""
-    return HostItem(key=f"volume/{volume.meta.id}", volume=volume), volume.node_id
+def _volume_items(volume: objects.Volume | None) -> list[OwnItem]:
+    """For its host, and for each that has a copy."""
+    if volume is None:
+        return []
+    keys = {f"volume/{volume.meta.id}": volume.node_id, **{f"copy/{each.id}": each.node_id for each in volume.copies}}
+    return [(key, HostItem(key=key, volume=volume), node_id) for key, node_id in keys.items() if node_id]

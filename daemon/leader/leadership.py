@@ -28,6 +28,7 @@ from daemon.leader.loops import Failure, Loop, Loops, changes_to
 from daemon.leader.rebalancer import Rebalancer
 from daemon.leader.sessions import Sessions
 from daemon.leader.shutdown_plan import plan_shutdowns
+from daemon.leader.volume_leases import VolumeLeases
 from daemon.leader.voters import Voters
 from daemon.leader.voters_plan import wanted_count
 from daemon.leader.writer import Writer
@@ -50,6 +51,7 @@ class Leading:
     sessions: Sessions
     writer: Writer
     failing: Mapping[str, Failure]  # loops, by name
+    leases: VolumeLeases
 
 
 class Leadership:
@@ -144,20 +146,20 @@ class Leadership:
         self._has_led = True
         logger.info("this host leads the cluster now")
         loops = Loops(writer.store, now_unix_ms)
+        leases = VolumeLeases(writer, waking.now, sessions.last_heard_s)
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(waking.run)
-                self.current = Leading(sessions, writer, loops.failing)
+                self.current = Leading(sessions, writer, loops.failing, leases)
                 self._notify()
-                for loop in self._loops(writer, sessions, waking.now, first, nursery):
+                for loop in self._loops(self.current, waking.now, first, nursery):
                     nursery.start_soon(loops.run, loop)
         finally:
             sessions.close()
 
-    def _loops(
-        self, writer: Writer, sessions: Sessions, clock: Callable[[], float], first: bool, nursery: trio.Nursery
-    ) -> list[Loop]:
+    def _loops(self, leading: Leading, clock: Callable[[], float], first: bool, nursery: trio.Nursery) -> list[Loop]:
         """Everything that a leader does by itself."""
+        writer, sessions = leading.writer, leading.sessions
         commit, loads = writer.carry_out, sessions.loads
         rebalancer = Rebalancer(writer, now_unix_ms)
         voters = Voters(self._member, writer, now_unix_ms, self._voter_replace_ms)
@@ -186,6 +188,7 @@ class Leadership:
             Loop("host assignments", 0, sessions.distribute),
             Loop("host liveness", 0, judge_hosts, wakes=changes_to("nodes"), settle_s=0.1, vital=True),
             Loop("orchestrator", 30, orchestrator.work, wakes=relevant, share_max=SHARE_MAX, vital=True),
+            Loop("volume leases", 30, leading.leases.work, wakes=changes_to("volumes"), share_max=SHARE_MAX),
             Loop("voters", 1, voters.work, wakes=lambda _: True, settle_s=0.25),
             Loop("shutdowns", 10, drain_for_shutdowns, wakes=changes_to("nodes"), settle_s=0.25),
             Loop("encryption", 10, encrypt, wakes=changes_to("clusters")),

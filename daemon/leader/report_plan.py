@@ -9,10 +9,12 @@ from functools import partial
 from daemon.leader.conditions_plan import merged
 from daemon.leader.reported_address_plan import address_problem
 from daemon.leader.status_plan import StatusMerge
+from daemon.leader.volume_report_plan import merge_report
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport, HostReport
+from proto.storage_pb2 import VolumeReport
 from raft.store import Store
-from raft.transaction import TransactionBuilder
+from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
 
 logger = logging.getLogger(__name__)
 
@@ -35,6 +37,7 @@ def plan_some(
     images: dict[str, objects.Image] = {}
     volumes: dict[str, objects.Volume] = {}
     discarded: set[tuple[str, str]] = set()  # (volume, host)
+    claimed: dict[str, list[tuple[str, VolumeReport]]] = {}  # by volume
     for node_id, report in reports:
         if report.tasks:
             tasks.add(node_id, report.tasks)
@@ -50,17 +53,37 @@ def plan_some(
         if report.volumes_unchanged_known:
             _note_unchanged(store, volumes, node_id, set(report.volumes_unchanged))
         discarded |= {(volume_id, node_id) for volume_id in report.volumes_discarded}
+        for each in report.volumes:
+            claimed.setdefault(each.volume_id, []).append((node_id, each))
     builder = tasks.builder()
     for volume_id, node_id in sorted(discarded):
         volume = store.get(objects.Volume, volume_id)
-        if volume is not None and volume.discard and volume.node_id == node_id:
+        if volume is not None and volume.discard and volume.node_id == node_id and not volume.HasField("claim"):
             builder.delete(volume)
             volumes.pop(volume_id, None)
     for node in nodes.values():
         builder.update(node)
     for stored in (*images.values(), *volumes.values()):
         builder.update(stored)
-    return builder, not tasks.full
+    return builder, _note_claimed(store, builder, claimed, now_unix_ms) and not tasks.full
+
+
+def _note_claimed(
+    store: Store, builder: TransactionBuilder, reports: dict[str, list[tuple[str, VolumeReport]]], now_unix_ms: int
+) -> bool:
+    """False where not all fit into the transaction."""
+    for volume_id, told in reports.items():
+        if (stored := store.get(objects.Volume, volume_id)) is None or not stored.HasField("claim"):
+            continue
+        if builder.size_bytes >= PLAN_BYTES_MAX:
+            return False
+        volume = objects.Volume()
+        volume.CopyFrom(stored)
+        if any(merge_report(volume, node_id, report, now_unix_ms) for node_id, report in told):
+            builder.delete(stored)
+        elif volume != stored:
+            builder.update(volume)
+    return True
 
 
 def _edit(store: Store, changed: dict[str, objects.Node], node_id: str, change: Callable[[objects.Node], None]) -> None:
@@ -108,7 +131,7 @@ def _note_encryption(node: objects.Node, report: EncryptionReport) -> None:
 
 def _note_unchanged(store: Store, changed: dict[str, objects.Volume], node_id: str, unchanged: set[str]) -> None:
     for known in store.table(objects.Volume).by("node", node_id):
-        if (known.meta.id in unchanged) == changed.get(known.meta.id, known).unchanged:
+        if known.HasField("claim") or (known.meta.id in unchanged) == changed.get(known.meta.id, known).unchanged:
             continue
         volume = objects.Volume()
         volume.CopyFrom(known)

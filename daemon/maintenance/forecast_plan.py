@@ -15,10 +15,11 @@ from daemon.maintenance.spare_plan import Obstacle
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.orchestration.services.drain import lasting_hindrances
 from daemon.orchestration.state.budget import budget_text, standing_of, stops_first
+from daemon.orchestration.state.claims import outlives_host
 from daemon.orchestration.state.cordons import cordons_of
 from daemon.orchestration.state.images import image_of_digest, replaced_image
 from daemon.orchestration.state.permissions import permissions_of
-from daemon.orchestration.state.services import follows_hosts, is_job
+from daemon.orchestration.state.services import follows_hosts, is_job, volume_of
 from daemon.orchestration.state.tasks import alive, has_local_data, named_volumes, serving
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -103,6 +104,9 @@ class Forecaster:
         if follows_hosts(task.spec):
             return Fate.WAITS, "it has one task on each host"
         if volumes := named_volumes(task.spec):
+            stored = [volume_of(self._store, task.meta.tenant, task.app, task.spec, name) for name in volumes]
+            if all(each and outlives_host(each) for each in stored) and self._place(task)[0] is Fate.RESTARTS:
+                return Fate.RESTARTS, "its volumes move with it"
             return Fate.WAITS, f"the host has its data ({names_text(volumes, 'volumes')})"
         if task.shares_with in known:
             return known[task.shares_with][0], "it shares namespaces with a task that cannot be replaced first"

@@ -17,6 +17,7 @@ from daemon.identity.atomic_files import write_atomically
 from daemon.ids import is_id
 from daemon.maintenance import supervisor
 from daemon.maintenance.supervisor import ENDED, LOCK, OUTPUT, STARTED
+from daemon.systemd import detaching
 from proto.maintenance_pb2 import ProgramStatus, RunProgramRequest
 
 RUNS_KEPT_MAX = 100  # more than the cluster remembers
@@ -95,19 +96,13 @@ class Programs:
         }
         write_atomically(order_file, json.dumps(order).encode(), 0o600)
         until_s = time.monotonic() + START_S_MAX
-        argv = [*_detaching(name), sys.executable, "-I", supervisor.__file__, str(order_file)]
+        # Package managers need system calls that fairwayd's unit denies.
+        argv = [*detaching(f"fairway-maintenance-{name}"), sys.executable, "-I", supervisor.__file__, str(order_file)]
         subprocess.run(argv, stdin=subprocess.DEVNULL, check=True, timeout=START_S_MAX)
         while not record.with_suffix(STARTED).exists():
             if time.monotonic() > until_s:
                 raise Refused("it does not start; the host's journal says why", Kind.NOT_POSSIBLE)
             time.sleep(0.01)
-
-
-def _detaching(name: str) -> list[str]:
-    """Under systemd it is a unit of its own: package managers need system calls that fairwayd's unit denies."""
-    if "INVOCATION_ID" in os.environ and Path("/run/systemd/system").is_dir():
-        return ["systemd-run", "--quiet", "--collect", f"--unit=fairway-maintenance-{name}", "--"]
-    return ["setsid", "--fork"]
 
 
 def _argv(request: RunProgramRequest, script: Path) -> list[str]:

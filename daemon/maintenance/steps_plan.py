@@ -213,7 +213,8 @@ class Visit:
             if why:
                 return Outcome(f"{task.app}/{task.meta.name} stays for now: {why}")
         if not left:
-            return None
+            held = self.draft.store.table(objects.Volume).by("node", self.host.node_id)
+            return Outcome("its volumes are moving") if any(each.HasField("move") for each in held) else None
         return Outcome("replacements are starting" if any(map(alive, left)) else "its tasks are stopping")
 
     def hand_over(self) -> Outcome | None:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from daemon.orchestration.placement.candidate import resolve_image
 from daemon.orchestration.placement.queue import place_pending
+from daemon.orchestration.placement.volumes import VolumePlacement
 from daemon.orchestration.services.drain import stop_tied_tasks
 from daemon.orchestration.services.floating import place_floating_addresses
 from daemon.orchestration.services.jobs import plan_job
@@ -53,6 +54,7 @@ def plan(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> Plan:
             plan_job(draft, resolve_image(draft, service), nodes)
         else:
             plan_service(draft, resolve_image(draft, service), nodes)
+    VolumePlacement(draft, nodes).plan()
     stop_tied_tasks(draft, nodes)
     remove_orphans(draft, nodes)
     remove_volumes(draft)

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Collection, Sequence
 from pathlib import Path
+
+import trio
 
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import CsiVolume, VolumeSnapshot
@@ -95,6 +98,22 @@ class Driver:
     async def received(self, point: str) -> None:
         """The receiver has read a whole stream: makes the point durable."""
         raise self._cannot("be sent")
+
+    async def _make_data(self) -> None:
+        """Unless it exists. Never in the bare mount point, which the fence may leave at any moment."""
+
+        def blocking() -> None:
+            top = os.open(self.data.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            try:
+                if self.mounts and os.fstat(top).st_dev == self.mount_point.parent.stat().st_dev:
+                    raise StorageFailure("it is no longer mounted")
+                with contextlib.suppress(FileExistsError):
+                    os.mkdir(self.data.name, dir_fd=top)
+                    os.chmod(self.data.name, 0o755, dir_fd=top)  # noqa: S103 as in Docker
+            finally:
+                os.close(top)
+
+        await trio.to_thread.run_sync(blocking)
 
     def _cannot(self, what: str) -> StorageFailure:
         return StorageFailure(f"a volume of the driver {kind_words(self.volume.storage)} cannot {what}")

@@ -326,6 +326,10 @@ networks:
 volumes:
   content: {name: web-content, driver: local, driver_opts: {}, labels: {a: b}}
   films: {driver_opts: {type: nfs, o: "addr=198.51.100.9,ro", device: ":/films"}}
+  copied:
+    driver: image
+    x-fairway: {size: 1g, filesystem: xfs, pool: fast, class: [ssd], copies: 1, interval: 30s, lease: 20s, owner: "9:9"}
+  cloud: {driver: csi, driver_opts: {tier: fast}, x-fairway: {plugin: disks.example.com, size: 10g}}
 secrets:
   key: {environment: KEY}
   outside: {external: true}

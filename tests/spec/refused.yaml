@@ -324,3 +324,19 @@
     - "volumes.c.driver_opts: needs device"
 - web: {userns_mode: private, privileged: true}
   says: ["services.web.userns_mode: cannot be private with privileged, or with the host's processes, IPC or control groups"]
+- web: {volumes: [{type: volume, source: e, target: /data}]}
+  file:
+    volumes:
+      a: {x-fairway: {size: 1g}}
+      b: {driver: image, x-fairway: {filesystem: ext4, copies: 1}}
+      c: {driver: image, driver_opts: {size: 100m, filesystem: xfs, lease: 5s}}
+      d: {driver: shared}
+      e: {driver: block}
+  says:
+    - "volumes.a.x-fairway.size: does not apply to the driver local; use the driver image, memory, block or csi"
+    - "volumes.b.x-fairway.size: is missing: the driver image needs it"
+    - "volumes.b.x-fairway.copies: need the file system xfs or btrfs"
+    - "volumes.c.x-fairway.size: must be at least 300 MiB for xfs"
+    - "volumes.c.x-fairway.lease: has no effect without copies"
+    - "volumes.d.driver: needs driver_opts with the type nfs"
+    - "services.web.volumes: the volume 'e' is a device; mount it below /dev, without a subpath"

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from daemon.errors import Refused
-from daemon.orchestration.placement.scheduler import Candidate
+from daemon.orchestration.placement.scheduler import Barred, Candidate
+from daemon.orchestration.state.claims import needs_claim, why_closed
 from daemon.orchestration.state.companions import shared_words, shares, to_join
 from daemon.orchestration.state.cordons import comes_back
 from daemon.orchestration.state.draft import Draft
@@ -13,7 +14,7 @@ from daemon.orchestration.state.handover import home_of, inherited, waits_for_ho
 from daemon.orchestration.state.images import find_image, image_of_digest, missing_image, replaced_image
 from daemon.orchestration.state.services import follows_hosts, host_of_slot, is_ordered, network_of
 from daemon.orchestration.state.tasks import assigned, gone, named_volumes, serving, wanted
-from daemon.orchestration.state.volumes import leave_lost_hosts, volume_of
+from daemon.orchestration.state.volumes import bind, leave_lost_hosts, volume_of
 from proto import objects_pb2 as objects
 from spec.words import names_text
 
@@ -48,6 +49,8 @@ def candidate_of(
             return refused.message
         if volume is None:
             return f"volume {name} does not exist: deploy app {task.app} again to make it"
+        if closed := why_closed(volume, nodes):
+            return closed
         volumes.append(volume)
     reason = _waits_for_predecessor(draft, task, nodes) or waits_for_holder(draft, task, volumes, nodes)
     if reason:
@@ -69,7 +72,7 @@ def candidate_of(
         if node_id not in nodes:
             return "the target host has left the cluster"
     if not shares(task.spec):
-        return Candidate(task, image, volumes, node_id, home=home)
+        return Candidate(task, image, volumes, node_id, home=home, barred=_barred(draft, volumes, nodes))
     owner = to_join(draft, task, nodes)
     if isinstance(owner, str):
         return owner
@@ -80,7 +83,18 @@ def candidate_of(
                 f"volume {volume.meta.name} is on {where or 'a host that is gone'}, and {owner.meta.name}, whose "
                 f"{shared_words(task.spec)} it shares, on {here}"
             )
-    return Candidate(task, image, volumes, owner.node_id, owner.meta.id)
+    return Candidate(task, image, volumes, owner.node_id, owner.meta.id, barred=_barred(draft, volumes, nodes))
+
+
+def unplaced(volumes: Iterable[objects.Volume]) -> list[objects.Volume]:
+    """Those that need room in a pool."""
+    return [volume for volume in volumes if not volume.node_id and needs_claim(volume)]
+
+
+def _barred(draft: Draft, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> Barred:
+    if not (new := unplaced(volumes)):
+        return ()
+    return tuple((node_id, why) for node_id, node in nodes.items() if (why := draft.pools.refusal(node, new)))
 
 
 def assign(
@@ -96,8 +110,8 @@ def assign(
     for each in (lease, *draft.leases.devices(node, devices, task.meta.id)):
         draft.create(each)
     for volume in candidate.volumes:
-        if not volume.node_id:
-            draft.edit(volume).node_id = node.meta.id
+        if not (draft.get(objects.Volume, volume.meta.id) or volume).node_id:
+            bind(draft, draft.edit(volume), node)
     edited = draft.edit(task)
     edited.node_id = node.meta.id
     edited.address = address
@@ -125,7 +139,7 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
         return ""
     tasks = draft.tasks_of(task.service_id)
     for other in tasks:
-        if other.slot != task.slot or not assigned(other) or gone(other):
+        if other.slot != task.slot or not assigned(other) or gone(other) or other.fenced:
             continue
         shared = sorted(volumes.intersection(named_volumes(other.spec)))
         node = nodes.get(other.node_id)

@@ -109,6 +109,16 @@ def listener_filters(hosts: Hosts, ports: Sequence[HostPort]) -> list[Filter]:
     return filters
 
 
+def volume_filters(hosts: Hosts, barred: Iterable[tuple[str, Refusal]]) -> list[Filter]:
+    """`barred`: node ids, each with why it cannot take the task's new volumes."""
+    filters: dict[Refusal, Filter] = {}
+    for node_id, refusal in barred:
+        if refusal not in filters:
+            filters[refusal] = Filter(refusal, np.zeros(hosts.count, dtype=np.bool_))
+        filters[refusal].refuses[hosts.index[node_id]] = True
+    return [*filters.values()]
+
+
 def needs_of(spec: objects.ServiceSpec) -> Iterator[str]:
     """What of `NodeDescription.lacks` a host of the task must have."""
     if any(port.protocol == "sctp" for port in spec.ports):

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 
 from daemon.errors import Refused
 from daemon.host.conditions import barring
-from daemon.orchestration.placement.candidate import assign, candidate_of
+from daemon.orchestration.placement.candidate import assign, candidate_of, unplaced
 from daemon.orchestration.placement.preemption import Preemption, Room, Spare
 from daemon.orchestration.placement.priority import Precedences, Unit
 from daemon.orchestration.placement.scheduler import Candidate, Placement, Scheduler
@@ -200,8 +200,13 @@ class Turns:
         return self.scheduler.place(candidate)
 
     def _lease(self, found: Attempt) -> tuple[objects.Task, str]:
-        """Addresses and devices for all of them, before anything is assigned."""
+        """Addresses, devices and room in pools for all of them, before anything is assigned."""
+        volumes: dict[str, list[objects.Volume]] = {}  # by node id
         for number, (candidate, node, _, _) in enumerate(found.placed):
+            if new := unplaced(candidate.volumes):
+                volumes[node.meta.id] = [*volumes.get(node.meta.id, ()), *new]
+                if refusal := self._draft.pools.refusal(node, volumes[node.meta.id]):
+                    return candidate.task, f"{node.meta.name} {refusal.verb_one}"
             try:
                 devices = self.scheduler.hosts.devices.held_by(candidate.task.meta.id)
                 self._draft.leases.devices(node, devices, candidate.task.meta.id)

@@ -28,6 +28,7 @@ from daemon.orchestration.placement.filters import (
     permission_filters,
     room_filters,
     runtime_filters,
+    volume_filters,
 )
 from daemon.orchestration.placement.hosts import Flags, Hosts, Numbers, ServiceTasks
 from daemon.orchestration.placement.ranking import Board
@@ -41,6 +42,7 @@ from spec.words import names_text
 FAILURE_WINDOW_MS = 300_000
 
 Name = tuple[str, str, str]  # tenant, app, service
+Barred = tuple[tuple[str, Refusal], ...]  # node id, and why it cannot take the task's new volumes
 
 
 @dataclass(frozen=True)
@@ -55,6 +57,7 @@ class Candidate:
     node_id: str = ""
     shares_with: str = ""
     home: str = ""
+    barred: Barred = ()
 
 
 @dataclass(frozen=True)
@@ -94,7 +97,7 @@ class Scheduler:
         self._asked_for: set[Name] = set()  # by the rules of others
         self._guards: dict[Name, dict[tuple[str, tuple[str, ...]], Guard]] = {}
         self._guarded: set[tuple[str, int]] = set()  # versions of services whose tasks were looked at for guards
-        self._fixed: dict[tuple[str, int, str], Fixed] = {}
+        self._fixed: dict[tuple[str, int, str, Barred], Fixed] = {}
         self._ports: dict[tuple[str, int], tuple[HostPort, ...]] = {}
         self._log: list[int] = []  # the host of each task that was placed
         self._placed: list[objects.Task] = []  # these tasks
@@ -273,7 +276,7 @@ class Scheduler:
 
     def _fixed_of(self, candidate: Candidate) -> Fixed:
         task = candidate.task
-        key = (task.service_id, task.generation, candidate.image.manifest_digest)
+        key = (task.service_id, task.generation, candidate.image.manifest_digest, candidate.barred)
         known = self._fixed.get(key)
         if known is None:
             wanted_constraints = constraints.parse_all(task.spec.constraints)
@@ -281,6 +284,7 @@ class Scheduler:
             filters += runtime_filters(self.hosts, task.spec.container)
             filters += listener_filters(self.hosts, self.ports_of(task))
             filters += permission_filters(self.hosts, task, self._permissions)
+            filters += volume_filters(self.hosts, candidate.barred)
             allowed = np.ones(self.hosts.count, dtype=np.bool_)
             for one in filters:
                 allowed &= ~one.refuses
@@ -323,6 +327,7 @@ class Scheduler:
             task.generation,
             candidate.image.manifest_digest,
             *asked,
+            candidate.barred,
             len(self._guards.get(name, ())),
         )
         if task.spec.HasField("placement") and self._service(task.service_id).has_slot(task.slot):
@@ -382,9 +387,9 @@ class Scheduler:
             return f"bound to {name} by volume {volumes}; {name} {refusal.verb_one}", hindrances
         resources = task.spec.resources
         asked = (resources.cpu_reserved_millis, resources.memory_reserved_bytes)
-        key = (task.service_id, task.generation, candidate.image.manifest_digest, task.slot, *asked)
+        key = (task.service_id, task.generation, candidate.image.manifest_digest, task.slot, *asked, candidate.barred)
         if not task.spec.HasField("placement"):
-            key = (*key[:3], 0, *asked)  # all its tasks are refused alike: it need not be said anew for each
+            key = (*key[:3], 0, *asked, candidate.barred)  # all its tasks are refused alike
         placed, said = self._said.get(key, (-1, ("", ())))
         if placed != len(self._log):
             said = explain(self.hosts, self._filters(task, fixed))

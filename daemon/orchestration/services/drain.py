@@ -16,8 +16,9 @@ from daemon.orchestration.state.cordons import comes_back, cordons_of
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.leases import host_ports
 from daemon.orchestration.state.reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, Hindrances, hindered_by
-from daemon.orchestration.state.task_steps import create_task, stop_task
+from daemon.orchestration.state.task_steps import stop_and_follow
 from daemon.orchestration.state.tasks import age_key, alive, assigned, has_local_data, named_volumes
+from daemon.orchestration.state.volumes import uses
 from proto import objects_pb2 as objects
 
 
@@ -34,16 +35,14 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
         tied = (waits_for_data(task, node) or task.shares_with or _has_no_place(draft, task, node) for task in tasks)
         if not all(tied):
             continue
+        moving = [each for each in draft.volumes() if each.node_id == node.meta.id and each.HasField("move")]
         for task in sorted(tasks, key=age_key):
             service = draft.get(objects.Service, task.service_id)
             if service is None or service.removing or draft.full or not may_disrupt(draft, task, nodes):
                 continue
-            stop_task(draft, task, f"drain of {node.meta.name}")
-            others = [other for other in draft.tasks_of(service.meta.id) if other.slot == task.slot and alive(other)]
-            if not others:
-                like = None if task.generation == service.generation else task
+            if not any(uses(task, volume) for volume in moving):  # else it stops when most of their data have moved
                 inherits = (task.inherits or task.meta.id) if comes_back(node) and has_local_data(task) else ""
-                create_task(draft, service, task.slot, like=like, inherits=inherits)
+                stop_and_follow(draft, task, f"drain of {node.meta.name}", inherits)
 
 
 def waits_for_data(task: objects.Task, node: objects.Node) -> bool:

@@ -10,6 +10,7 @@ from daemon.orchestration.state.leases import leases_held_by
 from daemon.orchestration.state.services import external_ids, is_ordered
 from daemon.orchestration.state.task_steps import lose_tasks_of_lost_hosts, stop_task
 from daemon.orchestration.state.tasks import assigned, ended, gone, named_volumes
+from daemon.orchestration.state.volumes import clones_of
 from proto import objects_pb2 as objects
 
 
@@ -145,7 +146,8 @@ Name = tuple[str, str, str]  # tenant, app, name within the app
 
 def remove_volumes(draft: Draft) -> None:
     """One step of it for all volumes; that the data is gone is reported (daemon/leader/report_plan.py)."""
-    removing = [volume for volume in draft.store.table(objects.Volume) if volume.removing]
+    marked = (each.meta.id for each in draft.store.table(objects.Volume) if each.removing)
+    removing = [volume for each in marked if (volume := draft.get(objects.Volume, each)) is not None]
     if not removing:
         return
     used, external = _used(draft)
@@ -154,9 +156,14 @@ def remove_volumes(draft: Draft) -> None:
         if draft.full:
             return
         name = _name(volume)
-        if volume.meta.id in external or name in used or _template(name) in used:
+        if volume.meta.id in external or name in used or (_template(name) in used and _template(name) in names):
             continue
-        if volume.node_id:
+        if volume.HasField("claim") and clones_of(draft.store, volume):
+            continue
+        if volume.copies:
+            for copy in draft.edit(volume).copies:
+                copy.discard = True
+        elif volume.node_id:
             if not volume.discard:
                 draft.edit(volume).discard = True
         elif not any(other != name and _template(other) == name for other in names):

@@ -7,11 +7,13 @@ decided; each object ends up in the transaction at most once, and only if it rea
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import cached_property
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
 from daemon.orchestration.state.leases import LeasePool
+from daemon.orchestration.state.pools import Pools
 from proto import objects_pb2 as objects
 from raft.schema import KINDS, meta_of
 from raft.store import Store
@@ -36,6 +38,11 @@ class Draft:
         self._created_tasks: dict[str, list[str]] = {}
         self._unweighed: list[tuple[str, str]] = []
         self._bytes = 0
+
+    @cached_property
+    def pools(self) -> Pools:
+        """What volumes have reserved. Who places one counts it here."""
+        return Pools(self.volumes())
 
     @property
     def full(self) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.leases import leases_held_by
-from daemon.orchestration.state.tasks import age_key, assigned, ended, gone, wanted
+from daemon.orchestration.state.tasks import age_key, alive, assigned, ended, gone, wanted
 from daemon.orchestration.state.volumes import spec_of_slot
 from proto import objects_pb2 as objects
 
@@ -60,6 +60,16 @@ def stop_task(draft: Draft, task: objects.Task, why: str) -> None:
         draft.delete(task)
     elif wanted(task):
         tell_to_stop(draft.edit(task), why)
+
+
+def stop_and_follow(draft: Draft, task: objects.Task, why: str, inherits: str = "") -> None:
+    """Stops a task that cannot be replaced first. Its successor is of the same version."""
+    stop_task(draft, task, why)
+    service = draft.get(objects.Service, task.service_id)
+    followed = any(other.slot == task.slot and alive(other) for other in draft.tasks_of(task.service_id))
+    if service is not None and not service.removing and not followed:
+        like = None if task.generation == service.generation else task
+        create_task(draft, service, task.slot, like=like, run=task.run, inherits=inherits)
 
 
 def tell_to_stop(task: objects.Task, why: str) -> None:

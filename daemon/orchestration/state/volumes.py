@@ -10,11 +10,13 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from daemon.errors import Kind, Refused
 from daemon.orchestration.state import services as external_parts
+from daemon.orchestration.state.claims import full_name, grant, needs_claim, storage_of
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.quota import own_volume_refusal
 from daemon.orchestration.state.services import follows_hosts, has_own_volumes
 from daemon.orchestration.state.tasks import gone, named_volumes
 from proto import objects_pb2 as objects
+from raft.store import Store
 
 
 def spec_of_slot(spec: objects.ServiceSpec, slot: int) -> objects.ServiceSpec:
@@ -46,10 +48,30 @@ def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, o
             raise Refused(why, Kind.EXHAUSTED)
         meta = objects.Meta(id=draft.new_id(), name=name, tenant=template.meta.tenant, labels=template.meta.labels)
         meta.created_unix_ms, meta.format = draft.now_unix_ms, template.meta.format
-        return draft.create(objects.Volume(meta=meta, app=template.app, driver_options=template.driver_options))
-    if volume.node_id and volume.node_id not in nodes and follows_hosts(task.spec):
+        return draft.create(
+            objects.Volume(
+                meta=meta, app=template.app, driver_options=template.driver_options, storage=storage_of(template)
+            )
+        )
+    if volume.node_id and volume.node_id not in nodes and follows_hosts(task.spec) and not needs_claim(volume):
         draft.edit(volume).node_id = ""  # the host is gone with what it held, and another has its ordinal
     return draft.get(objects.Volume, volume.meta.id)
+
+
+def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
+    """Gives a volume its first host, in place. Raises Refused (NOT_POSSIBLE)."""
+    if not needs_claim(volume):
+        volume.node_id = node.meta.id
+    elif (refusal := draft.pools.refusal(node, [volume])) is not None:
+        raise Refused(f"volume {full_name(volume)}: {node.meta.name} {refusal.verb_one}", Kind.NOT_POSSIBLE)
+    else:
+        grant(volume, node, draft.pools.reserve(node, volume))
+
+
+def clones_of(store: Store, volume: objects.Volume) -> list[objects.Volume]:
+    """Those that are being made from it."""
+    beside = (each for each in store.table(objects.Volume).by("node", volume.node_id) if not each.created)
+    return [each for each in beside if each.source.volume_id == volume.meta.id and each.source.HasField("snapshot")]
 
 
 def leave_lost_hosts(draft: Draft, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> None:
@@ -70,13 +92,13 @@ def _named(mount: objects.Mount) -> bool:
     return mount.kind == objects.Mount.KIND_VOLUME and bool(mount.source)
 
 
-def check_unused(volume: objects.Volume, tasks: Iterable[objects.Task]) -> None:
+def check_unused(volume: objects.Volume, tasks: Iterable[objects.Task], other_way: str = "") -> None:
     """Raises Refused (NOT_POSSIBLE) where one of the tasks mounts it."""
     users = sorted({f"{task.app}/{task.service}" for task in tasks if not gone(task) and uses(task, volume)})
     if users:
         raise Refused(
-            f"volume {volume.app}/{volume.meta.name} is in use by {', '.join(users)}; stop what uses it first: "
-            f"`fairway scale {' '.join(f'{user}=0' for user in users)}`",
+            f"volume {full_name(volume)} is in use by {', '.join(users)}; stop what uses it first: "
+            f"`fairway scale {' '.join(f'{user}=0' for user in users)}`{other_way}",
             Kind.NOT_POSSIBLE,
         )
 

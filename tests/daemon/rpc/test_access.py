@@ -69,10 +69,11 @@ def test_every_method_says_who_may_call_it() -> None:
 
 
 def test_a_worker_may_call_no_more_than_it_needs() -> None:
-    """What it may ask of other hosts is bound to its own tasks, its own key, images, or the routes that it serves."""
+    """What it may ask is bound to its own tasks, key and volumes, images, or the routes that it serves."""
     found = {path for path, callers in paths() if Who.WORKER in callers and "grpc.health" not in path}
     asked = ("Session", "FindLeader", "RenewCertificate", "LeaveCluster", "ReadBlob", "FindBlobs", "ReadTaskFiles")
-    assert found == {f"/fairway.v1.Host/{name}" for name in (*asked, "ReadProxySecrets")}
+    claims = ("RenewClaims", "ListPoints", "WriteCopy")
+    assert found == {f"/fairway.v1.Host/{name}" for name in (*asked, "ReadProxySecrets", *claims)}
 
 
 class Answers:

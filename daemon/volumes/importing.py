@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 import trio
 
 from daemon.errors import Kind, Refused
 from daemon.host.view import HostView
 from daemon.orchestration.state.volumes import check_unused
+from daemon.volumes.serving import VolumeServing
 from proto import volume_data_pb2 as messages
 from proto.copy_rules import CopyRefused
 from storage import volume_import
@@ -23,8 +25,8 @@ Receive = Callable[[], Awaitable[bytes | None]]
 class VolumeImports:
     """Of one host. A volume that a task uses, or that holds data which is not to be replaced, is left as it is."""
 
-    def __init__(self, volumes: LocalVolumes, view: HostView) -> None:
-        self._volumes = volumes
+    def __init__(self, volumes: LocalVolumes, view: HostView, serving: VolumeServing) -> None:
+        self._serving = serving
         self._view = view
         self._threads = trio.CapacityLimiter(IMPORTS_MAX)
         self._under_way: set[str] = set()
@@ -39,7 +41,8 @@ class VolumeImports:
             raise Refused(f"its host fills {IMPORTS_MAX} volumes already; try again when one is done", Kind.EXHAUSTED)
         self._under_way.add(target.volume_id)
         try:
-            return await self._fill(target, receive)
+            async with self._serving.files(target.volume_id) as path:
+                return await self._fill(target, path, receive)
         except NoSpace as error:
             raise Refused(f"{name}: {error}", Kind.EXHAUSTED) from error
         except InvalidMount as error:
@@ -49,8 +52,7 @@ class VolumeImports:
         finally:
             self._under_way.discard(target.volume_id)
 
-    async def _fill(self, target: messages.VolumeTarget, receive: Receive) -> messages.ImportVolumeReply:
-        path = await self._volumes.ensure(target.volume_id, target.app, target.volume)
+    async def _fill(self, target: messages.VolumeTarget, path: Path, receive: Receive) -> messages.ImportVolumeReply:
         self._check(target, volume_import.holds_data(path))
         unpack = functools.partial(volume_import.unpack_beside, path, _Incoming(receive))
         try:
@@ -64,8 +66,7 @@ class VolumeImports:
         return messages.ImportVolumeReply(files=done.file_count, bytes=done.byte_count, skipped=done.skipped)
 
     def _check(self, target: messages.VolumeTarget, holds_data: bool) -> None:
-        volume = next((each for each in self._view.volumes if each.meta.id == target.volume_id), None)
-        if volume is not None:  # else the leader's word of it is still on its way, as is that of any task that uses it
+        if (volume := self._view.volume(target.volume_id)) is not None:
             check_unused(volume, self._view.tasks)
         if holds_data and not target.replace:
             raise Refused(

@@ -1,4 +1,4 @@
-"""`volume import`."""
+"""`volume import` and `volume export`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ import argparse
 import contextlib
 import gzip
 import io
+import os
 import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, cast
@@ -15,14 +17,15 @@ from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto import volume_data_pb2 as messages
+from proto.storage_pb2 import ExportVolumeRequest
 
 CHUNK_BYTES = 256 << 10
 _GZIP = b"\x1f\x8b"
 
 
 def import_volume(options: argparse.Namespace) -> int:
-    app, slash, volume = options.volume.partition("/")
-    if not (app and slash and volume):
+    app, slash, volume = options.volume.rpartition("/")
+    if not volume or (slash and not app):
         raise CommandFailed("import a volume", f"{options.volume!r} is not APP/VOLUME", EXIT_USAGE)
     asked = f"import the volume {options.volume}"
     target = messages.VolumeTarget(app=app, volume=volume, node=options.node, replace=options.replace)
@@ -42,6 +45,43 @@ def import_volume(options: argparse.Namespace) -> int:
         amount = f"{words.plural(reply.files, 'file')}, {words.size(reply.bytes)}"
         print(f"Filled the volume {options.volume} on {reply.node} ({amount})")
     return EXIT_OK
+
+
+def export_volume(options: argparse.Namespace) -> int:
+    asked = f"export the volume {options.volume}"
+    request = ExportVolumeRequest(volume=options.volume, snapshot=options.snapshot, live=options.live)
+    if options.file == "-" and sys.stdout.isatty():
+        raise CommandFailed(asked, "name a file, or pipe the archive into a command", EXIT_USAGE)
+    try:
+        with _written(options.file) as file:
+            for reply in connect(options).stream(asked, lambda control: control.ExportVolume(request)):
+                file.write(reply.data)
+            file.flush()
+    except OSError as error:
+        raise CommandFailed(asked, f"{options.file}: {error.strerror or error}") from error
+    return EXIT_OK
+
+
+@contextlib.contextmanager
+def _written(name: str) -> Iterator[BinaryIO]:
+    """A file is replaced only by a whole archive."""
+    path = Path(name)
+    if name == "-":
+        yield sys.stdout.buffer
+    elif path.exists() and not path.is_file():
+        with path.open("wb") as file:
+            yield file
+    else:
+        with tempfile.TemporaryDirectory(dir=path.resolve().parent, prefix=".fairway-") as folder:
+            fresh = Path(folder, path.name)
+            with fresh.open("wb") as file:
+                fresh.chmod(0o600)
+                packed = path.suffix in (".gz", ".tgz")
+                with gzip.GzipFile(fileobj=file, mode="wb") if packed else contextlib.nullcontext(file) as out:
+                    yield cast(BinaryIO, out)
+                file.flush()
+                os.fsync(file.fileno())
+            fresh.replace(path.resolve())
 
 
 class _Sending:

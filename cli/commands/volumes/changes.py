@@ -1,0 +1,151 @@
+"""`volume create`, `grow`, `snapshot`, `restore`, `clone`, `move` and `rm`. Each waits for the volume's host."""
+
+from __future__ import annotations
+
+import argparse
+import time
+from collections.abc import Callable
+from typing import Any
+
+from cli.commands import standalone
+from cli.commands.inspect import fetch
+from cli.connection import Cluster, connect
+from cli.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
+from cli.feature_level import STORAGE_LEVEL, level_of, require_level
+from cli.moments import option_duration_ms
+from cli.printing import output
+from proto.objects_pb2 import Volume
+from proto.standalone_pb2 import StandalonePart
+from proto.storage_pb2 import ChangeVolumeRequest, Claim, Storage
+from spec.problems import At, Findings
+from spec.storage import SIZE, STORAGE, standalone_problems, take_driver_options
+
+POLL_S_MIN, POLL_S_MAX = 0.02, 1.0
+Done = Callable[[Volume], bool]
+
+
+def create(options: argparse.Namespace) -> int:
+    storage, findings = Storage(driver=options.driver), Findings()
+    given = {field.key: getattr(options, field.key) for field in STORAGE.fields}
+    STORAGE.read({key: value for key, value in given.items() if value}, storage, At(findings))
+    said = dict(each.partition("=")[::2] for each in options.opt)
+    take_driver_options(said, storage, At(findings))
+    if said:
+        At(findings)["opt"].refuse("needs the driver image, memory, block or csi; define others in a Compose file")
+    if problems := findings.problems or standalone_problems(storage):
+        raise CommandFailed("create a volume", "; ".join(map(str, problems)), EXIT_USAGE)
+    cluster = connect(options)
+    if storage.ByteSize() or options.node:
+        require_level(cluster, "create a volume", STORAGE_LEVEL, "drivers and pools")
+    standalone.create(options, StandalonePart(storage=storage if storage.ByteSize() else None, node=options.node))
+    for name in options.names if options.node else ():
+        volume_id = next(each.meta.id for each in fetch(cluster, "volume", name).volumes if not each.app)
+        _wait(cluster, options, f"create volume {name}", volume_id, _is_settled)
+    return EXIT_OK
+
+
+def remove(options: argparse.Namespace) -> int:
+    cluster = connect(options)
+    if level_of(cluster, "remove volumes") < STORAGE_LEVEL:
+        return standalone.remove(options)
+    for name in options.names:
+        cluster.ask(f"remove volume {name}").ChangeVolume(
+            ChangeVolumeRequest(volume=name, remove=True, force=options.force)
+        )
+        print(name)
+    return EXIT_OK
+
+
+def grow(options: argparse.Namespace) -> int:
+    try:
+        size_bytes = SIZE.parse(options.size)
+    except ValueError as error:
+        raise CommandFailed(f"grow volume {options.volume}", f"the size {error}", EXIT_USAGE) from None
+
+    def grown(volume: Volume) -> bool:
+        if volume.grow_problem:
+            raise CommandFailed(f"grow volume {options.volume}", volume.grow_problem)
+        return not volume.node_id or volume.size_bytes >= size_bytes
+
+    volume = _change(options, "grow", grown, grow_bytes=size_bytes)
+    return _tell(options, volume, f"Volume {options.volume} has {SIZE.words(size_bytes)}")
+
+
+def snapshot(options: argparse.Namespace) -> int:
+    if options.rm:
+        if not options.name:
+            raise CommandFailed("remove a snapshot", "name the snapshot", EXIT_USAGE)
+        return _tell(options, _remove_snapshot(options, options.name), options.name)
+    name = options.name or time.strftime("%Y%m%d-%H%M%S", time.gmtime())
+    return _tell(options, _take_snapshot(options, name), name)
+
+
+def restore(options: argparse.Namespace) -> int:
+    volume = _change(options, "restore", lambda volume: not volume.HasField("restore"), restore=options.snapshot)
+    return _tell(options, volume, f"Restored volume {options.volume} to {options.snapshot}")
+
+
+def clone(options: argparse.Namespace) -> int:
+    name = options.snapshot or f"clone-{time.time_ns()}"
+    if not options.snapshot:
+        _take_snapshot(options, name)
+    try:
+        volume = _change(options, "clone", _is_settled, clone=options.name, from_snapshot=name)
+    finally:
+        try:
+            if not options.snapshot:
+                _remove_snapshot(options, name)
+        except CommandFailed:
+            output.warn(f"remove the snapshot later: fairway volume snapshot --rm {options.volume} {name}")
+    return _tell(options, volume, options.name)
+
+
+def move(options: argparse.Namespace) -> int:
+    volume = _change(options, "move", _is_settled, move=options.node, force=options.force)
+    return _tell(options, volume, f"Volume {options.volume} is on {options.node}")
+
+
+def _take_snapshot(options: argparse.Namespace, name: str) -> Volume:
+    return _change(options, "snapshot", lambda volume: all(each.handle for each in volume.snapshots), snapshot=name)
+
+
+def _remove_snapshot(options: argparse.Namespace, name: str) -> Volume:
+    def gone(volume: Volume) -> bool:
+        return all(each.name != name for each in volume.snapshots)
+
+    return _change(options, "remove a snapshot of", gone, remove_snapshot=name)
+
+
+def _is_settled(volume: Volume) -> bool:
+    return not volume.HasField("claim") or (volume.claim.state == Claim.STATE_ACTIVE and not volume.HasField("move"))
+
+
+def _change(options: argparse.Namespace, verb: str, done: Done, **change: Any) -> Volume:
+    cluster, asked = connect(options), f"{verb} volume {options.volume}"
+    option_duration_ms("--timeout", options.timeout)  # a wrong one changes nothing
+    volume_id = cluster.ask(asked).ChangeVolume(ChangeVolumeRequest(volume=options.volume, **change)).volume_id
+    return _wait(cluster, options, asked, volume_id, done)
+
+
+def _wait(cluster: Cluster, options: argparse.Namespace, asked: str, volume_id: str, done: Done) -> Volume:
+    began_s, timeout_ms = time.monotonic(), option_duration_ms("--timeout", options.timeout)
+    while True:
+        volume = fetch(cluster, "volume", volume_id).volumes[0]
+        if why := volume.failure.message or volume.problem:
+            raise CommandFailed(asked, why)
+        if done(volume):
+            return volume
+        waited_s = time.monotonic() - began_s
+        if waited_s * 1000 > timeout_ms:
+            raise CommandFailed(
+                asked, f"it is not done yet and continues: fairway volume why {volume_id}", EXIT_TIMED_OUT
+            )
+        time.sleep(min(POLL_S_MIN + waited_s / 10, POLL_S_MAX))
+
+
+def _tell(options: argparse.Namespace, volume: Volume, text: str) -> int:
+    if options.output == "json":
+        output.print_json(output.plain(volume))
+    else:
+        print(text)
+    return EXIT_OK

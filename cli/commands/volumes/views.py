@@ -1,0 +1,54 @@
+"""`volume why` and `volume pools`."""
+
+from __future__ import annotations
+
+import argparse
+from collections import Counter
+
+from cli.commands.inspect import fetch
+from cli.commands.stored import list_nodes
+from cli.connection import connect
+from cli.failure import EXIT_OK
+from cli.printing import output
+from proto.storage_pb2 import ExplainVolumeRequest
+from spec.storage import reservations
+from spec.words import bytes_text
+
+
+def why(options: argparse.Namespace) -> int:
+    request = ExplainVolumeRequest(volume=options.volume)
+    reply = connect(options).read(f"explain volume {options.volume}").ExplainVolume(request)
+    if options.output == "json":
+        output.print_json(output.plain(reply))
+    else:
+        print("\n".join(reply.lines))
+    return EXIT_OK
+
+
+def pools(options: argparse.Namespace) -> int:
+    cluster, reserved = connect(options), Counter[tuple[str, str]]()
+    for volume in fetch(cluster, "volume", "").volumes:
+        reserved.update(dict.fromkeys(reservations(volume), volume.storage.size_bytes))
+    found = [
+        (node.meta.name, pool, pool.size_bytes if pool.device and place in reserved else reserved[place])
+        for node in list_nodes(cluster)
+        for pool in node.description.storage.pools
+        for place in [(node.meta.id, pool.name)]
+    ]
+    if options.output == "json":
+        output.print_json(
+            [{"node": node, **output.plain(pool), "reserved_bytes": taken} for node, pool, taken in found]
+        )
+        return EXIT_OK
+    rows = [
+        (
+            node,
+            pool.name,
+            ", ".join(pool.classes) or "-",
+            *map(bytes_text, (pool.size_bytes, taken, max(min(pool.size_bytes - taken, pool.free_bytes), 0))),
+            pool.problem or ("raw device" if pool.device else ""),
+        )
+        for node, pool, taken in found
+    ]
+    output.print_table(("NODE", "POOL", "CLASSES", "SIZE", "RESERVED", "LEFT", "MESSAGE"), rows)
+    return EXIT_OK

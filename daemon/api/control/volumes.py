@@ -1,0 +1,56 @@
+"""The control API's methods about volumes. Their plans need NumPy, which only a leader loads."""
+
+from __future__ import annotations
+
+from daemon.clock import now_unix_ms
+from daemon.commands.volume_import import plan_import
+from daemon.context import VoterContext
+from daemon.errors import Refused
+from daemon.leader.writer import swapped
+from daemon.rpc.caller import Caller
+from daemon.rpc.relay import begun
+from daemon.rpc.service import Receive, Send
+from proto import storage_pb2 as storage
+from proto import volume_data_pb2 as messages
+
+
+class ControlVolumes:
+    """Runs on the leader."""
+
+    def __init__(self, context: VoterContext) -> None:
+        self._context = context
+
+    async def import_volume(self, receive: Receive, caller: Caller) -> messages.ImportVolumeReply:
+        first: messages.ImportVolumeRequest | None = await receive()
+        if first is None or not first.HasField("start"):
+            raise Refused("the first message of an import must contain the volume")
+        volume, _ = await self._context.leading().writer.commit(
+            lambda store, now, new_id: swapped(plan_import(store, first.start, now, new_id)), caller.actor
+        )
+        passed = messages.ImportVolumeRequest(start=first.start)
+        passed.start.volume_id = volume.meta.id
+        reply: messages.ImportVolumeReply = await self._context.pass_on(
+            volume.node_id, "ImportVolume", begun(passed, receive)
+        )
+        reply.node = self._context.node_name(volume.node_id)
+        return reply
+
+    async def export_volume(self, request: storage.ExportVolumeRequest, caller: Caller, send: Send) -> None:
+        from daemon.commands.volumes import plan_export
+
+        node_id, asked = plan_export(await self._context.current_store(), request)
+        await self._context.pass_on(node_id, "ExportVolume", asked, send)
+
+    async def change_volume(self, request: storage.ChangeVolumeRequest, caller: Caller) -> storage.ChangeVolumeReply:
+        from daemon.commands.volumes import plan_change
+
+        volume_id, _ = await self._context.leading().writer.commit(
+            lambda store, now, new_id: plan_change(store, request, now, new_id), caller.actor
+        )
+        return storage.ChangeVolumeReply(volume_id=volume_id)
+
+    async def explain_volume(self, request: storage.ExplainVolumeRequest, caller: Caller) -> storage.ExplainVolumeReply:
+        from daemon.commands.volumes import explain
+
+        store = await self._context.current_store()
+        return storage.ExplainVolumeReply(lines=explain(store, request.volume, now_unix_ms()))

@@ -1,0 +1,132 @@
+"""The claim of a volume, and its ways from one host to the next. Pure; what changes a volume does so in place.
+
+    granted -> active -> releasing -> released -> granted to the target of the move
+    any but released -> expired -> granted to a host with a copy, or to the same host again
+
+Each grant has a higher number. A host's reports and transfers count only with the present one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
+from proto.storage_pb2 import Claim, Failover, Storage, VolumeCopy
+from spec.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, fails_over
+
+GROW, DELETE, RELEASE = "grow ", "delete ", "release"  # keys of results in a VolumeReport
+CSI_NODES_MAX = 8
+MESSAGE_CHARACTERS_MAX = 400
+
+
+def full_name(volume: Volume) -> str:
+    return f"{volume.app}/{volume.meta.name}".removeprefix("/")
+
+
+def storage_of(volume: Volume) -> Storage | None:
+    return volume.storage if volume.HasField("storage") else None
+
+
+def needs_claim(volume: Volume) -> bool:
+    return volume.HasField("storage") or volume.HasField("claim")
+
+
+def is_leased(volume: Volume) -> bool:
+    """Its host must renew the claim."""
+    return bool(volume.node_id and volume.claim.lease_ms) and volume.claim.state < Claim.STATE_RELEASED
+
+
+def is_lost(volume: Volume) -> bool:
+    """It holds what a failover has set aside."""
+    return bool(volume.kept_until_unix_ms)
+
+
+def copy_on(volume: Volume, node_id: str) -> VolumeCopy | None:
+    return next((each for each in volume.copies if each.node_id == node_id), None)
+
+
+def live_copies(volume: Volume) -> list[VolumeCopy]:
+    return [each for each in volume.copies if not each.discard]
+
+
+def whole_copies(volume: Volume) -> list[VolumeCopy]:
+    return [each for each in live_copies(volume) if each.taken_unix_ms]
+
+
+def outlives_host(volume: Volume) -> bool:
+    """Its data are elsewhere too."""
+    return bool(whole_copies(volume)) or volume.storage.driver == CSI
+
+
+def lease_ms_of(storage: Storage) -> int:
+    return (storage.lease_ms or LEASE_MS_DEFAULT) if fails_over(storage) else 0
+
+
+def grant(volume: Volume, node: Node, pool: str) -> None:
+    """The claim before must have ended, unless it is of the same host."""
+    claim = volume.claim
+    running_ms = claim.lease_ms if is_leased(volume) and volume.node_id == node.meta.id else 0
+    claim.number += 1
+    claim.state, claim.lease_ms = Claim.STATE_GRANTED, max(lease_ms_of(volume.storage), running_ms)
+    claim.heard_unix_ms, claim.revoked = 0, False
+    for plugin in node.description.storage.plugins:
+        if plugin.name == volume.storage.plugin:
+            others = [each for each in claim.csi_node_ids if each != plugin.node_id]
+            claim.csi_node_ids[:] = [*others, plugin.node_id][-CSI_NODES_MAX:]
+    if (copy := copy_on(volume, node.meta.id)) is not None:
+        volume.copies.remove(copy)
+    volume.node_id, volume.pool, volume.problem, volume.unchanged = node.meta.id, pool, "", False
+    volume.ClearField("move")
+    if not volume.created:
+        volume.size_bytes = volume.storage.size_bytes
+
+
+def claim_folder(volume: Volume, node: Node) -> None:
+    """Gives a plain folder on that host its first claim."""
+    if not volume.HasField("claim"):
+        volume.created = True
+        grant(volume, node, DEFAULT_POOL)
+
+
+def unbind(volume: Volume, new_id: Callable[[], str]) -> None:
+    """It begins anew on the next host that needs it; the hosts that have anything of it delete that."""
+    if volume.storage.driver != CSI:
+        volume.copies.add(id=new_id(), node_id=volume.node_id, pool=volume.pool)
+        volume.ClearField("source")
+    for each in volume.copies:
+        each.discard = True
+    volume.node_id, volume.pool, volume.created, volume.problem = "", "", False, ""
+    volume.claim.state = Claim.STATE_RELEASED
+    for name in ("move", "snapshots", "restore"):
+        volume.ClearField(name)
+
+
+def note_failure(volume: Volume, message: str, now_unix_ms: int) -> None:
+    volume.failure.unix_ms, volume.failure.message = now_unix_ms, message[:MESSAGE_CHARACTERS_MAX]
+
+
+def why_closed(volume: Volume, nodes: Mapping[str, Node]) -> str:
+    """Why no task may get it now; empty where one may."""
+
+    def name_of(node_id: str) -> str:
+        return nodes[node_id].meta.name if node_id in nodes else "a removed host"
+
+    name, state = f"volume {volume.meta.name}", volume.claim.state
+    if volume.removing:
+        return f"waits until {name} is removed"
+    if not volume.node_id:
+        return ""
+    if state == Claim.STATE_EXPIRED:
+        more = f"`fairway volume why {full_name(volume)}` says why"
+        return f"no host can take over {name} from {name_of(volume.node_id)}: {more}"
+    if is_leased(volume) and (volume.claim.revoked or nodes.get(volume.node_id, Node()).state != NODE_STATE_READY):
+        return f"waits until the lease of {name_of(volume.node_id)} on {name} has run out"
+    if state in (Claim.STATE_RELEASING, Claim.STATE_RELEASED):
+        return f"waits until {name} has moved to {name_of(volume.move.node_id)}"
+    return f"waits until {name} is restored" if volume.HasField("restore") else ""
+
+
+def failover_words(failover: Failover) -> str:
+    loss = f"the last {failover.loss_ms / 1000:.1f} s of changes are lost" if failover.loss_ms else "nothing is lost"
+    kept = f"; the old data are kept as {failover.kept_as}" if failover.kept_as else ""
+    return f"from {failover.from_node} to {failover.to_node}; {loss}{kept}"

@@ -1,0 +1,311 @@
+"""The host that has a volume's claim: mounts it for tasks, makes the changes that are asked for, and hands it over."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+
+import trio
+
+from daemon.clock import now_unix_ms
+from daemon.ids import new_id
+from daemon.orchestration.state.claims import DELETE, GROW, RELEASE, is_lost, live_copies
+from daemon.orchestration.state.volumes import uses
+from daemon.volumes.role import Host, Role, words
+from daemon.volumes.sending import Point, Sending
+from proto.objects_pb2 import Volume
+from proto.storage_pb2 import Claim, CopyHeader, VolumeMove
+from spec.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
+from storage.drivers.driver import Driver
+from storage.errors import StorageFailure
+from storage.mounting import running
+from storage.replica import COPY_PREFIX
+
+LOOK_S = 0.1  # while it waits for other volumes or tasks of this host
+IDLE_S = 2.0  # a volume stays mounted, for the task that follows
+SOURCE_S_MAX = 30.0
+
+
+class Primary(Role):
+    _sending: Sending
+
+    def __init__(self, host: Host, volume: Volume) -> None:
+        super().__init__(host, volume)
+        self._dirty = True  # it may have changed since the newest point
+        self._due_s = 0.0  # of the next point
+        self._used_s: float | None = 0.0  # when it was last needed; None: it is not mounted
+        self._move = VolumeMove()
+        self._delivered = False  # the target of the move has everything
+        self._mark_problem = ""
+
+    @property
+    def leased(self) -> bool:
+        return not self.volume.claim.lease_ms or self.hold.leased
+
+    @property
+    def usable(self) -> bool:
+        """Only once the cluster knows that this host has the data: until then it may give them to another one."""
+        volume = self.volume
+        busy = volume.HasField("restore") or volume.discard or self.scope.cancel_called
+        return volume.claim.state == Claim.STATE_ACTIVE and self.report.active and self.leased and not busy
+
+    @property
+    def clean(self) -> bool:
+        return not self._dirty
+
+    @property
+    def _growth(self) -> str:
+        return f"{GROW}{self.volume.storage.size_bytes}"
+
+    @property
+    def _in_use(self) -> bool:
+        return bool(self.hold.tasks or self.host.visits[self.id])
+
+    async def open(self, task_id: str = "") -> Driver:
+        """Mounts it for a task, or for a visit."""
+        with self.operation():
+            async with self.lock:
+                if not self.usable:
+                    raise StorageFailure("its claim has ended")
+                if task_id and task_id not in self.hold.tasks:
+                    self.hold.tasks.append(task_id)
+                    self.host.holds.save()
+                self._dirty = True
+                try:
+                    await self._mount()
+                except (StorageFailure, OSError) as error:
+                    self.report.problem = words(error) if self.leased else ""
+                    raise
+        return self.driver
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            self._sending = Sending(self, self._readable, nursery)
+            await super().run()
+
+    async def step(self) -> float:
+        volume, report = self.volume, self.report
+        self._forget_tasks()
+        if report.released or report.discarded or volume.claim.state == Claim.STATE_EXPIRED:
+            return math.inf
+        self.host.disks.check(self.pool)
+        if is_lost(volume) and not volume.created:
+            if volume.source.volume_id in self.host.roles:
+                return LOOK_S
+            if not await self.replica.adopt(volume.source.volume_id):
+                report.discarded = self.id
+                return math.inf
+        if volume.discard:
+            return await self._discard()
+        if not self.leased:
+            self._sending.follow(())
+            return math.inf
+        try:
+            return await self._serve()
+        except (StorageFailure, OSError):
+            if self.hold.until_s is None or self.hold.leased:
+                raise
+            return math.inf  # the fence has acted, which says nothing against the volume
+
+    async def _serve(self) -> float:
+        volume, report = self.volume, self.report
+        if not report.active or report.problem:
+            await self._activate()
+            if report.released:
+                return math.inf
+        await self._change()
+        if volume.claim.state == Claim.STATE_RELEASING:
+            try:
+                return await self._release()
+            except (StorageFailure, OSError) as error:
+                report.failed[RELEASE] = words(error)
+                return math.inf
+        return min(await self._replicate(), await self._rest())
+
+    def _forget_tasks(self) -> None:
+        left = [*filter(self.host.has_task, self.hold.tasks)]
+        if left != self.hold.tasks:
+            self.hold.tasks, self._due_s = left, 0.0
+            self.report.failed.pop(self._growth, None)
+            self._used_s = trio.current_time()
+            self.host.holds.save()
+
+    async def _discard(self) -> float:
+        self._sending.follow(())
+        if not self._in_use and not self._sending.busy:
+            await self.replica.delete()
+            self.report.discarded = self.id
+        return math.inf
+
+    async def _activate(self) -> None:
+        volume, report, replica = self.volume, self.report, self.replica
+        record = await replica.record()
+        if record.released and record.claim == report.claim and volume.claim.state != Claim.STATE_ACTIVE:
+            report.released = True
+            return
+        if not volume.claim.lease_ms:
+            self.hold.until_s = None
+        if volume.claim.state == Claim.STATE_GRANTED:
+            self.host.holds.save()
+        cloned = volume.source.HasField("snapshot") and volume.storage.driver != CSI
+        if cloned and not (volume.created or record.primary or record.point):
+            await self._clone()
+        async with self.host.steps:
+            if (found := await replica.activate()) is not None:
+                report.csi.CopyFrom(found)
+            if volume.created and (report.problem or volume.claim.state == Claim.STATE_GRANTED):
+                await self._mount()  # the host before keeps its data until this one is sure
+        if volume.storage.driver != CSI and volume.claim.state == Claim.STATE_GRANTED and volume.snapshots:
+            for missing in {each.id for each in volume.snapshots if each.handle} - {*await self.driver.points()}:
+                report.failed[missing] = "it had not been copied when the volume's host was lost"
+        if volume.claim.state == Claim.STATE_GRANTED:
+            self._used_s = trio.current_time()
+        report.active, report.problem = True, ""
+        self.changed.set()
+
+    async def _clone(self) -> None:
+        source, point = self.volume.source.volume_id, self.volume.source.snapshot.id
+        async with visit(self.host, source) as driver, running(driver.sender(point, "")) as stream:
+            await self.replica.receive(CopyHeader(point=point), (bytes(data) async for data in stream), ())
+
+    async def _mount(self) -> None:
+        driver = self.driver
+        if self.volume.claim.lease_ms:
+            await self.host.holds.arm()
+        if self.leased:
+            if not self._used_s:
+                self.host.holds.save()
+            self._used_s = trio.current_time()
+            await driver.mount()
+        if not self.leased:
+            raise StorageFailure("its lease has run out")
+
+    async def _readable(self) -> None:
+        if is_incremental(self.volume.storage):
+            await self._mount()
+
+    async def _change(self) -> None:
+        """Growth, snapshots and a restore. Each is tried once; the report has the result until the cluster knows it."""
+        volume, report, driver = self.volume, self.report, self.driver
+        asked: dict[str, Callable[[], Awaitable[str | None]]] = {}
+        if volume.created and volume.storage.size_bytes > volume.size_bytes:
+            asked[self._growth] = partial(driver.grow, self._in_use or self._sending.busy)
+        for each in volume.snapshots if volume.created else ():
+            if each.discard and not self._sending.busy and not self.host.visits[self.id]:
+                asked[DELETE + each.id] = partial(driver.delete_snapshot, each)
+            elif not each.discard and not each.handle:
+                asked[each.id] = partial(driver.snapshot, each.id)
+        if volume.HasField("restore") and not self._in_use:
+            asked[volume.restore.id] = partial(driver.restore, volume.restore.snapshot.handle)
+        for key, change in asked.items():
+            if key not in report.done and key not in report.failed:
+                try:
+                    await self._mount()
+                    report.done[key] = await change() or ""
+                except (StorageFailure, OSError) as error:
+                    report.failed[key] = words(error)
+                self._dirty, self._due_s = True, 0.0
+        if volume.claim.state == Claim.STATE_ACTIVE:
+            for results in (report.done, report.failed):
+                for key in {*results} - asked.keys():
+                    del results[key]
+
+    async def _replicate(self) -> float:
+        """Makes points at half the interval: the other half is for sending them."""
+        volume, sending = self.volume, self._sending
+        copies = live_copies(volume) if is_incremental(volume.storage) else []
+        if volume.claim.state != Claim.STATE_ACTIVE:
+            return math.inf
+        sending.follow(copies)
+        if volume.move != self._move:
+            self._move, self._dirty, self._due_s = volume.move, True, 0.0
+        if not copies:
+            if self._used_s and not sending.busy and Can.REPLICATE in capabilities(volume.storage):
+                sending.newest, self._dirty = None, True
+                await sending.prune()
+            return math.inf
+        if self._dirty and trio.current_time() >= self._due_s:
+            self._due_s = trio.current_time() + (volume.storage.interval_ms or INTERVAL_MS_DEFAULT) / 2000
+            try:
+                await self._mark()
+                self._mark_problem = ""
+            except (StorageFailure, OSError) as error:  # as when it is full: no reason to fail over
+                self._mark_problem = words(error)
+        self._tell_copies()
+        return max(self._due_s - trio.current_time(), 0) if self._dirty else math.inf
+
+    async def _mark(self) -> None:
+        await self._readable()
+        await self._sending.prune()
+        in_use, taken = self._in_use, now_unix_ms()
+        name = f"{COPY_PREFIX}{self.report.claim:010}-{taken:014}-{new_id()[:8]}"
+        await self.driver.mark(name)
+        self._sending.newest, self._dirty = Point(name, taken), in_use
+        self.changed.set()
+
+    def _tell_copies(self) -> None:
+        del self.report.copies[:]
+        self.report.copies.extend(self._sending.copies(self.clean))
+        for each in self.report.copies:
+            each.problem = each.problem or self._mark_problem
+
+    async def _rest(self) -> float:
+        """Unmounts it when it is not needed: every mount slows down the start of every container."""
+        if self._used_s is None or self._in_use or self._sending.busy:
+            return math.inf
+        if (left_s := self._used_s + IDLE_S - trio.current_time()) > 0:
+            return left_s
+        with contextlib.suppress(StorageFailure):  # somebody is looking at it on the host
+            await self.driver.unmount()
+        self._used_s = None
+        return math.inf
+
+    async def _release(self) -> float:
+        volume, sending = self.volume, self._sending
+        if self._in_use or any(uses(task, volume) for task in self.host.view.tasks):
+            return LOOK_S
+        if Can.ATTACH not in capabilities(volume.storage) and not self._delivered:
+            if self._dirty or sending.newest is None:
+                if not is_incremental(volume.storage):
+                    await self.driver.unmount()
+                await self._mark()
+            sending.follow(live_copies(volume))
+            self._tell_copies()
+            self._delivered = any(each.current and each.node_id == volume.move.node_id for each in self.report.copies)
+            if not self._delivered:
+                return math.inf
+        sending.follow(())
+        if not sending.busy:
+            await self.replica.release(sending.newest.name if sending.newest else "")
+            self.report.released = True
+        return math.inf
+
+
+async def usable(host: Host, volume_id: str, waiting: Callable[[], None] = lambda: None) -> Primary:
+    """Waits until tasks may have the volume. Raises StorageFailure where it has a problem."""
+    began_s, told = trio.current_time(), False
+    while True:
+        role = host.roles.get(volume_id)
+        if isinstance(role, Primary) and role.report.problem:
+            raise StorageFailure(role.report.problem)
+        if isinstance(role, Primary) and role.usable:
+            return role
+        if not told and trio.current_time() > began_s + 1:
+            told = True
+            waiting()
+        with trio.move_on_after(LOOK_S if role is not None else LOOK_S / 10):
+            await (role.changed.next if role is not None else trio.Event()).wait()
+
+
+@contextlib.asynccontextmanager
+async def visit(host: Host, volume_id: str) -> AsyncIterator[Driver]:
+    """Keeps a volume mounted and on this host."""
+    role = None
+    with trio.move_on_after(SOURCE_S_MAX):
+        role = await usable(host, volume_id)
+    if role is None:
+        raise StorageFailure("it is not ready on its host; `fairway volume why` says why")
+    with role.operation(), host.visited(volume_id):
+        yield await role.open()

@@ -1,0 +1,133 @@
+"""The driver image with btrfs. At the top of its file system are the subvolume `live` and one for each point.
+
+A point counts once the file NAME.point is beside it: `btrfs receive` may take a stream that broke off for a whole one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from pathlib import Path
+
+import trio
+
+from proto.storage_pb2 import VolumeSnapshot
+from storage.drivers.image import POINT, Image
+from storage.mounting import Command, run, sync, unmount
+
+_LIVE, _NEXT, _OLD = "live", "next", "old"
+
+
+class Btrfs(Image):
+    @property
+    def data(self) -> Path:
+        return self.data_at(_LIVE)
+
+    def data_at(self, point: str) -> Path:
+        return self.mount_point / point / "data"
+
+    @property
+    def mounts(self) -> Sequence[Path]:
+        return self._fresh, self.mount_point
+
+    @property
+    def _fresh(self) -> Path:
+        """Where a new image takes a full stream. The old one stays whole meanwhile, and has no room for both."""
+        return self.mount_point.with_suffix(".incoming")
+
+    async def create(self) -> None:
+        await super().create()
+        await self._attach(self._image, self.mount_point)
+        if not self.data.parent.exists():
+            await run(["btrfs", "subvolume", "create", self.data.parent])
+        await self._make_data()
+        await _commit(self.mount_point)
+
+    async def mount(self) -> None:
+        await self._attach(self._image, self.mount_point)
+        if not self.data.parent.exists():  # a restore was interrupted
+            await trio.Path(self.mount_point / _NEXT).rename(self.data.parent)
+        await self._make_data()
+
+    async def unmount(self) -> None:
+        for each in self.mounts:
+            await unmount(each)
+
+    async def snapshot(self, name: str) -> str:
+        if name not in await self.points():
+            await self._delete(name)
+            await self.mark(name)
+        return name
+
+    async def delete_snapshot(self, snapshot: VolumeSnapshot) -> None:
+        await self._delete(snapshot.id)
+
+    async def restore(self, point: str) -> None:
+        await self._attach(self._image, self.mount_point)
+        top = trio.Path(self.mount_point)
+        await self._delete(_NEXT, _OLD)
+        await run(["btrfs", "subvolume", "snapshot", self.mount_point / point, self.mount_point / _NEXT])
+        if await (top / _LIVE).exists():
+            await (top / _LIVE).rename(top / _OLD)
+        await (top / _NEXT).rename(top / _LIVE)
+        await self._delete(_OLD)
+        await _commit(self.mount_point)
+
+    async def mark(self, point: str) -> None:
+        await run(["btrfs", "subvolume", "snapshot", "-r", self.data.parent, self.mount_point / point])
+        await _declare(self.mount_point, point)
+
+    async def points(self) -> Collection[str]:
+        if not self._image.exists():
+            return ()
+        await self._attach(self._image, self.mount_point)
+        return [each.stem for each in await trio.Path(self.mount_point).glob(f"*{POINT}")]
+
+    async def keep_points(self, names: Collection[str]) -> None:
+        if self._image.exists():
+            kept = {*await self.points()} & {*names} | {_LIVE}
+            await self._delete(*{each.stem for each in await trio.Path(self.mount_point).iterdir()} - kept)
+
+    def sender(self, point: str, parent: str) -> Command:
+        return [
+            "btrfs",
+            "-q",
+            "send",
+            *([f"-p{self.mount_point / parent}"] if parent else []),
+            self.mount_point / point,
+        ]
+
+    async def receiver(self, parent: str) -> Command:
+        await unmount(self._fresh)
+        if parent:
+            await trio.Path(self._incoming).unlink(missing_ok=True)
+            await self._delete(_LIVE)
+            if self._image.stat().st_size < self.volume.storage.size_bytes:
+                await self.grow(in_use=False)
+            await _commit(self.mount_point)  # frees the space of deleted points
+        else:
+            await self._format(self._incoming)
+            await self._attach(self._incoming, self._fresh)
+        return ["btrfs", "-q", "receive", "--chroot", self.mount_point if parent else self._fresh]
+
+    async def received(self, point: str) -> None:
+        top = self._fresh if self._fresh.exists() else self.mount_point
+        await _commit(top / point)
+        await _declare(top, point)
+        if top == self._fresh:
+            await self.unmount()
+            await self._settle(self._incoming, self._image)
+
+    async def _delete(self, *names: str) -> None:
+        for name in names:
+            await trio.Path(self.mount_point / f"{name}{POINT}").unlink(missing_ok=True)
+        if found := [path for name in names if (path := self.mount_point / name).exists()]:
+            await run(["btrfs", "subvolume", "delete", *found])
+
+
+async def _commit(within: Path) -> None:
+    await run(["btrfs", "filesystem", "sync", within])
+
+
+async def _declare(top: Path, point: str) -> None:
+    await trio.Path(top / f"{point}{POINT}").touch(exist_ok=False)
+    await trio.to_thread.run_sync(sync, top / f"{point}{POINT}")

@@ -1,0 +1,140 @@
+"""A program that clones image files and sends the differences between two clones. Only the standard library is used.
+
+    extents.py clone IMAGE CLONE [MOUNT]       freezes the file system at MOUNT meanwhile
+    extents.py send IMAGE [PARENT]
+    extents.py receive IMAGE BYTES_MAX [PARENT]
+
+Clones share what has not changed, so comparing where their extents lie finds the changes without reading any data.
+The stream has ranges (offset, length, whether data follow); the last has length 0 and the size as its offset.
+"""
+
+from __future__ import annotations
+
+import bisect
+import ctypes
+import errno
+import fcntl
+import itertools
+import os
+import struct
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+CHUNK_BYTES = 1 << 20
+EXTENTS_A_CALL = 4096
+FICLONE, _FIFREEZE, _FITHAW, _FIEMAP = 0x40049409, 0xC0045877, 0xC0045878, 0xC020660B  # <linux/fs.h>
+_MAP, _EXTENT = struct.Struct("QQIII4x"), struct.Struct("QQQ16xI12x")  # <linux/fiemap.h>
+_SYNC, _UNWRITTEN, _PLACE_UNKNOWN = 0x1, 0x800, 0x2 | 0x4 | 0x8 | 0x100
+_PUNCH_HOLE = 0x3
+_RANGE = struct.Struct("!QQ?")
+Extent = tuple[int, int, int | None]  # start, end, place on the disk less start; None: unknown
+Range = tuple[int, int, bool]  # start, end, has data
+
+
+def differences(new: Sequence[Extent], old: Sequence[Extent]) -> Iterator[Range]:
+    """Where two files may differ. Pure."""
+
+    def at(extents: Sequence[Extent], offset: int) -> Extent | None:
+        index = bisect.bisect_right(extents, offset, key=lambda each: each[0]) - 1
+        return extents[index] if index >= 0 and offset < extents[index][1] else None
+
+    for start, end in itertools.pairwise(sorted({edge for each in (*new, *old) for edge in each[:2]})):
+        now, before = at(new, start), at(old, start)
+        if now is None and before is not None:
+            yield start, end, False
+        elif now is not None and (before is None or now[2] is None or now[2] != before[2]):
+            yield start, end, True
+
+
+def _extents(file: int) -> list[Extent]:
+    found: list[Extent] = []
+    offset = 0
+    while True:
+        answer = bytearray(_MAP.pack(offset, 1 << 62, _SYNC, 0, EXTENTS_A_CALL)) + bytes(_EXTENT.size * EXTENTS_A_CALL)
+        fcntl.ioctl(file, _FIEMAP, answer)
+        count = _MAP.unpack_from(answer)[3]
+        if not count:
+            return found
+        for start, place, length, flags in _EXTENT.iter_unpack(answer[_MAP.size :][: count * _EXTENT.size]):
+            offset = start + length
+            if not flags & _UNWRITTEN:
+                found.append((start, offset, None if flags & _PLACE_UNKNOWN else place - start))
+
+
+def _data(file: int) -> Iterator[Range]:
+    end = 0
+    while True:
+        try:
+            start = os.lseek(file, end, os.SEEK_DATA)
+        except OSError as error:
+            if error.errno == errno.ENXIO:
+                return
+            raise
+        end = os.lseek(file, start, os.SEEK_HOLE)
+        yield start, end, True
+
+
+def _fresh(path: str) -> int:
+    Path(path).unlink(missing_ok=True)
+    return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
+
+
+def clone(image: str, target: str, mount: str = "") -> None:
+    source, file = os.open(image, os.O_RDONLY), _fresh(target)
+    top = os.open(mount, os.O_RDONLY) if mount else None
+    if top is not None and not os.path.ismount(mount):
+        raise OSError(f"{mount} is not mounted")
+    try:
+        if top is not None:
+            fcntl.ioctl(top, _FIFREEZE)
+        fcntl.ioctl(file, FICLONE, source)
+    finally:
+        if top is not None:  # also where a killed clone has left it frozen
+            fcntl.ioctl(top, _FITHAW)
+
+
+def send(image: str, parent: str = "") -> None:
+    file, out = os.open(image, os.O_RDONLY), sys.stdout.buffer
+    size = os.fstat(file).st_size
+    ranges = differences(_extents(file), _extents(os.open(parent, os.O_RDONLY))) if parent else list(_data(file))
+    for start, end, has_data in ranges:
+        for offset in range(start, min(end, size), CHUNK_BYTES):
+            length = min(CHUNK_BYTES, min(end, size) - offset)
+            data = os.pread(file, length, offset) if has_data else b""
+            if has_data and len(data) != length:
+                raise OSError(f"{image} cannot be read at byte {offset}")
+            out.write(_RANGE.pack(offset, length, has_data) + data)
+    out.write(_RANGE.pack(size, 0, False))
+    out.flush()
+
+
+def receive(image: str, bytes_max: str, parent: str = "") -> None:
+    file, libc = _fresh(image), ctypes.CDLL(None, use_errno=True)
+    if parent:
+        fcntl.ioctl(file, FICLONE, os.open(parent, os.O_RDONLY))
+    while True:
+        offset, length, has_data = _RANGE.unpack(_read(_RANGE.size))
+        if length > CHUNK_BYTES or offset + length > int(bytes_max):
+            raise OSError("the stream is larger than the volume")
+        if not length:
+            os.ftruncate(file, offset)
+            return
+        if has_data and os.pwrite(file, _read(length), offset) != length:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        if not has_data and libc.fallocate64(file, _PUNCH_HOLE, ctypes.c_int64(offset), ctypes.c_int64(length)):
+            raise OSError(os.strerror(ctypes.get_errno()))
+
+
+def _read(count: int) -> bytes:
+    data = sys.stdin.buffer.read(count)
+    if len(data) != count:
+        raise OSError("the stream broke off")
+    return data
+
+
+if __name__ == "__main__":
+    try:
+        {"clone": clone, "send": send, "receive": receive}[sys.argv[1]](*sys.argv[2:])  # type: ignore[operator]
+    except OSError as failure:
+        sys.exit(f"cannot {sys.argv[1]} the image: {failure}")

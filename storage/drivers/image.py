@@ -1,0 +1,148 @@
+"""The driver image with ext4 or xfs: FOLDER/image on a loop device. Points are reflinks of that file."""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+from collections.abc import Collection
+from pathlib import Path
+
+import trio
+
+from spec.storage import BTRFS, EXT4, XFS, is_incremental
+from spec.words import bytes_text
+from storage.drivers import extents
+from storage.drivers.driver import Driver
+from storage.errors import NoSpace, StorageFailure
+from storage.mounting import Command, detached, mount_image, resize_device, run, sync
+
+# Discards would punch holes into the image, and give its reserved space away. So would zeroing inode tables.
+_MKFS = {
+    EXT4: ("mkfs.ext4", "-q", "-m0", "-b4096", "-Enodiscard,lazy_itable_init,lazy_journal_init"),
+    XFS: ("mkfs.xfs", "-q", "-K"),
+    BTRFS: ("mkfs.btrfs", "-q", "-K", "--metadata=single"),
+}
+_OPTIONS = {EXT4: "noinit_itable", XFS: "nouuid", BTRFS: "nodiscard"}
+_EXTENTS = (sys.executable, "-I", "-S", extents.__file__)
+POINT = ".point"
+
+
+class Image(Driver):
+    @property
+    def _image(self) -> Path:
+        return self.folder / "image"
+
+    @property
+    def _incoming(self) -> Path:
+        return self.folder / "incoming"
+
+    async def create(self) -> None:
+        if not self._image.exists():
+            await self._format(self._incoming)
+            await self._settle(self._incoming, self._image)
+
+    async def mount(self) -> None:
+        await self._attach(self._image, self.mount_point)
+        await self._make_data()
+
+    async def grow(self, in_use: bool) -> None:
+        await self._reserve(self._image)
+        device = await resize_device(self.mount_point)
+        file_system = self.volume.storage.file_system
+        if file_system == BTRFS:
+            await run(["btrfs", "filesystem", "resize", "max", self.mount_point])
+        elif file_system == XFS:
+            await run(["xfs_growfs", self.mount_point])
+        elif in_use:
+            try:
+                await run(["resize2fs", device])
+            except StorageFailure as error:
+                raise StorageFailure(f"ext4 cannot grow while in use on this host; stop its tasks ({error})") from None
+        else:
+            await self.unmount()
+            await self._wait_detached()
+            await run(["flock", self._image, "e2fsck", "-fp", self._image], codes=(0, 1))
+            await run(["flock", self._image, "resize2fs", self._image])
+            await self.mount()
+
+    async def mark(self, point: str) -> None:
+        if is_incremental(self.volume.storage):
+            await run([*_EXTENTS, "clone", self._image, self._incoming, self.mount_point])
+            await self._settle(self._incoming, self._point(point))
+        else:
+            await self._wait_detached()
+
+    async def points(self) -> Collection[str]:
+        return [each.stem for each in await trio.Path(self.folder).glob(f"*{POINT}")]
+
+    async def keep_points(self, names: Collection[str]) -> None:
+        for name in {*await self.points()} - {*names}:
+            await trio.Path(self._point(name)).unlink()
+
+    def sender(self, point: str, parent: str) -> Command:
+        source = self._point(point) if is_incremental(self.volume.storage) else self._image
+        return [*_EXTENTS, "send", source, *([self._point(parent)] if parent else [])]
+
+    async def receiver(self, parent: str) -> Command:
+        for stale in (self._image, self._incoming):
+            await trio.Path(stale).unlink(missing_ok=True)
+        size = str(self.volume.storage.size_bytes)
+        return [*_EXTENTS, "receive", self._incoming, size, *([self._point(parent)] if parent else [])]
+
+    async def received(self, point: str) -> None:
+        await self._settle(self._incoming, self._point(point))
+
+    async def restore(self, point: str) -> None:
+        if not self._image.exists():  # else an earlier try has made it: `receiver` removes the one before
+            source = self._point(point)
+            if is_incremental(self.volume.storage):
+                await run([*_EXTENTS, "clone", source, self._incoming])
+                source = self._incoming
+            await self._settle(source, self._image)
+
+    def _point(self, name: str) -> Path:
+        return self.folder / f"{name}{POINT}"
+
+    async def _attach(self, image: Path, target: Path) -> None:
+        if not await trio.to_thread.run_sync(os.path.ismount, target):
+            file_system = self.volume.storage.file_system
+            await trio.to_thread.run_sync(mount_image, image, target, file_system, _OPTIONS[file_system])
+
+    async def _wait_detached(self) -> None:
+        def blocking() -> None:
+            with detached(self._image):
+                pass
+
+        await trio.to_thread.run_sync(blocking)
+
+    async def _format(self, image: Path) -> None:
+        await trio.Path(image).unlink(missing_ok=True)
+        await self._reserve(image)
+        await run([*_MKFS[self.volume.storage.file_system], image])
+
+    async def _reserve(self, image: Path) -> None:
+        size_bytes = self.volume.storage.size_bytes
+
+        def blocking() -> None:
+            with os.fdopen(os.open(image, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600), "r+b", 0) as file:
+                before, disk = os.fstat(file.fileno()), os.fstatvfs(file.fileno())
+                try:
+                    if size_bytes - before.st_blocks * 512 > disk.f_bavail * disk.f_frsize:
+                        raise OSError(errno.ENOSPC, "")  # before the disk is full for others
+                    os.posix_fallocate(file.fileno(), 0, size_bytes)
+                except OSError as error:
+                    file.truncate(before.st_size)
+                    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                        raise NoSpace(f"the disk of its pool has no room for {bytes_text(size_bytes)}") from None
+                    raise
+
+        await trio.to_thread.run_sync(blocking)
+
+    async def _settle(self, fresh: Path, place: Path) -> None:
+        def blocking() -> None:
+            sync(fresh)
+            fresh.replace(place)
+            sync(self.folder)
+
+        await trio.to_thread.run_sync(blocking)

@@ -1,0 +1,105 @@
+"""The drivers local, memory and block."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+import trio
+
+from proto.objects_pb2 import Volume
+from storage import following
+from storage.drivers.driver import Driver
+from storage.errors import NotFound
+from storage.mounting import MS_NODEV, MS_REMOUNT, Command, mount, run, sync
+
+_TAR = ("tar", "--numeric-owner", "--xattrs", "--xattrs-include=*", "--acls", "--file=-", "--directory")
+_INCOMING, _RECEIVED = ".incoming", ".received"
+_CONTENT = ("data", following.RECORD)
+
+
+class Local(Driver):
+    """FOLDER/data, as in storage/volumes.py."""
+
+    @property
+    def data(self) -> Path:
+        return self.folder / "data"
+
+    @property
+    def mounts(self) -> Sequence[Path]:
+        return ()
+
+    async def create(self) -> None:
+        await self._make_data()
+
+    async def mount(self) -> None:
+        if not await trio.Path(self.data).is_dir():
+            raise NotFound(f"{self.data} is missing")
+
+    def sender(self, point: str, parent: str) -> Command:
+        names = [name for name in _CONTENT if (self.folder / name).exists()]
+        return [*_TAR, self.folder, "--create", "--sparse", "--format=posix", *names]
+
+    async def receiver(self, parent: str) -> Command:
+        for name in (_INCOMING, _RECEIVED):
+            await trio.to_thread.run_sync(shutil.rmtree, self.folder / name, True)
+        await trio.Path(self.folder / _INCOMING).mkdir(mode=0o700)
+        return [*_TAR, self.folder / _INCOMING, "--extract", "--ignore-zeros"]
+
+    async def received(self, point: str) -> None:
+        await trio.Path(self.folder / _INCOMING).rename(self.folder / _RECEIVED)
+        await run(["sync", "--file-system", self.folder])
+
+    async def restore(self, point: str) -> None:
+        def blocking() -> None:
+            for name in _CONTENT:
+                fresh = self.folder / _RECEIVED / name
+                if fresh.exists() and not fresh.is_symlink():
+                    shutil.rmtree(self.folder / name, ignore_errors=True)
+                    fresh.replace(self.folder / name)
+            sync(self.folder)
+
+        await trio.to_thread.run_sync(blocking)
+
+
+class Memory(Driver):
+    async def mount(self) -> None:
+        if not os.path.ismount(self.mount_point):  # noqa: ASYNC240 in memory
+            self._mount(MS_NODEV)
+        await self._make_data()
+
+    async def unmount(self) -> None:
+        """Its content outlives its tasks."""
+
+    async def delete(self) -> None:
+        await super().unmount()
+
+    async def grow(self, in_use: bool) -> None:
+        self._mount(MS_NODEV | MS_REMOUNT)
+
+    def _mount(self, flags: int) -> None:
+        mount("tmpfs", self.mount_point, "tmpfs", f"size={self.volume.storage.size_bytes},mode=755", flags)
+
+
+class Block(Driver):
+    def __init__(self, volume: Volume, folder: Path, mount_point: Path, device: Path) -> None:
+        super().__init__(volume, folder, mount_point)
+        self._device = device
+
+    @property
+    def data(self) -> Path:
+        return self._device
+
+    @property
+    def mounts(self) -> Sequence[Path]:
+        return ()
+
+    async def create(self) -> None:
+        """Fails where the host has mounted the device."""
+        os.close(await trio.to_thread.run_sync(os.open, self._device, os.O_RDONLY | os.O_EXCL))
+
+    async def mount(self) -> None:
+        if not await trio.Path(self._device).is_block_device():
+            raise NotFound(f"{self._device} is not a block device")

@@ -1,0 +1,130 @@
+"""The fence: a program that kills the tasks of a volume and unmounts it when its lease runs out.
+
+    fence.py FOLDER CGROUP_PARENT [WATCHDOG]
+
+It needs nothing of fairwayd but FOLDER/holds.json (storage/holds.py), and ends when that has no lease left. It keeps
+acting on an expired lease, because a daemon that was stopped may go on to start a task. Only the standard library is
+used, and its memory is locked: it must work while the host's disks do not.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import fcntl
+import json
+import os
+import signal
+import struct
+import sys
+import threading
+import time
+from pathlib import Path
+from typing import IO, Any
+
+HOLDS, LOCK, ARMED = "holds.json", "fence.lock", "fence.armed"
+LOOK_S = 0.25
+WATCHDOG_S = 5
+_CGROUPS = Path("/sys/fs/cgroup")
+_WDIOC_SETTIMEOUT = 0xC0045706  # <linux/watchdog.h>
+_MNT_DETACH, _MCL_CURRENT = 2, 1
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def now_s() -> float:
+    """The clock of leases. Nobody can set it, and it runs while the host is suspended."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+def try_lock(file: IO[Any]) -> bool:
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _leases(folder: Path) -> dict[str, Any]:
+    try:
+        holds = json.loads((folder / HOLDS).read_text())
+    except FileNotFoundError:
+        return {}
+    return {name: hold for name, hold in holds.items() if hold["until_s"] is not None}
+
+
+def _kill(parent: str, task_id: str) -> bool:
+    """Whether the task or one of its init tasks still had a process."""
+    found = False
+    for root in (_CGROUPS, _CGROUPS / "freezer", _CGROUPS / "pids"):
+        for top in (root / parent.strip("/")).glob(f"{task_id}*"):
+            for group, _, _ in os.walk(top):
+                with contextlib.suppress(OSError):
+                    Path(group, "cgroup.kill").write_text("1")
+                with contextlib.suppress(OSError):
+                    for pid in filter(None, map(int, Path(group, "cgroup.procs").read_text().split())):
+                        found = True
+                        with contextlib.suppress(ProcessLookupError):
+                            os.kill(pid, signal.SIGKILL)
+                    Path(group, "freezer.state").write_text("THAWED")  # with v1, frozen processes do not die
+    return found
+
+
+def _unmount(paths: list[str]) -> None:
+    for path in paths:
+        _libc.umount2(os.fsencode(path), _MNT_DETACH)
+
+
+def _open_watchdog(path: str) -> int:
+    device = os.open(path, os.O_WRONLY)
+    try:
+        granted = struct.unpack("i", fcntl.ioctl(device, _WDIOC_SETTIMEOUT, struct.pack("i", WATCHDOG_S)))[0]
+    except OSError as error:
+        granted = WATCHDOG_S if error.errno == errno.ENOTTY else 0  # ENOTTY: a FIFO to a program that has the device
+    if not 0 < granted <= WATCHDOG_S:
+        os.write(device, b"V")
+        sys.exit(f"{path} does not take a timeout of {WATCHDOG_S} s")
+    return device
+
+
+def _watch(folder: Path, parent: str, watchdog: int | None) -> None:
+    """Until no lease is left. Unmounting may hang, so it has threads."""
+    unmounting: dict[str, threading.Thread] = {}
+    while leases := _leases(folder):
+        unmounting = {name: thread for name, thread in unmounting.items() if thread.is_alive()}
+        done, next_s = not unmounting, now_s() + LOOK_S
+        for name, lease in leases.items():
+            if lease["until_s"] > now_s():
+                next_s = min(next_s, lease["until_s"])
+                continue
+            for task_id in lease["tasks"]:
+                done &= not _kill(parent, task_id)
+            if name not in unmounting:
+                with contextlib.suppress(RuntimeError):  # no thread is left: at the next look
+                    unmounting[name] = threading.Thread(target=_unmount, args=(lease["mounts"],))
+                    unmounting[name].start()
+        if watchdog is not None and done:
+            os.write(watchdog, b".")
+        time.sleep(max(next_s - now_s(), 0))
+
+
+def main(folder: Path, parent: str, watchdog_path: str = "") -> None:
+    with contextlib.suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("-1000")
+    with contextlib.suppress(OSError):
+        os.nice(-20)
+    _libc.mlockall(_MCL_CURRENT)
+    while _leases(folder):  # again after the locks are gone: the daemon may just have relied on them
+        with (folder / LOCK).open("a") as only, (folder / ARMED).open("a") as armed:
+            if not try_lock(only):
+                return
+            watchdog = _open_watchdog(watchdog_path) if watchdog_path else None
+            fcntl.flock(armed, fcntl.LOCK_EX)
+            _watch(folder, parent, watchdog)
+            if watchdog is not None:
+                os.write(watchdog, b"V")  # disarms it
+                os.close(watchdog)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), *sys.argv[2:])

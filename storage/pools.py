@@ -1,0 +1,65 @@
+"""The disks and folders that a host offers to volumes. Blocking."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import shutil
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+
+from proto.storage_pb2 import Pool
+from spec.storage import IMAGE_BYTES_MIN
+from storage.drivers.extents import FICLONE
+
+FREE_STEPS = 64  # free space is told in such parts of the disk, so that it seldom changes
+
+
+@dataclass(frozen=True)
+class PoolPlace:
+    name: str
+    path: Path
+    classes: tuple[str, ...] = ()
+    size_bytes: int = 0  # 0: all of its disk
+
+
+def describe(place: PoolPlace) -> Pool:
+    """Writes to the disk, to see that it works."""
+    pool = Pool(name=place.name, classes=place.classes)
+    try:
+        if place.path.is_block_device():
+            pool.device = True
+            with place.path.open("rb", 0) as device:
+                pool.size_bytes = pool.free_bytes = device.seek(0, os.SEEK_END)
+            return pool
+        status = os.statvfs(place.path)
+        whole, free = status.f_blocks * status.f_frsize, status.f_bavail * status.f_frsize
+        pool.size_bytes = min(place.size_bytes or whole, whole)
+        pool.free_bytes = free - free % max(whole // FREE_STEPS, 1)
+        pool.reflinks = _has_reflinks(place.path)
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            pool.free_bytes = 0
+        else:
+            pool.problem = f"{place.path}: {error.strerror}"
+    return pool
+
+
+def _has_reflinks(folder: Path) -> bool:
+    with tempfile.TemporaryFile(dir=folder, buffering=0) as one, tempfile.TemporaryFile(dir=folder) as other:
+        one.write(bytes(4096))
+        os.fsync(one.fileno())
+        try:
+            fcntl.ioctl(other, FICLONE, one.fileno())
+        except OSError:
+            return False
+    return True
+
+
+def file_systems() -> list[str]:
+    """That images can have here."""
+    if not Path("/dev/loop-control").exists():
+        return []
+    return [name for name in IMAGE_BYTES_MIN if shutil.which(f"mkfs.{name}")]

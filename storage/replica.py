@@ -1,0 +1,139 @@
+"""The data of one volume on one host, as its primary or as a copy. POOL/ID/claim.json says which.
+
+Data that tasks may have written and that no other host is known to have are never overwritten.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+import time
+from collections.abc import AsyncIterable, Collection
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import trio
+
+from proto.storage_pb2 import CopyHeader, CsiVolume
+from spec.storage import DEFAULT_POOL, IMAGE, LOCAL, driver_of
+from storage.drivers.driver import Driver
+from storage.errors import InvalidMount, NotFound
+from storage.mounting import running, sync
+from storage.volumes import LocalVolume, describe_folder, remove_folder
+
+log = logging.getLogger(__name__)
+
+RECORD = "claim.json"
+COPY_PREFIX = "copy-"  # of points that are no snapshots
+_POINT = re.compile(r"[a-z0-9][a-z0-9-]{9,63}")
+
+
+@dataclass(frozen=True)
+class Record:
+    claim: int = 0  # under which it was the primary last
+    primary: bool = False  # else `point` is its content
+    released: bool = False  # the next host has all of it
+    point: str = ""
+
+
+class Replica:
+    """Not for two operations at a time. Raises StorageFailure or OSError."""
+
+    def __init__(self, driver: Driver) -> None:
+        self.driver = driver
+
+    async def record(self) -> Record:
+        try:
+            return Record(**json.loads(await trio.Path(self.driver.folder / RECORD).read_text()))
+        except FileNotFoundError:  # a folder that was never moved has none
+            return Record(primary=await trio.Path(self.driver.folder / "data").exists())
+
+    async def activate(self) -> CsiVolume | None:
+        """Makes it the primary under the volume's claim."""
+        driver, volume, record = self.driver, self.driver.volume, await self.record()
+        found = None
+        # A plain folder is made by its first task, which may never have started.
+        plain = (driver_of(volume.storage), volume.pool, volume.claim.number) == (LOCAL, DEFAULT_POOL, 1)
+        if not record.primary and record.point:
+            await self._promote()
+        elif not volume.created or plain:
+            await self._write(record)
+            found = await driver.create()
+        elif not record.primary and driver_of(volume.storage) in (LOCAL, IMAGE):
+            raise NotFound(f"its data are missing from {driver.folder}")
+        if not record.primary or record.claim != volume.claim.number:
+            await self._write(Record(volume.claim.number, primary=True))
+        return found
+
+    async def newest(self) -> str:
+        """The point that is a copy's content. The host may have stopped between a full copy and its record."""
+        point, points = (await self.record()).point, await self.driver.points()
+        if not point or point in points:
+            return point
+        return max((each for each in points if each.startswith(COPY_PREFIX)), default=point)
+
+    async def _promote(self) -> None:
+        await self.driver.restore(await self.newest())
+        if self.driver.volume.storage.driver == IMAGE:  # reserves its space; the volume may also have grown since
+            await self.driver.mount()
+            await self.driver.grow(in_use=False)
+
+    async def release(self, point: str) -> None:
+        await self.driver.unmount()
+        await self._write(replace(await self.record(), released=True, point=point))
+
+    async def become_copy(self) -> None:
+        record, folder = await self.record(), self.driver.folder
+        if record.primary and not record.released:
+            await self.driver.unmount()
+            aside = folder.with_name(f".aside-{folder.name}-{time.time_ns()}")
+            log.warning("%s has data that the cluster does not know of; they are kept in %s", folder, aside)
+            await trio.Path(folder).rename(aside)
+
+    async def receive(self, header: CopyHeader, stream: AsyncIterable[bytes], snapshots: Collection[str]) -> None:
+        """`stream` raises where it breaks off. Until its end, the point before stays the copy's content."""
+        driver, record = self.driver, await self.record()
+        points = await driver.points()
+        known_parent = header.parent in points if header.parent else not header.snapshot
+        if not _POINT.fullmatch(header.point) or not known_parent:
+            raise InvalidMount(f"{header.point!r} cannot be received after {header.parent!r}")
+        if record.primary or not record.point:
+            await self._write(Record(record.claim, point=record.point))
+        await driver.keep_points({await self.newest(), header.parent, *snapshots})
+        async with running(await driver.receiver(header.parent)) as program:
+            async for data in stream:
+                await program.send_all(data)
+        with trio.CancelScope(shield=True):
+            await driver.received(header.point)
+            if not header.snapshot:
+                await self._write(Record(record.claim, point=header.point))
+
+    async def adopt(self, volume_id: str) -> bool:
+        """Takes the data that another volume has left in this pool; False where there are none."""
+        folder = trio.Path(self.driver.folder)
+        await folder.parent.stat()  # a pool whose disk is missing says nothing of them
+        if not await folder.exists() and await folder.with_name(volume_id).exists():
+            await folder.with_name(volume_id).rename(folder)
+            await self._write(await self.record())
+        return await folder.exists()
+
+    async def delete(self) -> None:
+        await self.driver.unmount()
+        await self.driver.delete()
+        await trio.to_thread.run_sync(remove_folder, self.driver.folder)
+
+    async def _write(self, record: Record) -> None:
+        volume = self.driver.volume
+
+        def blocking(folder: Path) -> None:
+            folder.mkdir(mode=0o700, exist_ok=True)  # not its pool, whose disk may be missing
+            describe_folder(folder, LocalVolume(volume.meta.id, volume.app, volume.meta.name))
+            fresh = folder / f"{RECORD}.new"
+            fresh.write_text(json.dumps(vars(record)) + "\n")
+            sync(fresh)
+            fresh.replace(folder / RECORD)
+            sync(folder)
+            sync(folder.parent)
+
+        await trio.to_thread.run_sync(blocking, self.driver.folder)

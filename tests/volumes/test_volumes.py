@@ -1,0 +1,181 @@
+"""Each driver with each of its capabilities, and failover, on three hosts."""
+
+from __future__ import annotations
+
+import os
+import signal
+import tarfile
+
+import pytest
+
+from tests.volumes.site import records, site_with_pools
+
+KIB_OF = "stat -f -c '%b %S' {} | awk '{{print $1 * $2 / 1024}}'"
+
+
+@pytest.fixture(scope="module")
+def pools(tmp_path_factory):
+    with site_with_pools(tmp_path_factory.mktemp("pools")) as made:
+        yield made
+
+
+@pytest.fixture
+def site(pools):
+    yield pools
+    pools.make_whole()
+    for app in pools.json("ls"):
+        pools.let_go(app["app"]["meta"]["name"])
+
+
+def image(filesystem, size="300m", **more):
+    return {"driver": "image", "x-fairway": {"size": size, "filesystem": filesystem, **more}}
+
+
+def exported(site, volume, name, *options):
+    path = site.folder / "export.tar.gz"
+    site.fairway("volume", "export", volume, str(path), *options)
+    with tarfile.open(path) as archive:
+        return archive.extractfile(f"./{name}").read().decode()
+
+
+def test_sizes_are_enforced_and_grow(site):
+    volumes = {
+        "ext4": image("ext4", "32m"),
+        "xfs": image("xfs"),
+        "btrfs": image("btrfs"),
+        "memory": {"driver": "memory", "driver_opts": {"size": "8m"}},
+    }
+    site.app("sizes", volumes | {"plain": {}})
+    script = "for v in ext4 xfs btrfs memory; do echo kept > /$v/first; sync /$v/first; "
+    script += "fallocate -l 200M /$v/most 2>/dev/null; cat /dev/zero 2>&1 > /$v/rest; done; echo fine > /plain/a"
+    assert site.sh("sizes", script).count("No space left on device") == 4
+    for name, size in (("xfs", "400m"), ("btrfs", "400m"), ("memory", "32m")):
+        site.fairway("volume", "grow", f"sizes/{name}", size)
+    site.sh(
+        "sizes", "set -e; for v in xfs btrfs memory; do dd if=/dev/zero of=/$v/more bs=1M count=16 conv=fsync; done"
+    )
+    assert "cannot shrink" in site.refused("volume", "grow", "sizes/xfs", "350m")
+    assert "left" in site.refused("volume", "grow", "sizes/xfs", "100000g")
+    assert "cannot grow" in site.refused("volume", "grow", "sizes/plain", "1g")
+    assert "cannot take snapshots" in site.refused("volume", "snapshot", "sizes/xfs")
+
+    # Where the kernel cannot grow ext4 online, it grows between two tasks.
+    said = site.app("sizes", volumes | {"ext4": image("ext4", "64m"), "plain": {}}, environment={"NEW": "1"})
+    assert "volume xfs keeps its size of 400 MiB" in said
+    *kept, kib = site.sh(
+        "sizes", f"cat /ext4/first /xfs/first /btrfs/first /memory/first; {KIB_OF.format('/ext4')}"
+    ).split()
+    assert kept == ["kept"] * 4
+    assert int(kib) > 50_000
+    assert "its filesystem cannot change" in site.app("sizes", volumes | {"xfs": image("btrfs")}, ok=False)
+
+
+def test_tasks_follow_pools_and_devices(site):
+    site.app("raw", {"disk": {"driver": "block"}, "data": {"x-fairway": {"class": "ssd", "owner": "999:998"}}})
+    assert site.home("raw/disk") == "host-2"
+    assert (
+        site.sh("raw", "echo hello | dd of=/dev/disk conv=fsync 2>/dev/null; touch /data/a; stat -c %u:%g /data")
+        == "999:998"
+    )
+    assert (site.folder.parent / "raw.img").read_bytes().startswith(b"hello\n")
+    assert list(site.folder.parent.glob("disk/host-2/*/data/a"))
+    create = ("volume", "create", "second", "--node", "host-2", "--driver")
+    assert "host-2 has no device with room left" in site.refused(*create, "block")
+    assert "no pool fast with 3 GiB left" in site.refused(*create, "image", "--size", "3g", "--pool", "fast")
+    assert "is used by raw/s" in site.refused("volume", "rm", "raw/disk")
+    assert "the driver block" in site.refused("volume", "move", "raw/data", "host-1")
+    assert [each["reserved_bytes"] for each in site.json("volume", "pools") if each["device"]] == [8 << 20]
+
+
+def test_snapshots_restore_clone_export_and_import(site):
+    site.app("snap", {"data": image("btrfs")})
+    site.sh("snap", "echo one > /data/a")
+    site.fairway("volume", "snapshot", "snap/data", "first")
+    site.sh("snap", "echo two > /data/a")
+    site.fairway("volume", "clone", "snap/data", "twin")
+    assert "in use" in site.refused("volume", "restore", "snap/data", "first")
+    assert "--snapshot or --live" in site.refused("volume", "export", "snap/data", str(site.folder / "none"))
+    assert not (site.folder / "none").exists()
+    assert exported(site, "snap/data", "a", "--snapshot", "first") == "one\n"
+    site.fairway("scale", "snap/s=0")
+    site.fairway("volume", "move", "snap/data", site.other(site.home("snap/data")))
+    site.fairway("volume", "restore", "snap/data", "first")
+    site.fairway("volume", "snapshot", "--rm", "snap/data", "first")
+    assert not site.volumes()["snap/data"]["snapshots"]
+    assert exported(site, "snap/data", "a") == "one\n"
+    assert exported(site, "twin", "a") == "two\n"
+    site.fairway("volume", "create", "filled", "--driver", "image", "--size", "16m")
+    site.fairway("volume", "import", "filled", str(site.folder / "export.tar.gz"))
+    assert exported(site, "filled", "a") == "two\n"
+    assert "no volume 'data'" in site.refused("volume", "rm", "data")
+    site.fairway("volume", "rm", "twin", "filled")
+
+
+def test_the_volumes_of_a_task_move_together(site):
+    site.app("moved", {"plain": {}, "ext4": image("ext4", "16m"), "xfs": image("xfs")})
+    look = "cd /; md5sum plain/* ext4/* xfs/*; stat -c '%n %u %a %h %y' plain/* ext4/* xfs/*"
+    fill = "for v in plain ext4 xfs; do cd /$v; head -c 2000000 /dev/urandom > a; ln a b; chown 7 a; done"
+    before, first = site.sh("moved", f"{fill}; {look}"), site.home("moved/plain")
+    site.fairway("volume", "move", "moved/plain", site.other(first))
+    site.wait(lambda: site.ready("moved/s", 1, "host-1"), "it runs again")
+    assert site.sh("moved", look) == before
+    assert site.home("moved/xfs") == site.other(first)
+    left = site.lab.paths.host_state(first) / "fairway/volumes" / site.volumes()["moved/plain"]["meta"]["id"]
+    site.wait(lambda: not left.exists(), "the old host has deleted its data")
+
+
+def test_a_drain_loses_nothing_and_a_stopped_daemon_is_fenced(site):
+    apps = {"on-btrfs": {}, "on-xfs": {"filesystem": "xfs", "pool": "fast"}}
+    for app, options in apps.items():
+        site.writer(app, lease="5s", **options)
+    first = site.home("on-btrfs/data.1")
+    site.fairway("volume", "move", "on-xfs/data.1", first)
+    site.fairway("node", "cordon", site.other(first))
+    site.fairway("node", "drain", first)
+    second = site.other(first, site.other(first))
+    for host in (first, site.other(first)):
+        site.fairway("node", "activate", host)
+    for app in apps:
+        assert site.home(f"{app}/data.1") == second
+        site.wait(lambda app=app: site.ready(f"{app}/s", 1, first) and site.copied(f"{app}/data.1"), "it runs again")
+        acknowledged = site.witnessed(app)
+        assert {*acknowledged} <= {*site.stored(app)}
+    assert "fairway_volume_copy_lag_seconds{" in site.fairway("metrics", second).stdout
+
+    fences = {app: site.volumes()[f"{app}/data.1"]["claim"]["number"] for app in apps}
+    daemon = site.lab.process_ids(second)["fairwayd"]
+    os.kill(daemon, signal.SIGSTOP)
+    try:
+        site.wait(lambda: all(site.witnessed(app)[-1].fence > fences[app] for app in apps), "another host writes")
+        mounts = site.lab.run_in(second, ["cat", "/proc/mounts"]).stdout
+        assert not any(site.volumes(first)[f"{app}/data.1"]["meta"]["id"] in mounts for app in apps)
+    finally:
+        os.kill(daemon, signal.SIGCONT)
+    site.wait_steady()
+    for app in apps:
+        lost = f"{app}/{site.volumes()[f'{app}/data.1']['failover']['kept_as']}"
+        assert lost.startswith(f"{app}/data.1@lost-")
+        acknowledged = site.witnessed(app)
+        assert {*acknowledged} <= {*site.stored(app), *records(exported(site, lost, "log"))}
+        assert "s of changes are lost" in site.fairway("volume", "why", f"{app}/data.1").stdout
+        assert "--force" in site.refused("volume", "rm", lost)
+        site.fairway("volume", "rm", "--force", lost)
+
+
+def test_a_pool_that_fails_is_a_condition(site):
+    (site.folder.parent / "spare").rmdir()
+    site.wait(lambda: "pool failing" in site.fairway("node", "show", "host-3").stdout, "the host says so")
+    assert "no working pool spare" in site.refused("volume", "create", "x", "--pool", "spare", "--node", "host-3")
+    assert not (site.folder.parent / "spare").exists()
+
+
+def test_removed_volumes_leave_nothing(site):
+    site.wait(lambda: not site.volumes(), "all volumes are gone")
+    assert not list(site.folder.parent.glob("disk/*/*"))
+    for host in site.lab.hosts():
+        assert not list(site.lab.paths.host_state(host).glob("fairway/volumes/[!.]*"))
+        look = ["sh", "-c", "cat /proc/mounts; ps -eo args"]
+        site.wait(
+            lambda host=host, look=look: "fairway-volumes" not in site.lab.run_in(host, look).stdout,
+            "no mount, no fence",
+        )
