@@ -14,7 +14,7 @@ from proto.objects_pb2 import Volume
 from proto.storage_pb2 import CsiVolume, Topology, VolumeSnapshot
 from storage.csi.calls import Declined
 from storage.csi.plugin import Plugin
-from storage.drivers.driver import Driver, make_data
+from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
 from storage.mounting import run, unmount
 
@@ -87,7 +87,7 @@ class Csi(Driver):
                     f"its CSI driver has mounted nothing that this host sees; it must share its mounts below "
                     f"{self.mount_point.parent} with the host"
                 )
-        await make_data(self.data)
+        await self._make_data()
 
     async def unmount(self) -> None:
         if self._disk.handle:
