@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median
 
@@ -101,8 +101,7 @@ def in_order(findings: Iterable[Finding]) -> list[Finding]:
     return sorted(findings, key=lambda each: (-each.level, each.where, each.check, each.message))
 
 
-def _certificates(facts: ClusterFacts) -> list[Finding]:
-    found = []
+def _certificates(facts: ClusterFacts) -> Iterator[Finding]:
     for each in (each for each in facts.certificates if each.problem):
         hours = (each.not_after_unix_ms - facts.now_unix_ms) // 3_600_000
         state = (
@@ -111,10 +110,7 @@ def _certificates(facts: ClusterFacts) -> list[Finding]:
             else "has no valid certificate"
         )
         make = warning if hours >= 24 else error
-        found.append(
-            make("route certificates", f"{each.meta.name} {state}: {each.problem}", f"see {Page.CERTIFICATES}")
-        )
-    return found
+        yield make("route certificates", f"{each.meta.name} {state}: {each.problem}", f"see {Page.CERTIFICATES}")
 
 
 def _webhooks(facts: ClusterFacts) -> list[Finding]:
@@ -129,9 +125,8 @@ def _webhooks(facts: ClusterFacts) -> list[Finding]:
     ]
 
 
-def _consensus(facts: ClusterFacts) -> list[Finding]:
+def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
     raft = facts.raft
-    found = []
     full = [member.name for member in raft.members if member.disk_full]
     if not raft.quorum:
         advice = (
@@ -141,34 +136,28 @@ def _consensus(facts: ClusterFacts) -> list[Finding]:
             else "start the voters that are down, or repair their network; `fairway raft status` lists them. "
             "Containers keep running. Only when a majority is lost for good: `fairway recover`"
         )
-        found.append(error("quorum", raft.summary or "no leader", advice))
+        yield error("quorum", raft.summary or "no leader", advice)
     elif raft.voter_count > 1 and raft.voters_up - (raft.voter_count // 2 + 1) < 1:
-        found.append(
-            warning("voters", raft.summary, "bring the voters back that are down, or add a host of role voter")
-        )
+        yield warning("voters", raft.summary, "bring the voters back that are down, or add a host of role voter")
     elif raft.voter_count == 1 and len(facts.nodes) > 1:
-        found.append(warning("voters", raft.summary, "add hosts of role voter until there are three"))
+        yield warning("voters", raft.summary, "add hosts of role voter until there are three")
     elif raft.voter_count == 1:
-        found.append(note("voters", raft.summary, "a cluster of three hosts survives the loss of one"))
-    found += [
+        yield note("voters", raft.summary, "a cluster of three hosts survives the loss of one")
+    yield from [
         warning("voters", f"{member.name}: {member.problem}", "see `fairway raft status`")
         for member in raft.members
         if member.voter and member.problem and isinstance(facts.answers.get(member.node_id), Answer)
     ]
     if facts.ca_left_ms is not None and facts.ca_left_ms < CA_LEFT_MS_WARN:
         days = facts.ca_left_ms / 86_400_000
-        found.append(
-            warning(
-                "certificate authority",
-                f"the cluster's own certificate expires in {days:.0f} days; nothing works after that",
-                "plan a new cluster, or ask for its rotation",
-            )
+        yield warning(
+            "certificate authority",
+            f"the cluster's own certificate expires in {days:.0f} days; nothing works after that",
+            "plan a new cluster, or ask for its rotation",
         )
-    return found
 
 
-def _hosts(facts: ClusterFacts) -> list[Finding]:
-    found = []
+def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
     for node in facts.nodes:
         answer = facts.answers.get(node.meta.id)
         finding: Finding | None = None
@@ -215,16 +204,13 @@ def _hosts(facts: ClusterFacts) -> list[Finding]:
             finding = note("hosts", f"the host is {word}: it gets no new tasks", "`fairway node activate` ends that")
         if finding is not None:
             finding.where = node.meta.name
-            found.append(finding)
+            yield (finding)
     if facts.spreads_again:
-        found.append(
-            note(
-                "hosts",
-                "tasks are spread unevenly since a host came back late; they move when the cluster is quiet",
-                "`fairway rebalance` moves them now",
-            )
+        yield note(
+            "hosts",
+            "tasks are spread unevenly since a host came back late; they move when the cluster is quiet",
+            "`fairway rebalance` moves them now",
         )
-    return found
 
 
 def _versions(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
@@ -242,13 +228,12 @@ def _versions(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
     ]
 
 
-def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
+def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
     """Each host's clock beside the median of all: it takes a majority to say who is wrong."""
     answers = {node_id: each for node_id, each in facts.answers.items() if isinstance(each, Answer)}
     if len(answers) < 2:
-        return []
+        return
     middle = median(answer.clock_offset_ms for answer in answers.values())
-    found = []
     for node_id, answer in answers.items():
         skew_ms = answer.clock_offset_ms - middle
         certain_ms = abs(skew_ms) - answer.clock_error_ms
@@ -262,8 +247,7 @@ def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
             "run chrony or systemd-timesyncd there; certificates may be refused when clocks differ by much",
         )
         finding.where = names.get(node_id, node_id)
-        found.append(finding)
-    return found
+        yield (finding)
 
 
 def _services(facts: ClusterFacts) -> list[Finding]:
@@ -359,9 +343,8 @@ def _published(facts: ClusterFacts) -> list[Finding]:
     return found[:SERVICES_MAX]
 
 
-def _encryption(facts: ClusterFacts) -> list[Finding]:
+def _encryption(facts: ClusterFacts) -> Iterator[Finding]:
     """Hosts that cannot encrypt in a cluster that does."""
-    found = []
     for node in facts.nodes:
         if node.network.encryption_problem:
             finding = error(
@@ -370,8 +353,7 @@ def _encryption(facts: ClusterFacts) -> list[Finding]:
                 "install the kernel's WireGuard, or the package wireguard-go; see `fairway net encryption status`",
             )
             finding.where = node.meta.name
-            found.append(finding)
-    return found
+            yield (finding)
 
 
 # Pages of the manual, by the kinds of conditions.
@@ -387,10 +369,9 @@ _PAGES = {
 }
 
 
-def _conditions(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
+def _conditions(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
     """What hosts reported to the cluster, of those that did not just say it themselves."""
     down = {node.meta.id for node in facts.nodes if node.state == objects.NODE_STATE_DOWN}
-    found = []
     for node in facts.nodes:
         answer = facts.answers.get(node.meta.id)
         for condition in node.conditions:
@@ -407,5 +388,4 @@ def _conditions(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
                 else f"see {_PAGES.get(condition.kind, Page.TROUBLESHOOTING)}",
             )
             finding.where = node.meta.name
-            found.append(finding)
-    return found
+            yield (finding)

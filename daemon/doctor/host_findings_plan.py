@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from daemon.doctor.finding_words import error, note, several, warning
@@ -128,23 +128,18 @@ def drift_in_words(words: Sequence[str]) -> list[str]:
     return [f"{each} ({counts[each]} times)" if counts[each] > 1 else each for each in ranked]
 
 
-def _runtime(facts: HostFacts) -> list[Finding]:
-    found = []
+def _runtime(facts: HostFacts) -> Iterator[Finding]:
     if facts.containerd_error:
-        found.append(
-            error(
-                "containerd",
-                f"containerd does not answer: {facts.containerd_error}",
-                "look at `systemctl status containerd` and its log; running containers are not affected",
-            )
+        yield error(
+            "containerd",
+            f"containerd does not answer: {facts.containerd_error}",
+            "look at `systemctl status containerd` and its log; running containers are not affected",
         )
     if facts.missing_features:
-        found.append(
-            error(
-                "kernel features",
-                f"this host lacks {several(facts.missing_features)}; it gets no tasks",
-                "load the module or install a kernel that has it, then `fairway doctor` again",
-            )
+        yield error(
+            "kernel features",
+            f"this host lacks {several(facts.missing_features)}; it gets no tasks",
+            "load the module or install a kernel that has it, then `fairway doctor` again",
         )
     left = facts.certificate_left_ms
     if left is not None and (
@@ -153,73 +148,62 @@ def _runtime(facts: HostFacts) -> list[Finding]:
         make = error if left < CERTIFICATE_LEFT_MS_ERROR else warning
         when = f"expires in {left / 3_600_000:.0f} hours" if left > 0 else "has expired"
         why = f": {facts.renewal_problem}" if facts.renewal_problem else ""
-        found.append(
-            make(
-                "certificate",
-                f"this host's certificate {when} and was not renewed{why}",
-                "let the host reach the leader (its clock must be right); it renews by itself, or let it join again",
-            )
+        yield make(
+            "certificate",
+            f"this host's certificate {when} and was not renewed{why}",
+            "let the host reach the leader (its clock must be right); it renews by itself, or let it join again",
         )
-    return found
 
 
-def _resources(facts: HostFacts) -> list[Finding]:
-    found = []
+def _resources(facts: HostFacts) -> Iterator[Finding]:
     for disk in facts.disks:
         free = disk.free_bytes / disk.size_bytes if disk.size_bytes else 1.0
         if free < DISK_FREE_FRACTION_WARN:
             make = error if free < DISK_FREE_FRACTION_ERROR else warning
-            found.append(
-                make(
-                    "disk",
-                    f"{disk.path} ({disk.what}) has {free:.1%} free, {disk.free_bytes >> 20} MiB",
-                    facts.may_go.get(disk.device)
-                    or "remove images and volumes that nobody needs (`fairway df -v`), or give it a larger disk",
-                )
+            yield make(
+                "disk",
+                f"{disk.path} ({disk.what}) has {free:.1%} free, {disk.free_bytes >> 20} MiB",
+                facts.may_go.get(disk.device)
+                or "remove images and volumes that nobody needs (`fairway df -v`), or give it a larger disk",
             )
         inodes = disk.free_inodes / disk.inodes if disk.inodes else 1.0
         if inodes < INODES_FREE_FRACTION_WARN:
             make = error if inodes < INODES_FREE_FRACTION_ERROR else warning
-            found.append(
-                make(
-                    "inodes",
-                    f"{disk.path} ({disk.what}) has {inodes:.1%} of its inodes free",
-                    "find the folder with very many small files (`du --inodes -x`) and remove what nobody needs",
-                )
+            yield make(
+                "inodes",
+                f"{disk.path} ({disk.what}) has {inodes:.1%} of its inodes free",
+                "find the folder with very many small files (`du --inodes -x`) and remove what nobody needs",
             )
     if facts.memory_bytes:
         free = facts.memory_available_bytes / facts.memory_bytes
         if free < MEMORY_FREE_FRACTION_WARN:
             make = error if free < MEMORY_FREE_FRACTION_ERROR else warning
-            found.append(
-                make(
-                    "memory",
-                    f"{free:.1%} of the memory is available ({facts.memory_available_bytes >> 20} MiB)",
-                    "give tasks memory limits and reservations, move some away, or add memory",
-                )
+            yield make(
+                "memory",
+                f"{free:.1%} of the memory is available ({facts.memory_available_bytes >> 20} MiB)",
+                "give tasks memory limits and reservations, move some away, or add memory",
             )
-    found += _table(
+    yield from _table(
         "file descriptors",
         "fairwayd's file descriptors",
         facts.own_descriptors,
         facts.own_descriptors_max,
         "raise LimitNOFILE of fairwayd's systemd unit, and report it: it should not need so many",
     )
-    found += _table(
+    yield from _table(
         "file descriptors",
         "the system's file descriptors",
         facts.descriptors,
         facts.descriptors_max,
         "raise fs.file-max with sysctl, or find the program that leaks them (`lsof | wc -l`)",
     )
-    found += _table(
+    yield from _table(
         "conntrack table",
         "entries of the kernel's connection table",
         facts.connections,
         facts.connections_max,
         "raise net.netfilter.nf_conntrack_max with sysctl; when the table is full, new connections are dropped",
     )
-    return found
 
 
 def _table(check: str, what: str, used: int, limit: int, advice: str) -> list[Finding]:
@@ -229,133 +213,101 @@ def _table(check: str, what: str, used: int, limit: int, advice: str) -> list[Fi
     return [make(check, f"{used} of {limit} {what} are used", advice)]
 
 
-def _network(facts: HostFacts) -> list[Finding]:
-    found = []
+def _network(facts: HostFacts) -> Iterator[Finding]:
     if facts.clock_unsynchronised:
-        found.append(
-            note(
-                "clock",
-                "the kernel says that the clock is not synchronised",
-                "run chrony or systemd-timesyncd; certificates and logs need clocks that agree",
-            )
+        yield note(
+            "clock",
+            "the kernel says that the clock is not synchronised",
+            "run chrony or systemd-timesyncd; certificates and logs need clocks that agree",
         )
     if not facts.forwarding and facts.member:
-        found.append(
-            error(
-                "forwarding",
-                "IPv4 forwarding is off (net.ipv4.ip_forward=0): packets of tasks are not forwarded",
-                "fairwayd turns it on again within seconds; find what turns it off (a sysctl file, another program)",
-            )
+        yield error(
+            "forwarding",
+            "IPv4 forwarding is off (net.ipv4.ip_forward=0): packets of tasks are not forwarded",
+            "fairwayd turns it on again within seconds; find what turns it off (a sysctl file, another program)",
         )
     if facts.address_missing:
-        found.append(
-            error(
-                "address",
-                f"no interface of this host has its address {facts.address}",
-                "give the address back to the interface, or set advertise_address and restart fairwayd",
-            )
+        yield error(
+            "address",
+            f"no interface of this host has its address {facts.address}",
+            "give the address back to the interface, or set advertise_address and restart fairwayd",
         )
     if facts.address_conflict:
-        found.append(
-            error(
-                "address",
-                f"another machine ({facts.address_conflict}) has this host's address {facts.address} too",
-                "give one of the two another address",
-            )
+        yield error(
+            "address",
+            f"another machine ({facts.address_conflict}) has this host's address {facts.address} too",
+            "give one of the two another address",
         )
     if facts.network_error:
-        found.append(error("network", facts.network_error, "fix the reported problem; fairwayd retries automatically"))
+        yield error("network", facts.network_error, "fix the reported problem; fairwayd retries automatically")
     if facts.drift:
         count = f"{'at least ' if len(facts.drift) >= DRIFT_KEPT else ''}{len(facts.drift)}"
-        found.append(
-            warning(
-                "data plane",
-                f"{count} differences between kernel and desired network were repaired within the last "
-                f"{RECENT_DRIFT_S / 60:.0f} minutes, the newest {facts.drift[-1][0]:.0f} s ago: "
-                f"{several(drift_in_words([words for _, words in facts.drift]))}",
-                "find who changes it (a firewall's reload, a network manager, a script that flushes rules)",
-            )
+        yield warning(
+            "data plane",
+            f"{count} differences between kernel and desired network were repaired within the last "
+            f"{RECENT_DRIFT_S / 60:.0f} minutes, the newest {facts.drift[-1][0]:.0f} s ago: "
+            f"{several(drift_in_words([words for _, words in facts.drift]))}",
+            "find who changes it (a firewall's reload, a network manager, a script that flushes rules)",
         )
-    found += [
-        error("paths", problem, "`fairway net trace THIS-HOST OTHER-HOST` says which hop fails")
-        for problem in facts.path_problems
-    ]
+    for problem in facts.path_problems:
+        yield error("paths", problem, "`fairway net trace THIS-HOST OTHER-HOST` says which hop fails")
     if facts.filters_in_the_way and facts.member:
-        found.append(
-            error(
-                "packet filters",
-                f"another program's firewall drops packets of tasks and hosts: {several(facts.filters_in_the_way)}",
-                "fairwayd could not add its rules there: accept there what comes in or goes out by the interfaces fwt* "
-                "and fwx0; the daemon's log says why",
-            )
+        yield error(
+            "packet filters",
+            f"another program's firewall drops packets of tasks and hosts: {several(facts.filters_in_the_way)}",
+            "fairwayd could not add its rules there: accept there what comes in or goes out by the interfaces fwt* "
+            "and fwx0; the daemon's log says why",
         )
     if facts.ports_taken:
-        found.append(
-            warning(
-                "published ports",
-                f"programs of this host listen on published ports and keep them: {several(facts.ports_taken)}",
-                "stop the program, or publish another port; other hosts still lead to the service",
-            )
+        yield warning(
+            "published ports",
+            f"programs of this host listen on published ports and keep them: {several(facts.ports_taken)}",
+            "stop the program, or publish another port; other hosts still lead to the service",
         )
     if facts.other_filters:
-        found.append(
-            note(
-                "packet filters",
-                f"packet filters of other programs may drop packets: {several(facts.other_filters)}",
-            )
+        yield note(
+            "packet filters",
+            f"packet filters of other programs may drop packets: {several(facts.other_filters)}",
         )
-    return found
 
 
-def _names(facts: HostFacts) -> list[Finding]:
-    found = []
+def _names(facts: HostFacts) -> Iterator[Finding]:
     if not facts.names_answered:
-        found.append(
-            error(
-                "DNS",
-                "this host's name server does not answer: tasks here ask other hosts' after a time-out",
-                "look for packet filters that drop UDP port 7453, where questions are led to; else restart fairwayd",
-            )
+        yield error(
+            "DNS",
+            "this host's name server does not answer: tasks here ask other hosts' after a time-out",
+            "look for packet filters that drop UDP port 7453, where questions are led to; else restart fairwayd",
         )
     if facts.upstreams_silent:
         all_silent = len(facts.upstreams_silent) == len(facts.upstreams)
         make = error if all_silent else warning
-        found.append(
-            make(
-                "upstream DNS",
-                f"the upstream name server{'s' if len(facts.upstreams_silent) > 1 else ''} "
-                f"{', '.join(facts.upstreams_silent)} {'do' if len(facts.upstreams_silent) > 1 else 'does'} not answer"
-                + ("; names from outside the cluster do not resolve here" if all_silent else ""),
-                "correct /etc/resolv.conf of this host, or set dns_upstreams in fairwayd.toml",
-            )
+        yield make(
+            "upstream DNS",
+            f"the upstream name server{'s' if len(facts.upstreams_silent) > 1 else ''} "
+            f"{', '.join(facts.upstreams_silent)} {'do' if len(facts.upstreams_silent) > 1 else 'does'} not answer"
+            + ("; names from outside the cluster do not resolve here" if all_silent else ""),
+            "correct /etc/resolv.conf of this host, or set dns_upstreams in fairwayd.toml",
         )
     elif not facts.upstreams:
-        found.append(note("upstream DNS", "there is no upstream name server: only names of the cluster resolve here"))
-    return found
+        yield note("upstream DNS", "there is no upstream name server: only names of the cluster resolve here")
 
 
-def _consensus(facts: HostFacts) -> list[Finding]:
-    found = []
+def _consensus(facts: HostFacts) -> Iterator[Finding]:
     if facts.raft_error:
-        found.append(
-            error(
-                "consensus",
-                f"this host takes no part in the cluster's decisions: {facts.raft_error}",
-                "its containers keep running; free space on its disk, and it takes part again"
-                if facts.raft_disk_full
-                else "its containers keep running; fix the problem and restart fairwayd, or let the host join again",
-            )
+        yield error(
+            "consensus",
+            f"this host takes no part in the cluster's decisions: {facts.raft_error}",
+            "its containers keep running; free space on its disk, and it takes part again"
+            if facts.raft_disk_full
+            else "its containers keep running; fix the problem and restart fairwayd, or let the host join again",
         )
     if facts.backup_problem:
-        found.append(warning("backup", facts.backup_problem, "make the folder writable and large enough"))
+        yield warning("backup", facts.backup_problem, "make the folder writable and large enough")
     for name, seconds, last in facts.loops_failing:
         if seconds >= LOOP_FAILING_S_MIN:
             since = duration_text(int(seconds) * 1000)
-            found.append(
-                error(
-                    "leader",
-                    f'the leader\'s loop "{name}" has been failing for {since}: {last}',
-                    "the others go on; `journalctl -u fairwayd` on this host has more",
-                )
+            yield error(
+                "leader",
+                f'the leader\'s loop "{name}" has been failing for {since}: {last}',
+                "the others go on; `journalctl -u fairwayd` on this host has more",
             )
-    return found
