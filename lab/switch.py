@@ -85,14 +85,7 @@ def make_switch() -> ProcessMark:
             "route add unreachable ::/0",
         ],
     )
-    subprocess.run(
-        in_network(
-            holder, ["sh", "-c", "echo 1 | tee /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding"]
-        ),
-        check=True,
-        capture_output=True,
-        timeout=_COMMAND_TIMEOUT_SECONDS,
-    )
+    _output(holder, ["sh", "-c", "echo 1 | tee /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding"])
     return holder
 
 
@@ -148,13 +141,7 @@ def disconnect(switch: ProcessMark, name: str) -> None:
 
 def ports(switch: ProcessMark) -> dict[str, str]:
     """Port name -> bridge it is on."""
-    listing = subprocess.run(
-        in_network(switch, ["ip", "-o", "link", "show", "type", "veth"]),
-        capture_output=True,
-        text=True,
-        timeout=_COMMAND_TIMEOUT_SECONDS,
-        check=True,
-    ).stdout
+    listing = _output(switch, ["ip", "-o", "link", "show", "type", "veth"])
     found: dict[str, str] = {}
     for line in listing.splitlines():
         words = line.split()
@@ -181,11 +168,10 @@ def drop_side_bridges(switch: ProcessMark) -> None:
 
 
 def _bridges(switch: ProcessMark) -> list[str]:
-    listing = subprocess.run(
-        in_network(switch, ["ip", "-o", "link", "show", "type", "bridge"]),
-        capture_output=True,
-        text=True,
-        timeout=_COMMAND_TIMEOUT_SECONDS,
-        check=True,
-    ).stdout
+    listing = _output(switch, ["ip", "-o", "link", "show", "type", "bridge"])
     return [line.split()[1].rstrip(":") for line in listing.splitlines()]
+
+
+def _output(holder: ProcessMark, argv: Sequence[str]) -> str:
+    command = in_network(holder, argv)
+    return subprocess.run(command, capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_SECONDS, check=True).stdout

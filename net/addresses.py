@@ -67,14 +67,6 @@ def task_mac(address: str) -> str:
     return (b"\x02\x66" + ipaddress.IPv4Address(address).packed).hex(":")
 
 
-def block_count(pool: str, prefix_bits: int) -> int:
-    """How many blocks of `prefix_bits` a pool holds; ValueError where it is shorter than the pool's."""
-    network = ipaddress.IPv4Network(pool)
-    if not network.prefixlen <= prefix_bits <= 30:
-        raise ValueError(f"a host block of /{prefix_bits} cannot be cut from {pool}: choose /{network.prefixlen}..30")
-    return int(2 ** (prefix_bits - network.prefixlen))
-
-
 def task_interface(prefix: str, task_id: str) -> str:
     """The host's end of a task's veth: at most 15 characters, as the kernel demands."""
     digest = hashlib.sha256(task_id.encode()).hexdigest()

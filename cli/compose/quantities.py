@@ -22,8 +22,6 @@ _PART = re.compile(r"(\d{1,19}(?:\.\d{0,30})?|\.\d{1,30})(ns|us|µs|μs|ms|s|m|h
 _SIZE = re.compile(r"(\d{1,19}(?:\.\d{0,30})?)\s*([kmgtp]?)(?:i?b)?", re.IGNORECASE)
 _SHIFTS = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40, "p": 50}
 _INTEGER_MAX = (1 << 63) - 1
-_TRUE = frozenset({"true", "yes", "on", "y"})
-_FALSE = frozenset({"false", "no", "off", "n"})
 
 
 def duration(text: str) -> str:
@@ -68,16 +66,6 @@ def size_bytes(text: str) -> int:
     if not 0 <= value <= _INTEGER_MAX:
         raise ValueError(f'{text!r} is not a size; write it like "64m" or "2g"')
     return value
-
-
-def boolean(text: str) -> bool:
-    """YAML's words for true and false. Raises ValueError."""
-    word = text.strip().lower()
-    if word in _TRUE:
-        return True
-    if word in _FALSE:
-        return False
-    raise ValueError(f"{text!r} is neither true nor false")
 
 
 def integer(text: str) -> int:

@@ -11,6 +11,7 @@ from cli.compose import command_words, quantities
 from cli.compose.reading import Reading
 from cli.compose.tree import Node, Path, Place, text_node
 from cli.compose.yaml_scalars import number_text
+from spec.kinds import Flag
 
 # A short form, to the node of the long one; None where it cannot be read, which is reported.
 LongForm = Callable[[Reading, Node, Path], Node | None]
@@ -130,7 +131,7 @@ class Converted(_Scalar):
 
 
 def _flag(value: object) -> bool:
-    return value if isinstance(value, bool) else quantities.boolean(str(value))
+    return Flag().parse(str(value))
 
 
 def _whole(value: object) -> int:
@@ -159,7 +160,7 @@ def _duration(value: object) -> str:
 # A name that ends in _SET says something when it is false or 0, too.
 FLAG, FLAG_SET = Converted(_flag, False), Converted(_flag)
 WHOLE, WHOLE_SET = Converted(_whole, 0), Converted(_whole)
-NUMBER, NUMBER_SET = Converted(_number, 0), Converted(_number)
+NUMBER = Converted(_number, 0)
 SIZE = Converted(_size, "0")
 DURATION, DURATION_SET = Converted(_duration, "0s"), Converted(_duration)
 NUMBER_AS_TEXT = Converted(number_text, "")

@@ -7,6 +7,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from daemon.errors import Kind, Refused
+from daemon.identity.file_sealing import required_key
 from daemon.identity.identity import Identity
 from daemon.identity.sealing import SealBroken, seal, unseal
 from raft.schema import kind_of_message, meta_of
@@ -16,14 +17,14 @@ def seal_fields(identity: Identity, stored: Message) -> None:
     """Seals in place what is in the clear. Raises Refused on a host without the cluster key."""
     for name in kind_of_message(type(stored)).secret:
         if plain := getattr(stored, name):
-            setattr(stored, name, seal(_key(identity), plain, _context(identity, stored, name)))
+            setattr(stored, name, seal(required_key(identity.cluster_key), plain, _context(identity, stored, name)))
 
 
 def opened_field(identity: Identity, stored: Any, name: str) -> bytes:
     """What is in a sealed field; empty where nothing is. Raises Refused where this host cannot open it."""
     sealed = getattr(stored, name)
     try:
-        return unseal(_key(identity), sealed, _context(identity, stored, name)) if sealed else b""
+        return unseal(required_key(identity.cluster_key), sealed, _context(identity, stored, name)) if sealed else b""
     except SealBroken as error:
         raise Refused(f"{name} of {stored.meta.name} cannot be opened: {error}", Kind.NOT_POSSIBLE) from error
 
@@ -31,9 +32,3 @@ def opened_field(identity: Identity, stored: Any, name: str) -> bytes:
 def _context(identity: Identity, stored: Message, name: str) -> str:
     """No field opens in the place of another."""
     return f"fairway/{kind_of_message(type(stored)).table}/{identity.cluster_id}/{meta_of(stored).id}/{name}"
-
-
-def _key(identity: Identity) -> bytes:
-    if identity.cluster_key is None:
-        raise Refused("this host has no cluster key: only voters seal and open secrets", Kind.NOT_POSSIBLE)
-    return identity.cluster_key

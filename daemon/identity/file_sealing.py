@@ -28,7 +28,7 @@ def prepared(
     if kind != objects.FILE_KIND_SECRET:
         file.content = content
         return file
-    key = _required(cluster_key)
+    key = required_key(cluster_key)
     file.sealed = seal(key, content, _context(cluster_id, file))
     file.fingerprint = _fingerprint(key, _context(cluster_id, file), content)
     return file
@@ -39,7 +39,7 @@ def content_of(file: objects.TaskFile, cluster_id: str, cluster_key: bytes | Non
     if file.kind != objects.FILE_KIND_SECRET:
         return file.content
     try:
-        return unseal(_required(cluster_key), file.sealed, _context(cluster_id, file))
+        return unseal(required_key(cluster_key), file.sealed, _context(cluster_id, file))
     except SealBroken as error:
         raise Refused(f"secret {file.meta.name} cannot be opened on this host: {error}", Kind.NOT_POSSIBLE) from error
 
@@ -49,7 +49,7 @@ def same_content(one: objects.TaskFile, other: objects.TaskFile) -> bool:
     return (one.content, one.fingerprint, one.size_bytes) == (other.content, other.fingerprint, other.size_bytes)
 
 
-def _required(cluster_key: bytes | None) -> bytes:
+def required_key(cluster_key: bytes | None) -> bytes:
     if cluster_key is None:
         raise Refused("this host has no cluster key: only voters seal and open secrets", Kind.NOT_POSSIBLE)
     return cluster_key
