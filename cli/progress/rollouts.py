@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from cli.connection import Cluster
@@ -20,13 +21,17 @@ from cli.failure import (
     CommandFailed,
 )
 from cli.printing import words
-from cli.progress.last_lines import failed_task, print_last_words
+from cli.printing.plain_text import harmless
 from cli.progress.live import Live
 from cli.progress.settling import Settling
-from cli.progress.stages import Line, Progress, deploy_progress
+from cli.progress.stages import Line, Progress, deploy_progress, ended
 from cli.progress.tasks import WaitedTooLong, watch_tasks
-from proto import control_pb2, objects_pb2
+from proto import control_pb2, host_pb2, objects_pb2
 from spec.words import names_text
+
+LINES_MAX = 10
+LINE_BYTES_MAX = 1_000  # shown of one
+READ_SECONDS_MAX = 5.0
 
 
 @dataclass(frozen=True)
@@ -162,3 +167,33 @@ def _waiting(failed: Line, reply: control_pb2.ListTasksReply) -> str:
 
 def _runs_as_new(task: objects_pb2.Task, service: objects_pb2.Service) -> bool:
     return bool(task.node_id) and task.generation == service.generation
+
+
+def failed_task(tasks: Iterable[objects_pb2.Task], service: str) -> objects_pb2.Task | None:
+    """The last task of the service that ran and did not succeed."""
+    failed = [
+        task
+        for task in tasks
+        if task.service == service and ended(task) and task.status.started_unix_ms and not _succeeded(task.status)
+    ]
+    return max(failed, key=lambda task: (task.generation, task.status.finished_unix_ms), default=None)
+
+
+def print_last_words(cluster: Cluster, task: objects_pb2.Task) -> None:
+    """Prints them to standard error; nothing where they cannot be read."""
+    request = control_pb2.LogsRequest(target=task.meta.id, tail_lines=LINES_MAX)
+    with contextlib.suppress(CommandFailed):
+        chunks = cluster.stream("read its log", lambda control: control.Logs(request, timeout=READ_SECONDS_MAX))
+        lines = [line for chunk in chunks for line in chunk.lines if line.unix_ns]
+        if lines:
+            print("\n  ".join([f"{task.meta.name} wrote last:", *map(_shown, lines)]), file=sys.stderr)
+
+
+def _shown(line: host_pb2.LogLine) -> str:
+    """Without what would steer a terminal."""
+    text = line.text[:LINE_BYTES_MAX].decode(errors="replace").expandtabs()
+    return harmless(text.rstrip("\r"))
+
+
+def _succeeded(status: objects_pb2.TaskStatus) -> bool:
+    return status.state == objects_pb2.TASK_STATE_EXITED and status.exit_code == 0

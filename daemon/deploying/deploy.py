@@ -21,18 +21,15 @@ from daemon.commands.services import (
     plan_remove_service,
     plan_scale,
 )
-from daemon.deploying.autoscaled_replicas import settled_app
 from daemon.deploying.checks import check_app
 from daemon.deploying.compose_level import says_compose, says_storage
 from daemon.deploying.diff import quiet_changes, spec_changes
 from daemon.deploying.external import check_shared_name, names_external, settle_external
-from daemon.deploying.external_links import settle_external_links
-from daemon.deploying.init_images import settle_init_images
 from daemon.deploying.origin import remembered, same_project
 from daemon.deploying.outside_addresses import check_fixed_addresses, check_floating
 from daemon.deploying.permission_checks import check_permissions, settle_confinement
 from daemon.deploying.port_choice import chosen_ports, settle_port_choices
-from daemon.deploying.shared_networks import settle_network_sharing
+from daemon.deploying.settling import settle_external_links, settle_init_images, settle_network_sharing, settled_app
 from daemon.deploying.warnings import warnings_of
 from daemon.errors import Kind, Refused
 from daemon.orchestration.services.revisions import start_rollout

@@ -1,0 +1,84 @@
+"""What a deploy settles in the specs before it compares them: replicas, links, init images, shared networks. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import MutableSequence
+
+from daemon.errors import Kind, Refused
+from daemon.orchestration.state.images import find_image
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.store import Store
+
+_NUMBER = re.compile(r"[-_.][0-9]+$")
+
+
+def settle_replicas(before: objects.Service | None, spec: objects.ServiceSpec) -> None:
+    """What the file says of the number is where a service begins that is scaled by its load (0: it says nothing). One
+    that is there and is scaled keeps the tasks that it has. Changes `spec` in place."""
+    if not spec.HasField("autoscale"):
+        return
+    wanted = spec.replicas
+    if before is not None and not before.removing and (before.spec.HasField("autoscale") or not wanted):
+        wanted = before.spec.replicas
+    spec.replicas = min(max(wanted, spec.autoscale.replicas_min), spec.autoscale.replicas_max)
+
+
+def settled_app(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
+    """The app with the numbers of tasks that its services are to have; itself where there is nothing to settle."""
+    if not any(spec.HasField("autoscale") for spec in app.services.values()):
+        return app
+    known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
+    settled = control.AppSpec()
+    settled.CopyFrom(app)
+    for name in sorted(settled.services):
+        settle_replicas(known.get(name), settled.services[name])
+    return settled
+
+
+def settle_external_links(store: Store, tenant: str, app: control.AppSpec) -> None:
+    """`external_links` name containers of other apps as Docker calls them; from here on their services.
+    Changes the specs in place. Raises Refused (NOT_FOUND)."""
+    for name in sorted(app.services):
+        for link in app.services[name].links:
+            if link.external:
+                link.service, link.external = _linked_service(store, tenant, name, link.service), False
+
+
+def _linked_service(store: Store, tenant: str, name: str, container: str) -> str:
+    """SERVICE.APP"""
+    wanted = _NUMBER.sub("", container)
+    for service in store.table(objects.Service):
+        names = {f"{service.app}-{service.meta.name}", f"{service.app}_{service.meta.name}"}
+        if service.meta.tenant == tenant and (service.spec.container_name == container or wanted in names):
+            return f"{service.meta.name}.{service.app}"
+    raise Refused(
+        f"service {name}: external_links names {container!r}, and no service of another app has that container_name; "
+        "deploy that app first, or name it as APP-SERVICE-1",
+        Kind.NOT_FOUND,
+    )
+
+
+def settle_init_images(
+    store: Store, container: objects.ContainerSpec, before: objects.ContainerSpec | None, warnings: MutableSequence[str]
+) -> None:
+    """Notes in place what the images' names stand for now; where that is not known, what they stood for before."""
+    known = {init.image: init.image_digest for init in before.init_tasks} if before is not None else {}
+    for init in container.init_tasks:
+        if not init.image:
+            continue
+        image = find_image(store, init.image)
+        init.image_digest = image.manifest_digest if image is not None else known.get(init.image, "")
+        if not init.image_digest:
+            warnings.append(
+                f"image {init.image} of an init task is not in the cluster: load it with `fairway image load FILE`"
+            )
+
+
+def settle_network_sharing(app: control.AppSpec) -> None:
+    """Notes in the specs, in place, whose network others share: what listens on its ports may be theirs, and they start
+    after it."""
+    owners = {spec.container.network_of for spec in app.services.values()}
+    for name in app.services:
+        app.services[name].container.network_shared = name in owners
