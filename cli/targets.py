@@ -37,3 +37,14 @@ def or_app_here(cluster: Cluster, asked: str, targets: Sequence[str]) -> list[st
 
 def full_name(view: control_pb2.ServiceView) -> str:
     return f"{view.service.app}/{view.service.meta.name}"
+
+
+def one_service(cluster: Cluster, asked: str, name: str) -> control_pb2.ServiceView:
+    """Raises CommandFailed where none has this name, or several."""
+    found = cluster.read(asked).ListServices(control_pb2.ListServicesRequest(service=name)).services
+    if not found:
+        raise CommandFailed(asked, "there is no such service; see 'fairway ls' and 'fairway ps'")
+    if len(found) > 1:
+        names = ", ".join(sorted(map(full_name, found)))
+        raise CommandFailed(asked, f"several services have this name; choose one of {names}")
+    return found[0]

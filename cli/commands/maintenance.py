@@ -49,7 +49,9 @@ def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, option
         for text in (*host.interruptions, *(f"blocked: {each}" for each in host.obstacles)):
             output.warn(f"{host.name}: {text}")
     said = f"Started {reply.run.meta.name} on {words.plural(len(reply.hosts), 'host')}: {rules.work_text(request.spec)}"
-    return _print(options, reply.run, said) if options.detach else _follow(cluster, options, reply.run, said)
+    return (
+        output.print_result(options, reply.run, said) if options.detach else _follow(cluster, options, reply.run, said)
+    )
 
 
 def _print_forecast(hosts: Sequence[maintenance.HostForecast], spec: maintenance.MaintenanceSpec) -> None:
@@ -72,7 +74,7 @@ def _follow(cluster: Cluster, options: argparse.Namespace, started: Maintenance,
     except KeyboardInterrupt:
         print(f"\nDetached. The run continues; 'fairway maintenance pause {name}' pauses it.", file=sys.stderr)
         return EXIT_INTERRUPTED
-    _print(options, last, _summary(last))
+    output.print_result(options, last, _summary(last))
     if last.state == Maintenance.STATE_PAUSED:
         return EXIT_PAUSED
     succeeded = last.state == Maintenance.STATE_DONE and not any(host.failure for host in last.hosts)
@@ -118,7 +120,9 @@ def show(options: argparse.Namespace) -> int:
     if options.follow:
         return _follow(cluster, options, found, said)
     rows = [progress.host_row(host, time.time_ns() // 1_000_000) for host in found.hosts]
-    return _print(options, found, "\n".join([said, *output.table(progress.HEADINGS, rows), _summary(found)]))
+    return output.print_result(
+        options, found, "\n".join([said, *output.table(progress.HEADINGS, rows), _summary(found)])
+    )
 
 
 def logs(options: argparse.Namespace) -> int:
@@ -144,24 +148,24 @@ def logs(options: argparse.Namespace) -> int:
 
 def pause(options: argparse.Namespace) -> int:
     changed = _steer(connect(options), options, SteerMaintenanceRequest.VERB_PAUSE)
-    return _print(options, changed, f"Paused {changed.meta.name}. Hosts that are in progress finish.")
+    return output.print_result(options, changed, f"Paused {changed.meta.name}. Hosts that are in progress finish.")
 
 
 def resume(options: argparse.Namespace) -> int:
     cluster = connect(options)
     changed = _steer(cluster, options, SteerMaintenanceRequest.VERB_RESUME)
     said = f"Resumed {changed.meta.name}."
-    return _print(options, changed, said) if options.detach else _follow(cluster, options, changed, said)
+    return output.print_result(options, changed, said) if options.detach else _follow(cluster, options, changed, said)
 
 
 def skip(options: argparse.Namespace) -> int:
     changed = _steer(connect(options), options, SteerMaintenanceRequest.VERB_SKIP, options.node)
-    return _print(options, changed, f"Skipped {options.node}. {_summary(changed)}")
+    return output.print_result(options, changed, f"Skipped {options.node}. {_summary(changed)}")
 
 
 def abort(options: argparse.Namespace) -> int:
     changed = _steer(connect(options), options, SteerMaintenanceRequest.VERB_ABORT)
-    return _print(options, changed, f"Aborted {changed.meta.name} and removed its cordons.")
+    return output.print_result(options, changed, f"Aborted {changed.meta.name} and removed its cordons.")
 
 
 def schedule_set(options: argparse.Namespace) -> int:
@@ -170,7 +174,9 @@ def schedule_set(options: argparse.Namespace) -> int:
     request.schedule.sealed_script = _script(request.schedule.spec)
     _refuse(rules.schedule_problems(request.schedule))
     reply = connect(options).ask(f"set schedule {options.name}").SetSchedule(request)
-    return _print(options, reply.schedule, f"The next window of {options.name} opens {_next(reply.schedule)}.")
+    return output.print_result(
+        options, reply.schedule, f"The next window of {options.name} opens {_next(reply.schedule)}."
+    )
 
 
 def schedule_ls(options: argparse.Namespace) -> int:
@@ -248,7 +254,3 @@ def _steer(
     request = SteerMaintenanceRequest(run=_find(cluster, options.run_name).meta.id, verb=verb, host=host)
     asked = f"maintenance {words.enum(SteerMaintenanceRequest.Verb.DESCRIPTOR, verb)}"
     return cluster.ask(asked).SteerMaintenance(request).run
-
-
-def _print(options: argparse.Namespace, message: Message, text: str) -> int:
-    return output.print_result(options, message, text)

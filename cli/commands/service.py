@@ -6,14 +6,14 @@ import argparse
 import sys
 import time
 
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.failure import EXIT_OK, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import output, words
 from cli.printing.services import port_words, rollout_words, wanted_words
 from cli.progress.live import Live
 from cli.progress.rollouts import Following
-from cli.targets import full_name, list_services
+from cli.targets import full_name, list_services, one_service
 from proto import control_pb2, objects_pb2
 
 _Request = control_pb2.SteerRolloutRequest
@@ -35,7 +35,7 @@ def _service_row(view: control_pb2.ServiceView) -> tuple[str, ...]:
 
 def history(options: argparse.Namespace) -> int:
     cluster, name = connect(options), options.service
-    service = _one(cluster, name)
+    service = one_service(cluster, f"look up {name}", name).service
     if options.output == "json":
         revisions = [output.plain(revision) for revision in service.revisions]
         present = objects_pb2.Revision(
@@ -118,12 +118,3 @@ def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest
     return following.follow(
         cluster, timeout_ms, Live(sys.stderr if as_json else sys.stdout), f"{done} {service.app}/{service.meta.name}"
     )
-
-
-def _one(cluster: Cluster, name: str) -> objects_pb2.Service:
-    request = control_pb2.ListServicesRequest(service=name)
-    reply = cluster.read(f"look up {name}").ListServices(request)
-    if len(reply.services) != 1:
-        names = ", ".join(sorted(f"{view.service.app}/{view.service.meta.name}" for view in reply.services))
-        raise CommandFailed(f"look up {name}", f"several services have this name; choose one of {names}")
-    return reply.services[0].service

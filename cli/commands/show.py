@@ -8,26 +8,20 @@ from collections.abc import Mapping
 
 from cli.commands.apps import print_tasks
 from cli.connection import connect
-from cli.failure import EXIT_OK, CommandFailed
+from cli.failure import EXIT_OK
 from cli.printing import containers as container_words
 from cli.printing import jobs as job_lines
 from cli.printing import output, words
 from cli.printing.devices import asked_words
 from cli.printing.scaling import scaling_row
 from cli.printing.services import port_words, rollout_words, wanted_words
+from cli.targets import one_service
 from proto import control_pb2, objects_pb2
 
 
 def show(options: argparse.Namespace) -> int:
     cluster, name = connect(options), options.service
-    request = control_pb2.ListServicesRequest(service=name)
-    found = cluster.read(f"show {name}").ListServices(request).services
-    if not found:
-        raise CommandFailed(f"show {name}", "there is no such service; see 'fairway ls' and 'fairway ps'")
-    if len(found) > 1:
-        names = ", ".join(sorted(f"{view.service.app}/{view.service.meta.name}" for view in found))
-        raise CommandFailed(f"show {name}", f"several services have this name; choose one of {names}")
-    view = found[0]
+    view = one_service(cluster, f"show {name}", name)
     service = view.service
     tasks_request = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name)
     reply = cluster.read(f"show {name}").ListTasks(tasks_request)

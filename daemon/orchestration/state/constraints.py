@@ -8,7 +8,7 @@ from daemon.errors import Refused
 from spec import constraints
 from spec.constraints import LABEL_PREFIX, Constraint, first_refusal, values_of
 
-__all__ = ["LABEL_PREFIX", "Constraint", "check_key", "first_refusal", "parse", "parse_all", "values_of"]
+__all__ = ["LABEL_PREFIX", "Constraint", "first_refusal", "parse", "parse_all", "values_of"]
 
 
 def parse(text: str) -> Constraint:
@@ -22,11 +22,3 @@ def parse(text: str) -> Constraint:
 def parse_all(texts: Iterable[str]) -> list[Constraint]:
     """Raises Refused for the first that cannot be read."""
     return [parse(text) for text in texts]
-
-
-def check_key(key: str) -> None:
-    """Raises Refused where hosts have no such property."""
-    try:
-        constraints.check_key(key)
-    except ValueError as error:
-        raise Refused(str(error)) from None
