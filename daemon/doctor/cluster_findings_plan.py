@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from statistics import median
 
 from daemon.doctor.finding_words import error, note, several, warning
@@ -76,9 +77,9 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *_hosts(facts),
         *_versions(facts, names),
         *_clocks(facts, names),
-        *_services(facts),
+        *islice(_services(facts), SERVICES_MAX),
         *_misplaced(facts),
-        *_published(facts),
+        *islice(_published(facts), SERVICES_MAX),
         *_encryption(facts),
         *_webhooks(facts),
         *_certificates(facts),
@@ -250,7 +251,7 @@ def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
         yield (finding)
 
 
-def _services(facts: ClusterFacts) -> list[Finding]:
+def _services(facts: ClusterFacts) -> Iterator[Finding]:
     """Services with fewer ready tasks than wanted, with why."""
     ready: Counter[str] = Counter()
     reasons: dict[str, set[str]] = {}
@@ -268,24 +269,20 @@ def _services(facts: ClusterFacts) -> list[Finding]:
         elif task.status.state == objects.TASK_STATE_RUNNING and not reason:
             reason = "it runs and is not ready: nothing listens on a port that the service declares"
         reasons.setdefault(task.service_id, set()).add(reason or objects.TaskState.Name(task.status.state)[11:].lower())
-    found = []
     for service in facts.services:
         wanted, have = serving_wanted(service, by_service.get(service.meta.id, ())), ready[service.meta.id]
         if is_job(service.spec) and service.runs and service.runs[-1].outcome == objects.JobRun.OUTCOME_FAILED:
-            found.append(_failed_run(service, service.runs[-1]))
+            yield _failed_run(service, service.runs[-1])
         if service.removing or have >= wanted:
             continue
         make = error if have == 0 else warning
         why = several(sorted(reasons.get(service.meta.id, {"no task was made yet"})))
         name = f"{service.app}/{service.meta.name}"
-        found.append(
-            make(
-                "services",
-                f"{name}: {have} of {wanted} tasks are ready ({why})",
-                f"`fairway ps {name}` and `fairway logs {name}` say more",
-            )
+        yield make(
+            "services",
+            f"{name}: {have} of {wanted} tasks are ready ({why})",
+            f"`fairway ps {name}` and `fairway logs {name}` say more",
         )
-    return found[:SERVICES_MAX]
 
 
 def _misplaced(facts: ClusterFacts) -> list[Finding]:
@@ -313,34 +310,28 @@ def _failed_run(service: objects.Service, run: objects.JobRun) -> Finding:
     )
 
 
-def _published(facts: ClusterFacts) -> list[Finding]:
+def _published(facts: ClusterFacts) -> Iterator[Finding]:
     """Ports that are published at an address that no host has, floating addresses that nobody holds."""
     known = {address for node in facts.nodes for address in (*node.description.addresses, node.address)}
     told = all(node.description.addresses for node in facts.nodes if node.state == objects.NODE_STATE_READY)
     floating = {address for service in facts.services for address in service.spec.floating_addresses}
-    found = []
     for service in facts.services:
         name = f"{service.app}/{service.meta.name}"
         for port in service.spec.ports:
             lost = port.host_ip and port.host_ip not in known | floating and not port.host_ip.startswith("127.")
             if told and port.published and lost and port.host_ip != "::1":
-                found.append(
-                    error(
-                        "published ports",
-                        f"{name} publishes port {port.published} at {port.host_ip} only, which no host has",
-                        "correct the address in the Compose file, or give it to a host",
-                    )
+                yield error(
+                    "published ports",
+                    f"{name} publishes port {port.published} at {port.host_ip} only, which no host has",
+                    "correct the address in the Compose file, or give it to a host",
                 )
-        found += [
-            warning(
-                "floating addresses",
-                f"no host holds {address}, the floating address of {name}",
-                "a host must be up, with an interface whose network has this address",
-            )
-            for address in service.spec.floating_addresses
-            if not service.removing and address not in facts.floating_held
-        ]
-    return found[:SERVICES_MAX]
+        for address in service.spec.floating_addresses:
+            if not service.removing and address not in facts.floating_held:
+                yield warning(
+                    "floating addresses",
+                    f"no host holds {address}, the floating address of {name}",
+                    "a host must be up, with an interface whose network has this address",
+                )
 
 
 def _encryption(facts: ClusterFacts) -> Iterator[Finding]:

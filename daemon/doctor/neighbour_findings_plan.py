@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from daemon.doctor.finding_words import error, note, several, warning
 from daemon.doctor.neighbours import Neighbours
@@ -33,87 +33,66 @@ def _without_our_table(path: str) -> str:
     return f"sed -i '/^table inet fairway_/,/^}}/d' {path}"
 
 
-def neighbour_findings(seen: Neighbours, firewalls: Sequence[str], *, member: bool) -> list[Finding]:
+def neighbour_findings(seen: Neighbours, firewalls: Sequence[str], *, member: bool) -> Iterator[Finding]:
     """`firewalls`: chains of others that drop what the cluster sends."""
-    found = _programs(seen, member=member)
+    yield from _programs(seen, member=member)
     if seen.ports_taken:
-        found.append(
-            error(
-                "ports",
-                f"other programs have ports that fairwayd needs: {several(seen.ports_taken)}",
-                "stop them, or give fairwayd others: `port` in [api], [raft] and [join] of /etc/fairway/fairwayd.toml",
-            )
+        yield error(
+            "ports",
+            f"other programs have ports that fairwayd needs: {several(seen.ports_taken)}",
+            "stop them, or give fairwayd others: `port` in [api], [raft] and [join] of /etc/fairway/fairwayd.toml",
         )
-    found += [
-        error(
+    for path in seen.saved_firewalls:
+        yield error(
             "saved firewall",
             f"{path} was saved with the table of an older Fairway, which nft cannot load: after a restart this host "
             "has no firewall",
             f"{_without_our_table(path)}   (fairwayd makes its table by itself)",
         )
-        for path in seen.saved_firewalls
-    ]
-    found += [
-        warning(
+    for path in seen.stale_firewalls:
+        yield warning(
             "saved firewall",
             f"{path} holds the table of a cluster that this host is not in: after a restart, ports published there "
             "do not reach this host's programs",
             _without_our_table(path),
         )
-        for path in seen.stale_firewalls
-    ]
     if member:
-        found += [
-            error(
+        for each in seen.networks_hidden:
+            yield error(
                 "address pools",
                 f"this host does not reach {each}, a pool of the cluster",
                 "give that network other addresses",
             )
-            for each in seen.networks_hidden
-        ]
-        found += [
-            note("address pools", f"a pool of the cluster hides a part of {each}")
-            for each in seen.networks_partly_hidden
-        ]
+        for each in seen.networks_partly_hidden:
+            yield note("address pools", f"a pool of the cluster hides a part of {each}")
     elif meeting := [*seen.networks_hidden, *seen.networks_partly_hidden]:
-        found.append(
-            note(
-                "address pools",
-                f"the default address pools meet networks of this host: {several(meeting)}",
-                "`fairway init` takes others by itself; a cluster that has these pools is not for this host",
-            )
+        yield note(
+            "address pools",
+            f"the default address pools meet networks of this host: {several(meeting)}",
+            "`fairway init` takes others by itself; a cluster that has these pools is not for this host",
         )
     if seen.locked_firewalls:
-        found.append(
-            error(
-                "packet filters",
-                f"a firewall drops packets of tasks and lets nobody add rules: table {several(seen.locked_firewalls)}",
-                "for firewalld, set NftablesTableOwner=no in /etc/firewalld/firewalld.conf, then restart firewalld",
-            )
+        yield error(
+            "packet filters",
+            f"a firewall drops packets of tasks and lets nobody add rules: table {several(seen.locked_firewalls)}",
+            "for firewalld, set NftablesTableOwner=no in /etc/firewalld/firewalld.conf, then restart firewalld",
         )
     if firewalls and not member:
-        found.append(
-            note(
-                "packet filters",
-                f"another program's firewall drops what it does not know: {several(firewalls)}",
-                "fairwayd adds rules there for what the cluster sends; open port 7445/tcp for hosts that are to join",
-            )
+        yield note(
+            "packet filters",
+            f"another program's firewall drops what it does not know: {several(firewalls)}",
+            "fairwayd adds rules there for what the cluster sends; open port 7445/tcp for hosts that are to join",
         )
-    return found
 
 
-def _programs(seen: Neighbours, *, member: bool) -> list[Finding]:
-    found = []
+def _programs(seen: Neighbours, *, member: bool) -> Iterator[Finding]:
     for program, names in seen.programs.items():
         message, advice = _PROGRAMS[program]
-        found.append(note("other programs", message.format(several(names)), "" if member else advice))
+        yield note("other programs", message.format(several(names)), "" if member else advice)
     if seen.overlay_port_owner:
-        found.append(
-            warning(
-                "ports",
-                f"{seen.overlay_port_owner} has {VXLAN_PORT}/udp, the default port of the overlay; "
-                "only plain VXLAN devices, such as Docker Swarm's, can share it",
-                "if it is something else, the cluster needs another port: `fairway init --vxlan-port 4790`",
-            )
+        yield warning(
+            "ports",
+            f"{seen.overlay_port_owner} has {VXLAN_PORT}/udp, the default port of the overlay; "
+            "only plain VXLAN devices, such as Docker Swarm's, can share it",
+            "if it is something else, the cluster needs another port: `fairway init --vxlan-port 4790`",
         )
-    return found
