@@ -135,7 +135,7 @@ def _nearest(name: str, known: Sequence[str]) -> str:
 
 def build(words: set[str], alone: str = "") -> argparse.ArgumentParser:
     """For a command line of these words: commands whose first word is not among them are known by name only, which
-    takes a third of the time. `alone`: the command that has verbs, and is meant without one."""
+    takes a fraction of the time. `alone`: the command that has verbs, and is meant without one."""
     raw: Any = argparse.RawDescriptionHelpFormatter
     parser = _Parser(
         prog="fairway",
@@ -157,8 +157,8 @@ def build(words: set[str], alone: str = "") -> argparse.ArgumentParser:
                 continue
             family, _, word = command.path.rpartition(" ")
             _add_command(_family(families, family), word, command, raw)
-        elif first not in children.choices:
-            children.add_parser(first, add_help=False)
+        else:  # never chosen, only suggested
+            children.choices[first] = parser
     return parser
 
 
