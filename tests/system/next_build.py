@@ -69,7 +69,7 @@ def make(folder: Path) -> Path:
     """Makes the build in `folder`, which must not exist, and returns it. AssertionError where this tree has changed
     so much that an edit does not fit any more."""
     for package in PACKAGES:
-        shutil.copytree(ROOT / package, folder / package, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(ROOT / package, folder / package)  # with the bytecode, which holds for all that is not edited
     for name, edits in _EDITS.items():
         text = (folder / name).read_text()
         for before, after in edits:

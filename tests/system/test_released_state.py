@@ -57,15 +57,20 @@ services:
 TABLES = ("apps", "services", "volumes", "networks", "task_files", "tenants", "leases")
 
 
-@pytest.fixture
-def released(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Hosts that run the release: one, unless the test asks for more."""
-    build = tmp_path / "released"
-    build.mkdir()
+@pytest.fixture(scope="module")
+def build(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The release's source tree: one for all tests, so that it is compiled once."""
+    build = tmp_path_factory.mktemp("released")
     packed = subprocess.run(["git", "-C", ROOT, "archive", RELEASED], capture_output=True, check=False)
     if packed.returncode:
         pytest.skip(f"the history of this clone does not reach back to {RELEASED}")
     subprocess.run(["tar", "x", "-C", build], input=packed.stdout, check=True)
+    return build
+
+
+@pytest.fixture
+def released(build: Path, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    """Hosts that run the release: one, unless the test asks for more."""
     with Lab.make(unique_name(), getattr(request, "param", 1), build=build) as lab:
         yield Cluster(lab, tmp_path)
         keep_logs(lab)
@@ -93,8 +98,8 @@ def by_released_client(cluster: Cluster, build: Path, *arguments: str) -> str:
     return done.stdout
 
 
-def test_state_of_the_release_before_opens_whole(released: Cluster, tmp_path: Path) -> None:
-    cluster, build = released, tmp_path / "released"
+def test_state_of_the_release_before_opens_whole(released: Cluster, build: Path, tmp_path: Path) -> None:
+    cluster = released
     cluster.load_image("static-web")
     cluster.fairway("secret", "create", "password", "-", text_in="hush")
     cluster.fairway("config", "create", "settings", "-", text_in="plain")
