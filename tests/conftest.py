@@ -1,10 +1,12 @@
-"""Which tests may run beside each other. `./run test` has three processes: two with a shared cluster each, and one for
-the tests that need none. Whichever is done takes the next module that makes its own cluster."""
+"""Which tests may run beside each other. `./run test` has four processes: two with a shared cluster each, one for the
+tests that need none, and one that begins with routes. Whichever is done takes the next module that stands alone."""
 
 from __future__ import annotations
 
+import gc
 import os
 import re
+from collections.abc import Generator
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -19,11 +21,12 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of a thousand process
 
 # Modules of tests/system; the first cluster has all others. The two should take equally long.
 SECOND_CLUSTER = """
-    churn compose_language isolation kinds logging migration minutes placement precedence promises pulling reaching
+    churn compose_language isolation kinds logging migration placement precedence promises pulling reaching
     rollouts secrets sessions steady_traffic survival workloads
 """
 OWN_CLUSTERS = "disaster garbage growth host_trouble life_of_a_cluster mixed_versions released_state upgrade"
-GROUPS = dict.fromkeys(SECOND_CLUSTER.split(), "second") | {name: name for name in OWN_CLUSTERS.split()}
+ALONE = [*OWN_CLUSTERS.split(), "minutes"]  # that one only waits, on the cluster of any process
+GROUPS = dict.fromkeys(SECOND_CLUSTER.split(), "second") | {name: name for name in ALONE}
 
 
 def group(test: str) -> str:
@@ -39,3 +42,15 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
     scheduler = LoadScopeScheduling(config, log)
     scheduler._split_scope = group
     return scheduler
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Modules and tests live to the end: the garbage collector need not walk through them again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
