@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
 from dataclasses import dataclass
 from typing import BinaryIO
 
@@ -111,8 +112,7 @@ def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[o
         request = control.RemoveNodeRequest(node=other.meta.id, force=True)
         _apply(store, plan_remove_node(store, request)[1], now_unix_ms)
     for other in list(store.table(objects.Node)):  # nobody but this host votes, and nobody has been heard
-        changed = objects.Node()
-        changed.CopyFrom(other)
+        changed = deepcopy(other)
         changed.voter = False
         _apply(store, TransactionBuilder().update(changed), now_unix_ms)
     return replaced
@@ -121,8 +121,7 @@ def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[o
 def _doubt_tasks(store: Store, now_unix_ms: int) -> None:
     """What was ready when the backup was made is not, until its host says so again."""
     for task in [task for task in store.table(objects.Task) if task.status.ready]:
-        changed = objects.Task()
-        changed.CopyFrom(task)
+        changed = deepcopy(task)
         changed.status.ready = False
         changed.status.message = "its host has not reported since the restore"
         _apply(store, TransactionBuilder().update(changed), now_unix_ms)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 from daemon.commands.permissions import without_permissions_on
 from daemon.errors import Kind, Refused
 from daemon.identity.node_names import labels_error
@@ -26,8 +28,7 @@ def plan_update_node(
     """The node as it will be: availability and labels. Raises Refused."""
     builder = TransactionBuilder()
     before = find_node(store, request.node)
-    after = objects.Node()
-    after.CopyFrom(before)
+    after = deepcopy(before)
     if request.availability == objects.AVAILABILITY_ACTIVE:
         _activate(after)
     elif request.availability != objects.AVAILABILITY_UNSPECIFIED:
@@ -84,14 +85,12 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
     for task in tasks:
         _lose(store, builder, task, f"host {node.meta.name} was removed from the cluster")
     for volume in (each for each in volumes if not each.HasField("claim")):  # the others must wait for their leases
-        unbound = objects.Volume()
-        unbound.CopyFrom(volume)
+        unbound = deepcopy(volume)
         unbound.node_id = ""
         builder.update(unbound)
     for image in store.table(objects.Image):
         if node.meta.id in image.node_ids:
-            known = objects.Image()
-            known.CopyFrom(image)
+            known = deepcopy(image)
             known.node_ids.remove(node.meta.id)
             builder.update(known)
     for cluster in store.table(objects.Cluster):
@@ -135,8 +134,7 @@ def _volumes(volumes: list[objects.Volume]) -> str:
 
 
 def _lose(store: Store, builder: TransactionBuilder, task: objects.Task, why: str) -> None:
-    after = objects.Task()
-    after.CopyFrom(task)
+    after = deepcopy(task)
     if not ended(task):
         mark_lost(after, why)
     after.address = ""

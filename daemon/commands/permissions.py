@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from copy import deepcopy
 
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_node
@@ -75,8 +76,7 @@ def plan_disallow(store: Store, request: control.DisallowRequest) -> tuple[contr
 
 def without_permissions_on(cluster: objects.Cluster, node_id: str) -> objects.Cluster:
     """The cluster without what was allowed on a host that is removed."""
-    after = objects.Cluster()
-    after.CopyFrom(cluster)
+    after = deepcopy(cluster)
     del after.permissions[:]
     after.permissions.extend(each for each in cluster.permissions if each.node_id != node_id)
     return after
@@ -173,8 +173,7 @@ def _names(store: Store) -> dict[str, str]:
 
 
 def _changed(cluster: objects.Cluster, permissions: list[Permission]) -> TransactionBuilder:
-    after = objects.Cluster()
-    after.CopyFrom(cluster)
+    after = deepcopy(cluster)
     del after.permissions[:]
     after.permissions.extend(permissions)
     return TransactionBuilder().needs(COMPOSE_LEVEL).update(after)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from copy import deepcopy
 
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_services, find_tasks
@@ -36,8 +37,7 @@ def with_restart(before: objects.ServiceSpec, spec: objects.ServiceSpec) -> obje
     """The spec of a file, which knows of no restart, for a service that may have had one: nothing is replaced by it."""
     if not before.restarted:
         return spec
-    carried = objects.ServiceSpec()
-    carried.CopyFrom(spec)
+    carried = deepcopy(spec)
     carried.restarted = before.restarted
     return carried
 
@@ -101,8 +101,7 @@ def _update_waits(store: Store, service: objects.Service) -> str | None:
 def _restarted(
     store: Store, service: objects.Service, why: str, now_unix_ms: int, together: int = 1
 ) -> objects.Service:
-    after = objects.Service()
-    after.CopyFrom(service)
+    after = deepcopy(service)
     # The number makes the version another one, so none of the tasks that run can be taken over into it.
     after.spec.restarted = service.generation + 1
     start_rollout(service, after, [why], now_unix_ms, together=together)
@@ -125,8 +124,7 @@ def _restart_task(store: Store, target: str) -> tuple[control.RestartReply, Tran
     _checked_name(service)
     builder = TransactionBuilder()
     for task in found:  # two of them while one replaces the other
-        edited = objects.Task()
-        edited.CopyFrom(task)
+        edited = deepcopy(task)
         tell_to_stop(edited, RESTARTED)
         builder.update(edited)
     name = f"{found[-1].app}/{found[-1].meta.name}"

@@ -4,6 +4,7 @@ sealed already (daemon/identity/file_sealing.py)."""
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field
 
 from daemon.errors import Kind, Refused
@@ -138,8 +139,7 @@ def _created(
 ) -> objects.TaskFile:
     if len(store.table(objects.TaskFile)) >= FILES_MAX:
         raise Refused(f"the cluster has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
-    made = objects.TaskFile()
-    made.CopyFrom(prepared)
+    made = deepcopy(prepared)
     made.meta.id, made.app = new_id, app
     made.version = newest.version + 1 if newest is not None else 1
     builder.create(made)
@@ -158,8 +158,7 @@ def _move_services(
         if not service.removing and service.meta.tenant == file.meta.tenant and _mounts(service.spec, file)
     ]
     for service in users:
-        after = objects.Service()
-        after.CopyFrom(service)
+        after = deepcopy(service)
         for mount in _mounts(after.spec, file):
             mount.file_id, mount.version = file.meta.id, file.version
         new_tasks = after.spec.container != service.spec.container  # else only its routes use it
@@ -232,8 +231,7 @@ def users_of(store: Store, file: objects.TaskFile) -> list[str]:
 
 def shown(file: objects.TaskFile, *, content: bool = False) -> objects.TaskFile:
     """As operators may see it: a config with its content where that is asked for, a secret never with its own."""
-    copy = objects.TaskFile()
-    copy.CopyFrom(file)
+    copy = deepcopy(file)
     for name in ("sealed", "fingerprint") if content else ("sealed", "fingerprint", "content"):
         copy.ClearField(name)
     return copy

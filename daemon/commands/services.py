@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from copy import deepcopy
 
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_app
@@ -42,8 +43,7 @@ def plan_scale(store: Store, service: objects.Service, replicas: int) -> tuple[o
         )
     if replicas > REPLICAS_MAX:
         raise Refused(f"{replicas} replicas are too many; the maximum is {REPLICAS_MAX}")
-    after = objects.Service()
-    after.CopyFrom(service)
+    after = deepcopy(service)
     after.spec.replicas = replicas
     if tasks_max(after.spec) > 1 and (after.spec.container_name or after.spec.fixed_addresses):
         raise Refused(
@@ -84,8 +84,7 @@ def plan_remove_app(
     if request.volumes:
         for volume in store.table(objects.Volume).by("app", key):
             if not volume.removing and not is_lost(volume):
-                marked = objects.Volume()
-                marked.CopyFrom(volume)
+                marked = deepcopy(volume)
                 marked.removing = True
                 builder.update(marked)
     return names, builder
@@ -93,8 +92,7 @@ def plan_remove_app(
 
 def mark_removing(service: objects.Service) -> objects.Service:
     """The service as it is while its tasks are being stopped."""
-    after = objects.Service()
-    after.CopyFrom(service)
+    after = deepcopy(service)
     after.removing = True
     return after
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable
+from copy import deepcopy
 from typing import Protocol
 
 from daemon.config_checks import unicast_address_error
@@ -74,8 +75,7 @@ def plan_join(
             network=_lease_network(builder, leases, node_id, tunnel_mac),
         )
     else:
-        node = objects.Node()
-        node.CopyFrom(before)
+        node = deepcopy(before)
         # What a host with a vote becomes is for the leader's membership to decide, not for a token.
         if before.voter and token.role != objects.NODE_ROLE_VOTER:
             raise Refused(
@@ -88,8 +88,7 @@ def plan_join(
         builder.create(node)
     else:
         builder.update(node)
-    used = objects.JoinToken()
-    used.CopyFrom(token)
+    used = deepcopy(token)
     used.used_count += 1
     if node_id not in used.used_by:
         used.used_by.append(node_id)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from copy import deepcopy
 from dataclasses import dataclass
 
 from daemon.errors import Kind, Refused
@@ -69,8 +70,7 @@ def _keep_earlier(store: Store, builder: TransactionBuilder, known: objects.Imag
     others = [image for image in store.table(objects.Image).by("manifest", digest) if image.meta.id != known.meta.id]
     if others or digest not in digests_in_use(store):
         return
-    kept = objects.Image()
-    kept.CopyFrom(known)
+    kept = deepcopy(known)
     kept.ClearField("meta")
     kept.meta.id, kept.meta.name, kept.meta.format = new_id(), with_digest(known.meta.name, digest), 1
     builder.create(kept)
@@ -129,8 +129,7 @@ def plan_tag(
         raise Refused(f"{request.name!r} is no tag: a digest says what an image is, and cannot be chosen")
     known = store.table(objects.Image).unique("name", name)
     builder = TransactionBuilder()
-    after = objects.Image()
-    after.CopyFrom(image)
+    after = deepcopy(image)
     if known is not None:
         after.meta.CopyFrom(known.meta)
         if known.manifest_digest != image.manifest_digest:

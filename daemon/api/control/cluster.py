@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 import trio
 
 from daemon import lookup
@@ -120,8 +122,7 @@ class ControlCluster(ControlPart):
             if len(matches) != 1:
                 what = "there is no token" if not matches else f"{len(matches)} tokens match"
                 raise Refused(f"{what} {request.token!r}; `fairway token ls` lists them", Kind.NOT_FOUND)
-            token = objects.JoinToken()
-            token.CopyFrom(matches[0])
+            token = deepcopy(matches[0])
             token.revoked = True
             return TransactionBuilder().update(token), None
 
@@ -146,7 +147,6 @@ class ControlCluster(ControlPart):
 
 
 def _without_secret(token: objects.JoinToken) -> objects.JoinToken:
-    public = objects.JoinToken()
-    public.CopyFrom(token)
+    public = deepcopy(token)
     public.ClearField("secret_sha256")
     return public
