@@ -64,7 +64,6 @@ class Packed:
     manifest: bytes
     config: bytes
     layer: IO[bytes]
-    layer_bytes: int
     file: str  # name of a single file; empty: a folder
     file_count: int = 0
     size_bytes: int = 0
@@ -318,7 +317,6 @@ class _Writing:
             manifest,
             config,
             self._file,
-            layer_bytes,
             file,
             self._file_count,
             self._size_bytes,

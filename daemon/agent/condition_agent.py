@@ -17,7 +17,7 @@ from daemon.agent.reports import Reports
 from daemon.config import Config
 from daemon.host import facts as host_facts
 from daemon.host.conditions import FileSystem, Readings, clock_condition, conditions_of
-from daemon.host.facts import CONTAINERD_FOLDER
+from daemon.host.facts import CONTAINERD_FOLDER, text_or_empty
 from proto import beat
 from proto.objects_pb2 import NodeCondition
 
@@ -74,8 +74,8 @@ class ConditionAgent:
         available, total = host_facts.memory_bytes()
         readings = Readings(
             memory_available=available / total if total else 1.0,
-            memory_stalled=stalled(_text("/proc/pressure/memory"), "full", "avg60"),
-            cpu_stalled=stalled(_text("/proc/pressure/cpu"), "some", "avg300"),
+            memory_stalled=stalled(text_or_empty("/proc/pressure/memory"), "full", "avg60"),
+            cpu_stalled=stalled(text_or_empty("/proc/pressure/cpu"), "some", "avg300"),
             pids_used=_threads_used(),
             file_systems=systems,
             containerd_error=error,
@@ -148,15 +148,10 @@ def stalled(text: str, line: str, window: str) -> float:
 
 def _threads_used() -> float:
     """Of those that the kernel gives at most (proc_loadavg(5), proc_sys_kernel(5))."""
-    total = _text("/proc/loadavg").split()
-    limits = [int(text) for text in map(_text, ("/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max")) if text]
+    total = text_or_empty("/proc/loadavg").split()
+    limits = [
+        int(text) for text in map(text_or_empty, ("/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max")) if text
+    ]
     if len(total) < 4 or not limits:
         return 0.0
     return int(total[3].partition("/")[2]) / min(limits)
-
-
-def _text(path: str) -> str:
-    try:
-        return Path(path).read_text()
-    except OSError:
-        return ""

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from copy import deepcopy
 
 from daemon.errors import Kind, Refused
-from daemon.lookup import find_services, find_tasks
+from daemon.lookup import find_service, find_services, find_tasks
 from daemon.orchestration.services.revisions import start_rollout
 from daemon.orchestration.state.dependencies import waits_for
 from daemon.orchestration.state.services import is_job
@@ -24,13 +24,10 @@ RESTARTED = "restarted by an operator"
 def plan_restart(store: Store, target: str, now_unix_ms: int) -> tuple[control.RestartReply, TransactionBuilder]:
     """What to tell, with the service as it will be, and the transaction. Raises Refused."""
     try:
-        services = find_services(store, target)
+        find_services(store, target)
     except Refused:
         return _restart_task(store, target)
-    if len(services) > 1:
-        names = ", ".join(sorted(f"{service.app}/{service.meta.name}" for service in services))
-        raise Refused(f"{target!r} is the name of several services ({names}); write APP/SERVICE")
-    return _restart_service(store, services[0], now_unix_ms)
+    return _restart_service(store, find_service(store, target), now_unix_ms)
 
 
 def with_restart(before: objects.ServiceSpec, spec: objects.ServiceSpec) -> objects.ServiceSpec:

@@ -82,7 +82,7 @@ def _version_of(path: str, _changed_ns: int) -> str:
 def memory_bytes() -> tuple[int, int]:
     """(available, in all) of proc_meminfo(5); 0 where it does not say."""
     values = {}
-    for line in _text("/proc/meminfo").splitlines():
+    for line in text_or_empty("/proc/meminfo").splitlines():
         words = line.split()
         if len(words) >= 2 and words[1].isdecimal():
             values[words[0]] = int(words[1]) * 1024
@@ -96,7 +96,7 @@ def descriptors() -> tuple[int, int, int, int]:
     except OSError:
         own = 0
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    numbers = _text("/proc/sys/fs/file-nr").split()
+    numbers = text_or_empty("/proc/sys/fs/file-nr").split()
     used, most = (int(numbers[0]), int(numbers[2])) if len(numbers) == 3 else (0, 0)
     return own, 0 if limit == resource.RLIM_INFINITY else limit, used, most
 
@@ -113,12 +113,12 @@ def clock_unsynchronised() -> bool:
 
 def forwarding() -> bool:
     """Whether the kernel forwards IPv4 packets."""
-    return _text("/proc/sys/net/ipv4/ip_forward").strip() != "0"
+    return text_or_empty("/proc/sys/net/ipv4/ip_forward").strip() != "0"
 
 
 def process_memory_bytes() -> int:
     """Resident memory of this process (proc_pid_statm(5))."""
-    words = _text("/proc/self/statm").split()
+    words = text_or_empty("/proc/self/statm").split()
     return int(words[1]) * os.sysconf("SC_PAGE_SIZE") if len(words) > 1 else 0
 
 
@@ -136,7 +136,7 @@ async def silent_upstreams(servers: Sequence[str]) -> list[str]:
     return sorted(silent)
 
 
-def _text(path: str) -> str:
+def text_or_empty(path: str) -> str:
     try:
         return Path(path).read_text()
     except OSError:

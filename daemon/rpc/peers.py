@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Callable
 
 import grpc
@@ -11,8 +10,6 @@ import grpc
 from proto.callers import METHODS
 from proto.grpc_trio import call
 from proto.host_pb2_grpc import HostStub
-
-logger = logging.getLogger(__name__)
 
 MESSAGE_BYTES_MAX = 64 << 20
 KEEPALIVE_MS = 5_000

@@ -7,7 +7,6 @@ is in proto/callers.py.
 from __future__ import annotations
 
 import contextlib
-import logging
 import os
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
@@ -21,8 +20,6 @@ from daemon.errors import Kind, Refused
 from daemon.rpc.access import Gate
 from daemon.rpc.peers import MESSAGE_BYTES_MAX, target
 from proto.grpc_trio import call
-
-logger = logging.getLogger(__name__)
 
 STREAMS_MAX = 4_096  # calls under way at once
 STOP_GRACE_S = 0.5

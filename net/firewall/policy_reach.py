@@ -36,7 +36,7 @@ class PolicyReach:
             self._found = {}
         for service_id in change.services:
             before, after = self._services.get(service_id), index.frontends.get(service_id)
-            if before is after or (before and after and _as_policies_see(before) == _as_policies_see(after)):
+            if before is after or (before and after and as_policies_see(before) == as_policies_see(after)):
                 continue
             self._found = {}
             if before is not None:
@@ -125,5 +125,5 @@ def _overlap(one: PolicyPort, other: PolicyPort) -> bool:
     return not one.first or not other.first or (one.first <= other.last and other.first <= one.last)
 
 
-def _as_policies_see(service: Frontend) -> tuple[object, ...]:
+def as_policies_see(service: Frontend) -> tuple[object, ...]:
     return (service.tenant, service.app, service.service, service.labels, service.policy)

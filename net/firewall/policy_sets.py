@@ -17,6 +17,7 @@ from net.desired_changes import Change, DesiredIndex
 from net.firewall.balancing import packed
 from net.firewall.policy import Policies, matches
 from net.firewall.policy_chains import Group, Membership, counter_name, nft_chains, peers_set, selectors
+from net.firewall.policy_reach import as_policies_see
 from net.model import DesiredNetwork, Frontend, LocalTask, NetworkInfo
 from net.nftables.families import Family
 from net.nftables.ruleset import Chain, Data
@@ -124,7 +125,7 @@ class PolicyElements:
         """Whether tasks of a service are in other groups than before."""
         before, after = self.frontends.get(service_id), index.frontends.get(service_id)
         if after is not None:
-            self.changed |= before is not None and _as_policies_see(before) != _as_policies_see(after)
+            self.changed |= before is not None and as_policies_see(before) != as_policies_see(after)
             self.frontends[service_id] = after
         elif before is not None and not index.endpoints_of(service_id) and service_id not in self._local:
             del self.frontends[service_id]
@@ -192,7 +193,3 @@ def _memberships(task: LocalTask, networks: Mapping[str, NetworkInfo]) -> tuple[
 
 def _ordinal(network: NetworkInfo) -> int:
     return network.ordinal
-
-
-def _as_policies_see(service: Frontend) -> tuple[object, ...]:
-    return (service.tenant, service.app, service.service, service.labels, service.policy)

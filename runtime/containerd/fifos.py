@@ -35,15 +35,9 @@ class FifoReader:
         """What is there, at least one byte; empty once every writer has closed. One must have opened."""
         while True:
             try:
-                data = os.read(self._file, READ_SIZE_BYTES_MAX)
+                return os.read(self._file, READ_SIZE_BYTES_MAX)
             except BlockingIOError:
-                data = b""
                 await trio.lowlevel.wait_readable(self._file)
-                try:
-                    data = os.read(self._file, READ_SIZE_BYTES_MAX)
-                except BlockingIOError:
-                    continue
-            return data
 
     async def read_after_open(self) -> bytes:
         """The first read: waits until there is a writer, where `read` would take none for the end."""
