@@ -31,8 +31,8 @@ GROUPS = dict.fromkeys(SECOND_CLUSTER.split(), "second") | {name: name for name 
 
 def group(test: str) -> str:
     """The tests of one group run one after the other in one process."""
-    if test.startswith("tests/ingress/"):
-        return "ingress"
+    if test.startswith(("tests/ingress/", "tests/volumes/")):  # each has its own lab
+        return test.split("/")[1]
     module = re.match(r"tests/system/[a-z]+_(\w+)\.py", test)
     return GROUPS.get(module[1], "first") if module else "parts"
 
