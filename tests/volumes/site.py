@@ -63,6 +63,7 @@ class Site(Cluster):
         """Its volume is NAME/data.1."""
         data = {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "2s", **storage}}
         service = {"x-fairway": {"stateful": True}, "environment": {"APP": name}}
+        service["deploy"] = {"restart_policy": {"window": "100ms"}}  # faults come faster than a back-off ends
         mounts = [f"{self.folder.parent}/witness:/witness"]
         self.app(name, {"data": data}, entrypoint=["python3", "-c", WRITER], mounts=mounts, **service)
         self.wait(lambda: bool(self.witnessed(name)) and self.copied(f"{name}/data.1"), f"{name} has a copy")
