@@ -1,0 +1,132 @@
+"""Copies of real images, and the fence, without a cluster."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import uuid
+
+import pytest
+import trio
+
+from lab import cgroups
+from proto.objects_pb2 import Volume
+from proto.storage_pb2 import CopyHeader
+from storage import fence, mounting
+from storage.drivers.btrfs import Btrfs
+from storage.drivers.extents import differences
+from storage.drivers.image import Image
+from storage.errors import StorageFailure
+from storage.holds import Hold, Holds
+from storage.replica import Replica
+
+ONE, TWO, THREE = (f"copy-00000{number}" for number in (1, 2, 3))
+
+
+@pytest.fixture
+def replica_of(tmp_path):
+    """Makes replicas in a pool on xfs."""
+    pool, disk = tmp_path / "pool", tmp_path / "disk"
+    subprocess.run(["mkfs.xfs", "-q", "-d", f"file,name={disk},size=2g"], check=True)
+    mounting.mount_image(disk, pool, "xfs", "nouuid")
+    disk.unlink()
+    made = []
+
+    def make(name, file_system):
+        storage = {"driver": "image", "file_system": file_system, "size_bytes": 300 << 20, "copies": 1}
+        volume = Volume(meta={"id": name}, storage=storage, claim={"number": 1})
+        made.append((Btrfs if file_system == "btrfs" else Image)(volume, pool / name, tmp_path / name))
+        return Replica(made[-1])
+
+    yield make
+    for driver in made:
+        trio.run(driver.unmount)
+    subprocess.run(["umount", "--lazy", pool], check=True)
+    pool.rmdir()
+
+
+async def send(source, target, point, parent="", whole=True):
+    await source.driver.mark(point)
+    data = (await trio.run_process(source.driver.sender(point, parent), capture_stdout=True)).stdout
+
+    async def stream():
+        yield data if whole else data[: len(data) // 2]
+        if not whole:
+            raise StorageFailure("broke off")
+
+    await target.receive(CopyHeader(point=point, parent=parent), stream(), ())
+    return len(data)
+
+
+@pytest.mark.parametrize("file_system", ["xfs", "btrfs"])
+@pytest.mark.parametrize("last_parent", [TWO, ""])
+def test_only_changes_are_sent_and_a_broken_transfer_leaves_the_copy_whole(replica_of, file_system, last_parent):
+    async def main():
+        first, second, large = replica_of("a", file_system), replica_of("b", file_system), os.urandom(8 << 20)
+        await first.activate()
+        await first.driver.mount()
+        (first.driver.data / "large").write_bytes(large)
+        assert await send(first, second, ONE) > len(large)
+        (first.driver.data / "small").write_text("two")
+        assert await send(first, second, TWO, ONE) < len(large) / 4
+        (first.driver.data / "small").write_text("three")
+        with pytest.raises(StorageFailure):
+            await send(first, second, THREE, last_parent, whole=False)
+        await second.activate()
+        assert {each.name: each.read_bytes() for each in second.driver.data.iterdir()} == {
+            "large": large,
+            "small": b"two",
+        }
+
+    trio.run(main)
+
+
+def test_data_are_neither_overwritten_nor_replaced_by_an_empty_volume(replica_of, tmp_path, monkeypatch):
+    monkeypatch.setattr(mounting, "DETACH_S_MAX", 0.1)
+    replica = replica_of("a", "xfs")
+    trio.run(replica.activate)
+    trio.run(replica.driver.mount)
+    with pytest.raises(StorageFailure, match="still in use"):
+        mounting.mount_image(replica.driver.folder / "image", tmp_path / "twice", "xfs", "nouuid")
+    trio.run(replica.become_copy)
+    assert list(tmp_path.glob("pool/.aside-a-*/image"))
+    replica.driver.volume.created = True
+    with pytest.raises(StorageFailure, match="its data are missing"):
+        trio.run(replica.activate)
+
+
+def test_differences_of_extents():
+    old = [(0, 10, 100), (10, 20, None), (30, 40, 100)]
+    new = [(0, 5, 100), (5, 10, 700), (10, 20, None), (50, 60, 100)]
+    assert [*differences(new, old)] == [(5, 10, True), (10, 20, True), (30, 40, False), (50, 60, True)]
+
+
+def test_the_fence_ends_only_what_has_no_lease_and_disarms_its_watchdog(tmp_path):
+    parent, watchdog = f"/fairway-test-{uuid.uuid4().hex[:8]}", tmp_path / "watchdog"
+    watchdog.touch()
+    holds = Holds(tmp_path / "run", parent, str(watchdog), lambda: ["setsid", "--fork"])
+    tasks = {name: subprocess.Popen(["sleep", "600"]) for name in ("over", "leased")}
+
+    async def until(condition):
+        with trio.fail_after(20):
+            while not condition():
+                await trio.sleep(0.02)
+
+    try:
+        for name, process in tasks.items():
+            cgroups.join(f"{parent}/{name}", process.pid)
+            holds[name] = Hold([str(tmp_path / name)], [name])
+            mounting.mount("tmpfs", tmp_path / name, "tmpfs")
+        holds.renew({"over": fence.now_s() + 0.3, "leased": fence.now_s() + 600})
+        trio.run(holds.arm)
+        assert tasks["over"].wait(20) == -9
+        trio.run(until, lambda: not (tmp_path / "over").is_mount() and "." in watchdog.read_text())
+        assert tasks["leased"].poll() is None
+        assert (tmp_path / "leased").is_mount()
+    finally:
+        for name, process in tasks.items():
+            process.kill()
+            process.wait()
+            trio.run(holds.drop, name)
+        cgroups.remove(parent)
+    trio.run(until, lambda: watchdog.read_text().endswith("V"))
