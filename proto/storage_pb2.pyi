@@ -441,13 +441,15 @@ class VolumeMove(_message.Message):
     DRAIN_FIELD_NUMBER: _builtins.int
     COPIED_UNIX_MS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     drain: _builtins.bool
     """else an operator asked for it"""
     copied_unix_ms: _builtins.int
     """the state that the target had when it began"""
     problem: _builtins.str
-    """why its host cannot release it"""
+    """why its host cannot send or release it"""
+    id: _builtins.str
     def __init__(
         self,
         *,
@@ -455,10 +457,11 @@ class VolumeMove(_message.Message):
         drain: _builtins.bool = ...,
         copied_unix_ms: _builtins.int = ...,
         problem: _builtins.str = ...,
+        id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_unix_ms", b"copied_unix_ms", "drain", b"drain", "node_id", b"node_id", "problem", b"problem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_unix_ms", b"copied_unix_ms", "drain", b"drain", "id", b"id", "node_id", b"node_id", "problem", b"problem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -675,7 +678,7 @@ class VolumeReport(_message.Message):
 
     @_builtins.property
     def failed(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """the same keys, or "release" -> why"""
+        """the same keys, or the id of a move -> why"""
 
     @_builtins.property
     def csi(self) -> Global___CsiVolume: ...

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import logging
 import re
+import shutil
 import time
 from collections.abc import AsyncIterable, Collection
 from dataclasses import dataclass, replace
@@ -18,7 +19,7 @@ import trio
 from proto.storage_pb2 import CopyHeader, CsiVolume
 from spec.storage import DEFAULT_POOL, IMAGE, LOCAL, driver_of
 from storage.drivers.driver import Driver
-from storage.errors import InvalidMount, NotFound
+from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
 from storage.mounting import running, sync
 from storage.volumes import LocalVolume, describe_folder, remove_folder
 
@@ -26,6 +27,7 @@ log = logging.getLogger(__name__)
 
 RECORD = "claim.json"
 COPY_PREFIX = "copy-"  # of points that are no snapshots
+FULL_BYTES = 4 << 20  # left in a file system that counts as full
 _POINT = re.compile(r"[a-z0-9][a-z0-9-]{9,63}")
 
 
@@ -77,7 +79,10 @@ class Replica:
         await self.driver.restore(await self.newest())
         if self.driver.volume.storage.driver == IMAGE:  # reserves its space; the volume may also have grown since
             await self.driver.mount()
-            await self.driver.grow(in_use=False)
+            try:
+                await self.driver.grow(in_use=False)
+            except StorageFailure as error:
+                log.warning("%s has not got its full size: %s", self.driver.folder, error)
 
     async def release(self, point: str) -> None:
         await self.driver.unmount()
@@ -101,9 +106,18 @@ class Replica:
         if record.primary or not record.point:
             await self._write(Record(record.claim, point=record.point))
         await driver.keep_points({await self.newest(), header.parent, *snapshots})
-        async with running(await driver.receiver(header.parent)) as program:
-            async for data in stream:
-                await program.send_all(data)
+        try:
+            async with running(await driver.receiver(header.parent)) as program:
+                async for data in stream:
+                    await program.send_all(data)
+        except StorageFailure as error:
+            if (
+                header.parent
+                and driver.mount_point.is_mount()
+                and shutil.disk_usage(driver.mount_point).free < FULL_BYTES
+            ):
+                raise NoSpace(str(error)) from None
+            raise
         with trio.CancelScope(shield=True):
             await driver.received(header.point)
             if not header.snapshot:

@@ -21,7 +21,9 @@ async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Report
     """Until cancelled."""
     while True:
         try:
-            own = sorted(volume.meta.id for volume in view.volumes if volume.seeded and not volume.discard)
+            own = sorted(
+                volume.meta.id for volume in view.volumes if not volume.discard and not volume.HasField("claim")
+            )
             reports.volumes_unchanged(list(await volumes.unchanged(own)))
         except (StorageFailure, OSError) as error:
             logger.warning("whether volumes here have changed is not known: %s", error)

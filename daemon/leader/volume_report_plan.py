@@ -6,7 +6,6 @@ from daemon.orchestration.state.claims import (
     DELETE,
     GROW,
     MESSAGE_CHARACTERS_MAX,
-    RELEASE,
     copy_on,
     is_lost,
     note_failure,
@@ -41,9 +40,10 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
         if (news := told.get(each.id)) is not None:
             each.taken_unix_ms = news.taken_unix_ms or each.taken_unix_ms
             each.current, each.problem = news.current, news.problem[:MESSAGE_CHARACTERS_MAX]
-    if claim.state == Claim.STATE_RELEASING:
-        volume.move.problem = report.failed.get(RELEASE, "")[:MESSAGE_CHARACTERS_MAX]
-        claim.state = Claim.STATE_RELEASED if report.released else claim.state
+    if volume.HasField("move"):
+        volume.move.problem = report.failed.get(volume.move.id, "")[:MESSAGE_CHARACTERS_MAX]
+    if claim.state == Claim.STATE_RELEASING and report.released:
+        claim.state = Claim.STATE_RELEASED
     _merge_results(volume, report, now_unix_ms)
     return False
 

@@ -11,13 +11,14 @@ import trio
 
 from daemon.clock import now_unix_ms
 from daemon.ids import new_id
-from daemon.orchestration.state.claims import DELETE, GROW, RELEASE, is_lost, live_copies
+from daemon.orchestration.state.claims import DELETE, GROW, is_lost, live_copies
 from daemon.orchestration.state.volumes import uses
 from daemon.volumes.role import Host, Role, words
 from daemon.volumes.sending import Point, Sending
 from proto.objects_pb2 import Volume
-from proto.storage_pb2 import Claim, CopyHeader, VolumeMove
+from proto.storage_pb2 import Claim, CopyHeader
 from spec.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
+from storage import volume_import
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
 from storage.mounting import running
@@ -36,9 +37,10 @@ class Primary(Role):
         self._dirty = True  # it may have changed since the newest point
         self._due_s = 0.0  # of the next point
         self._used_s: float | None = 0.0  # when it was last needed; None: it is not mounted
-        self._move = VolumeMove()
+        self._move_id = ""
         self._delivered = False  # the target of the move has everything
         self._mark_problem = ""
+        self._opened = False
 
     @property
     def leased(self) -> bool:
@@ -69,6 +71,8 @@ class Primary(Role):
             async with self.lock:
                 if not self.usable:
                     raise StorageFailure("its claim has ended")
+                self._forget_tasks()
+                await self._change()  # ext4 may grow only between two tasks
                 if task_id and task_id not in self.hold.tasks:
                     self.hold.tasks.append(task_id)
                     self.host.holds.save()
@@ -78,6 +82,10 @@ class Primary(Role):
                 except (StorageFailure, OSError) as error:
                     self.report.problem = words(error) if self.leased else ""
                     raise
+                if not self._opened and Can.FILES in capabilities(self.volume.storage):
+                    self._opened = True
+                    if self.host.visits[self.id] <= (not task_id):  # so no import is under way
+                        await trio.to_thread.run_sync(volume_import.clean_up, self.driver.data)
         return self.driver
 
     async def run(self) -> None:
@@ -120,7 +128,7 @@ class Primary(Role):
             try:
                 return await self._release()
             except (StorageFailure, OSError) as error:
-                report.failed[RELEASE] = words(error)
+                report.failed[volume.move.id] = words(error)
                 return math.inf
         return min(await self._replicate(), await self._rest())
 
@@ -219,8 +227,9 @@ class Primary(Role):
         if volume.claim.state != Claim.STATE_ACTIVE:
             return math.inf
         sending.follow(copies)
-        if volume.move != self._move:
-            self._move, self._dirty, self._due_s = volume.move, True, 0.0
+        if volume.move.id != self._move_id:
+            self._move_id, self._dirty, self._due_s = volume.move.id, True, 0.0
+            sending.try_again()
         if not copies:
             if self._used_s and not sending.busy and Can.REPLICATE in capabilities(volume.storage):
                 sending.newest, self._dirty = None, True
@@ -250,6 +259,8 @@ class Primary(Role):
         self.report.copies.extend(self._sending.copies(self.clean))
         for each in self.report.copies:
             each.problem = each.problem or self._mark_problem
+            if each.problem and each.node_id == self.volume.move.node_id:
+                self.report.failed[self.volume.move.id] = each.problem
 
     async def _rest(self) -> float:
         """Unmounts it when it is not needed: every mount slows down the start of every container."""

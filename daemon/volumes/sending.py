@@ -11,7 +11,7 @@ import trio
 
 from daemon.orchestration.state.claims import full_name
 from daemon.rpc.relay import begun, host_method, relay
-from daemon.volumes.role import RETRY_S, Role, words
+from daemon.volumes.role import Role, words
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, WriteCopyRequest
 from storage.errors import StorageFailure
 from storage.mounting import running
@@ -24,6 +24,8 @@ CHUNKS_AHEAD_MAX = 2
 ANSWER_S_MAX = 20.0
 STALLED_S_MAX = 600.0  # without a chunk, or until the receiver has written all to disk
 FAILURES_UNTOLD_MAX = 2
+BACK_OFF_S, BACK_OFF_S_MAX = 0.5, 5.0
+_NO_ROOM = grpc.StatusCode.RESOURCE_EXHAUSTED
 
 
 @dataclass(frozen=True)
@@ -39,6 +41,8 @@ class _Sender:
     has: Point | None = None
     needs: set[str] | None = None  # points that it builds on or sends; None: not known yet
     busy: bool = False
+    failures: int = 0  # in a row
+    cramped: bool = False  # the copy had no room for the changes beside its last point
 
 
 class Sending:
@@ -61,6 +65,11 @@ class Sending:
             self._senders[copy_id] = _Sender(VolumeCopy(id=copy_id, node_id=wanted[copy_id].node_id))
             self._nursery.start_soon(self._run, self._senders[copy_id])
 
+    def try_again(self) -> None:
+        """Forgets failures: the target of a move may just have come back from a reboot."""
+        for each in self._senders.values():
+            each.failures, each.told.problem = 0, ""
+
     @property
     def busy(self) -> bool:
         return any(each.busy for each in self._senders.values())
@@ -82,22 +91,25 @@ class Sending:
         await driver.keep_points(kept | ({self.newest.name} if self.newest else set()))
 
     async def _run(self, sender: _Sender) -> None:
-        role, failures = self._role, 0
+        role = self._role
         with sender.scope:
             while True:
                 while self.newest in (None, sender.has):
                     await role.changed.next.wait()
                 try:
                     await self._update(sender)
-                    failures, sender.told.problem = 0, ""
+                    sender.failures, sender.told.problem, sender.cramped = 0, "", False
                 except Exception as error:
-                    failures += 1
-                    if failures > FAILURES_UNTOLD_MAX and not sender.told.problem:
+                    sender.failures += 1
+                    sender.cramped = isinstance(error, grpc.aio.AioRpcError) and error.code() == _NO_ROOM
+                    if sender.failures > FAILURES_UNTOLD_MAX and not sender.told.problem:
                         sender.told.problem = words(error)
                         logger.warning("volume %s cannot be copied: %s", full_name(role.volume), sender.told.problem)
                 sender.busy = False
                 role.changed.set()
-                await trio.sleep(RETRY_S * min(failures, 20) / 4)
+                with trio.move_on_after(min(BACK_OFF_S * sender.failures, BACK_OFF_S_MAX)):
+                    while sender.failures:
+                        await role.changed.next.wait()
         del self._senders[sender.told.id]
         role.changed.set()
 
@@ -115,7 +127,7 @@ class Sending:
             await self._readable()
             here = {*await role.driver.points()}
             common = [name for name in here.intersection(there.points) if name.startswith(COPY_PREFIX)]
-            parent = max((name for name in common if name != point.name), default="")
+            parent = max((name for name in common if name != point.name and not sender.cramped), default="")
             sender.needs = {parent, point.name}
         has = {*there.points}
         if there.newest != point.name:

@@ -16,7 +16,7 @@ from daemon.volumes.role import Copy, Host
 from proto import storage_pb2 as messages
 from proto.copy_rules import CopyRefused
 from proto.tar_out import Packing
-from storage.errors import StorageFailure
+from storage.errors import NoSpace, StorageFailure
 from storage.volumes import LocalVolumes
 
 NEWS_S_MAX = 5.0  # the caller may have heard of a change before this host
@@ -90,4 +90,4 @@ def _refusing() -> Iterator[None]:
     try:
         yield
     except (StorageFailure, CopyRefused, OSError) as error:
-        raise Refused(str(error), Kind.NOT_POSSIBLE) from error
+        raise Refused(str(error), Kind.EXHAUSTED if isinstance(error, NoSpace) else Kind.NOT_POSSIBLE) from error

@@ -21,7 +21,7 @@ from storage.mounting import Command, detached, mount_image, resize_device, run,
 _MKFS = {
     EXT4: ("mkfs.ext4", "-q", "-m0", "-b4096", "-Enodiscard,lazy_itable_init,lazy_journal_init"),
     XFS: ("mkfs.xfs", "-q", "-K"),
-    BTRFS: ("mkfs.btrfs", "-q", "-K", "--metadata=single"),
+    BTRFS: ("mkfs.btrfs", "-q", "-K", "--metadata=dup"),  # with "single", a full one has no room for a snapshot
 }
 _OPTIONS = {EXT4: "noinit_itable", XFS: "nouuid", BTRFS: "nodiscard"}
 _EXTENTS = (sys.executable, "-I", "-S", extents.__file__)

@@ -23,7 +23,8 @@ from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Claim, VolumeCopy
 from spec.storage import INTERVAL_MS_DEFAULT, MEMORY, Can, capabilities, fails_over, is_incremental
 
-COPY_WAIT_MS = 600_000  # for a host that is down, before its copies are made elsewhere
+COPY_WAIT_MS = 600_000  # for a copy that fails or whose host is down, before another one is made
+FAILING_COPIES_MAX = 2  # that are replaced at a time: the fault may be the sender's
 MOVE_RETRY_MS = 30_000
 
 
@@ -141,7 +142,7 @@ class VolumePlacement:
         move = next(each.move for each in volumes if each.HasField("move"))
         target, states = self._nodes.get(move.node_id), {each.claim.state for each in volumes}
         copies = [claims.copy_on(each, move.node_id) or VolumeCopy() for each in volumes]
-        problems = [*(each.move.problem or each.problem for each in volumes), *(each.problem for each in copies)]
+        problems = [each.move.problem or each.problem for each in volumes]
         if target is None or target.state == objects.NODE_STATE_DOWN:
             group.give_up_move("the target is down")
         elif any(each.move.node_id != move.node_id or each.removing for each in volumes):
@@ -211,11 +212,12 @@ class VolumePlacement:
             return
         lasting = [each for each in claims.live_copies(volume) if self._lasts(each)]
         whole = sorted((each for each in lasting if each.taken_unix_ms), key=self._keep_rank)
+        spare = len(claims.live_copies(volume)) < wanted + FAILING_COPIES_MAX
         if len(whole) >= wanted:
             if len(claims.live_copies(volume)) > wanted:
                 for each in draft.edit(volume).copies:
                     each.discard = each not in whole[:wanted]
-        elif len(lasting) < wanted and (node := self._host_for_copy(volume)) is not None:
+        elif len(lasting) < wanted and spare and (node := self._host_for_copy(volume)) is not None:
             pool = draft.pools.reserve(node, volume)
             draft.edit(volume).copies.add(id=draft.new_id(), node_id=node.meta.id, pool=pool)
 
@@ -227,6 +229,8 @@ class VolumePlacement:
         node = self._nodes[copy.node_id]
         if node.state == objects.NODE_STATE_DOWN:
             return bool(copy.taken_unix_ms) and self._draft.now_unix_ms < node.state_since_unix_ms + COPY_WAIT_MS
+        if copy.problem and self._draft.now_unix_ms > max(copy.taken_unix_ms, node.state_since_unix_ms) + COPY_WAIT_MS:
+            return False
         if any(pool.problem for pool in node.description.storage.pools if pool.name == copy.pool):
             return False
         return node.availability != objects.AVAILABILITY_DRAINING or comes_back(node)

@@ -14,7 +14,7 @@ from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Claim, Failover, Storage, VolumeCopy
 from spec.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, fails_over
 
-GROW, DELETE, RELEASE = "grow ", "delete ", "release"  # keys of results in a VolumeReport
+GROW, DELETE = "grow ", "delete "  # keys of results in a VolumeReport
 CSI_NODES_MAX = 8
 MESSAGE_CHARACTERS_MAX = 400
 

@@ -73,7 +73,9 @@ class Group:
             if copy is None and pool:
                 copy = each.copies.add(id=self._draft.new_id(), node_id=target.meta.id, pool=pool)
             had = copy.taken_unix_ms if copy is not None else 0
-            each.move.CopyFrom(VolumeMove(node_id=target.meta.id, drain=drain, copied_unix_ms=had))
+            each.move.CopyFrom(
+                VolumeMove(id=self._draft.new_id(), node_id=target.meta.id, drain=drain, copied_unix_ms=had)
+            )
             each.ClearField("failure")
 
     def give_up_move(self, why: str) -> None:
