@@ -12,6 +12,7 @@ from daemon.doctor.finding_words import error, note, several, warning
 from daemon.host.conditions import BARRING, CPU, FAILING_ROUTES, PROXY, REBOOT_NEEDED, SECURITY_UPDATES
 from daemon.host.disk_space import CONDITION as DISK_USE
 from daemon.leader.conditions_plan import PATH_KINDS
+from daemon.orchestration.state.claims import full_name, is_lost, whole_copies
 from daemon.orchestration.state.misfits import misplaced
 from daemon.orchestration.state.services import is_job, serving_wanted
 from daemon.orchestration.state.tasks import alive
@@ -21,6 +22,7 @@ from proto.doctor_pb2 import ExamineReply, Finding
 from proto.http_pb2 import Certificate
 from proto.webhooks_pb2 import Webhook
 from spec.pages import Page
+from spec.storage import state_words
 from spec.words import names_text
 
 CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000
@@ -40,6 +42,7 @@ CHECKS = (
     "conditions",
     "webhooks",
     "route certificates",
+    "volumes",
 )
 
 
@@ -67,6 +70,7 @@ class ClusterFacts:
     spreads_again: bool = False  # a host came back too late for its tasks
     webhooks: Sequence[Webhook] = ()
     certificates: Sequence[Certificate] = ()
+    volumes: Sequence[objects.Volume] = ()
 
 
 def cluster_findings(facts: ClusterFacts) -> list[Finding]:
@@ -83,6 +87,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *_encryption(facts),
         *_webhooks(facts),
         *_certificates(facts),
+        *islice(_volumes(facts), SERVICES_MAX),
     ]
     for finding in found:
         finding.where = finding.where or CLUSTER
@@ -112,6 +117,14 @@ def _certificates(facts: ClusterFacts) -> Iterator[Finding]:
         )
         make = warning if hours >= 24 else error
         yield make("route certificates", f"{each.meta.name} {state}: {each.problem}", f"see {Page.CERTIFICATES}")
+
+
+def _volumes(facts: ClusterFacts) -> Iterator[Finding]:
+    for each in facts.volumes:
+        unsafe = each.created and sum(not copy.problem for copy in whole_copies(each)) < each.storage.copies
+        if (each.problem or each.grow_problem or unsafe or is_lost(each)) and not each.removing:
+            make, name = error if each.problem else note if is_lost(each) else warning, full_name(each)
+            yield make("volumes", f"volume {name}: {state_words(each)}", f"see `fairway volume why {name}`")
 
 
 def _webhooks(facts: ClusterFacts) -> list[Finding]:

@@ -68,6 +68,7 @@ class Consultation:
             any(cluster.rebalancing.after_return for cluster in store.table(objects.Cluster)),
             list(store.table(Webhook)),
             list(store.table(Certificate)),
+            list(store.table(objects.Volume)),
         )
         return doctor.DoctorReply(
             findings=cluster_findings(facts),
