@@ -103,7 +103,6 @@ class Btrfs(Image):
             await self._delete(_LIVE)
             if self._image.stat().st_size < self.volume.storage.size_bytes:
                 await self.grow(in_use=False)
-            await _commit(self.mount_point)  # frees the space of deleted points
         else:
             await self._format(self._incoming)
             await self._attach(self._incoming, self._fresh)
@@ -122,6 +121,7 @@ class Btrfs(Image):
             await trio.Path(self.mount_point / f"{name}{POINT}").unlink(missing_ok=True)
         if found := [path for name in names if (path := self.mount_point / name).exists()]:
             await run(["btrfs", "subvolume", "delete", *found])
+            await _commit(self.mount_point)  # else their space is freed only half a minute later
 
 
 async def _commit(within: Path) -> None:
