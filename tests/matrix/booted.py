@@ -42,6 +42,13 @@ services:
     init: true
     deploy: {placement: {constraints: ["node.hostname == host-3"]}}
 """
+COPIED = """
+name: copied
+services:
+  db: {image: "static-web:1", entrypoint: [sleep, 7d], init: true, volumes: ["data:/data"]}
+volumes:
+  data: {driver: image, x-fairway: {size: 300m, copies: 1}}
+"""
 
 
 class Booted(Servers):
@@ -135,6 +142,25 @@ def install(hosts: Booted) -> None:
     with hosts.unharmed("upgrade of a host of install.sh, then the package in its place"):
         hosts.shell("host-1", f"fairway upgrade {builds.package('first')} --hosts host-3")
         hosts.shell("host-3", f"{APT} install {builds.package('first')} && rm -r /opt/fairway")
+
+
+def fence(hosts: Booted) -> None:
+    """It is a unit of its own, which systemd starts again, and works while all of fairwayd's unit is stopped."""
+    hosts.deploy(COPIED)
+    hosts.shell("host-1", "fairway volume move copied/data host-2")
+    hosts.wait(lambda: "sleep 7d" in hosts.shell("host-2", "ps -eo args"), "the task runs on host-2")
+    hosts.wait(lambda: any(each["taken_unix_ms"] for each in hosts.json("volume ls")[0]["copies"]), "it has a copy")
+    hosts.shell("host-2", "systemctl kill -s STOP fairwayd && systemctl kill -s KILL 'fairway-fence-*'")
+    hosts.wait(lambda: hosts.json("volume ls")[0]["failover"], "the copy takes over")
+    assert "sleep 7d" not in hosts.shell("host-2", "ps -eo args")
+    assert "fairway-volumes/" not in hosts.shell("host-2", "cat /proc/mounts")
+    hosts.shell("host-2", "systemctl kill -s CONT fairwayd")
+    hosts.wait_whole()
+    hosts.wait(lambda: hosts.shell("host-1", "fairway exec copied/db -- ls -d /data"), "the task runs again")
+    hosts.shell("host-1", "fairway rm copied --volumes")
+    hosts.shell("host-1", "fairway volume rm --force $(fairway volume ls -q | grep @lost)")
+    hosts.wait(lambda: not hosts.json("volume ls"), "the volumes are gone")
+    print("  the fence ended a task while fairwayd was stopped")
 
 
 def restart(hosts: Booted) -> None:
@@ -252,4 +278,4 @@ def purge(hosts: Booted) -> None:
     print("  remove keeps the host's place in the cluster; purge leaves no file, container or rule")
 
 
-STEPS = (install, restart, keep_limits, go_back, upgrade, raise_level, shut_down, crash, reboot, purge)
+STEPS = (install, fence, restart, keep_limits, go_back, upgrade, raise_level, shut_down, crash, reboot, purge)
