@@ -10,6 +10,7 @@ from pathlib import Path
 
 from bench import (
     balance,
+    busy,
     deploy,
     dns,
     endpoints,
@@ -58,6 +59,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
         "containers a second and memory a container through the whole system, beside bare containerd, runc and Docker",
         start.measure,
     ),
+    "busy": ("CPU and memory for 50 tasks with health checks and logs, beside Docker", busy.measure),
     "idle": ("memory and CPU of fairwayd, idle and with 50 tasks, beside dockerd", idle.measure),
 }
 SIDES = ("fairway", "swarm", "containerd", "runc", "etcd", "dnsmasq", "unbound", "haproxy", "nginx", "caddy", "envoy")

@@ -10,6 +10,7 @@ import json
 import time
 import urllib.parse
 from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 
 from bench.dockerd import POLL_SECONDS, Dockerd
@@ -36,10 +37,10 @@ class Swarm(Dockerd):
         layer.write_bytes(self._root.layer())
         self.docker("import", str(layer), IMAGE)
 
-    def create(self, name: str, count: int, command: list[str]) -> None:
-        """`docker service create`, which returns as soon as the service is known."""
+    def create(self, name: str, count: int, command: list[str], more: Sequence[str] = ()) -> None:
+        """`docker service create` with `more` options, which returns as soon as the service is known."""
         options = ["--detach", "--no-resolve-image", "--stop-grace-period", "0s", "--replicas", str(count)]
-        self.docker("service", "create", "--name", name, *options, IMAGE, *command)
+        self.docker("service", "create", "--name", name, *options, *more, IMAGE, *command)
 
     def roll(self, name: str, count: int, command: list[str], round: str, parallelism: int, order: str) -> None:
         """Creates the service, or updates it, so that its tasks have `round` in their environment."""
@@ -74,7 +75,10 @@ class Swarm(Dockerd):
         """ "dockerd", "containerd" and "shims" -> process ids on the machine."""
         found: dict[str, list[int]] = {"dockerd": [], "containerd": [], "shims": []}
         for pid in namespace_pids(self.first_process).values():
-            name = Path(f"/proc/{pid}/comm").read_text().strip()
+            try:
+                name = Path(f"/proc/{pid}/comm").read_text().strip()
+            except OSError:  # that of a health check has ended
+                continue
             kind = "shims" if name.startswith("containerd-shim") else name
             found.setdefault(kind, []).append(pid)
         return found
