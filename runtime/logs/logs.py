@@ -32,13 +32,12 @@ from runtime.logs.format import LineJoiner
 from runtime.logs.intake import TAKE_BYTES_MAX, path_of
 from runtime.logs.live import STREAMS, LiveLog, Output
 from runtime.logs.policy import LogPolicy, usual
+from runtime.logs.rounds import Rounds
 from runtime.logs.shipping import LogShipping, Shipment
 from runtime.model import ContainerRequest, RuntimeSettings
 
 log = logging.getLogger(__name__)
 
-BATCH_WAIT_MS = 20  # collects what comes meanwhile
-BUSY_WAIT_MS = 50  # the same while more comes all the time: bounds a chatty task to 20 writes a second a stream
 WRITER_THREADS_MAX = 2
 DRAIN_WAIT_MS_MAX = 2_000
 OUTPUT_NAMES = {"out": "stdout", "err": "stderr"}
@@ -62,6 +61,8 @@ class TaskLogs:
         self._left_out_lines = 0  # of logs that have ended
         self._settled = False
         self._shipping = LogShipping(nursery, self.change_of, self._note)
+        self._rounds = Rounds(self._limiter)
+        nursery.start_soon(self._rounds.run)
 
     @property
     def left_out_lines(self) -> int:
@@ -265,7 +266,8 @@ class TaskLogs:
             return  # a terminal has one stream only
         ended = False
         try:
-            await self._write(task_id, live, live.load, stream)
+            if path_of(self.folder(task_id), stream).exists():
+                await self._write(task_id, live, live.load, stream)
             if reader is not None:
                 await self._read_fifo(task_id, live, stream, reader)
             ended = True
@@ -283,21 +285,20 @@ class TaskLogs:
                     reader.close()
 
     async def _read_fifo(self, task_id: str, live: LiveLog, stream: str, reader: fifo.FifoReader) -> None:
-        waits, wait_ms = live.writers, BATCH_WAIT_MS  # for a writer first, where reading would take none for the end
+        waits = live.writers  # for a writer first, where reading would take none for the end
         first = True
         while True:
-            if waits:
-                began = trio.current_time()
+            if waits and live.taps:
                 await reader.wait()
-                wait_ms = BUSY_WAIT_MS if trio.current_time() - began < BATCH_WAIT_MS / 1000 else BATCH_WAIT_MS
+            elif waits and (last := await self._rounds.carry(live, stream, lambda: self._grown(task_id, live))):
+                await _tell(live, stream, last)
             data = await self._take(task_id, live, stream)
             if data == b"" or (data is None and first and not live.writers):  # other hands hold it, and nobody writes
                 return
-            waits, first = live.writers or data is None, False  # one that was opened without a writer tells no end
+            # One that was opened without a writer tells no end.
+            waits, first = data is None or (live.writers and len(data) < TAKE_BYTES_MAX), False
             if data:
                 await _tell(live, stream, data)
-                if not live.taps and len(data) < TAKE_BYTES_MAX:
-                    await trio.sleep(wait_ms / 1000)
 
     async def _take(self, task_id: str, live: LiveLog, stream: str) -> bytes | None:
         """What the FIFO held, which is in the log now; empty at its end, None where it holds nothing."""
