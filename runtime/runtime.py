@@ -309,8 +309,9 @@ class Runtime:
         where that was not its own fault."""
         output = b""
         with trio.move_on_after(timeout_ms / 1000):
-            spec, _ = await self._containers.spec(container_id)
-            process = process_spec.for_exec(spec["process"], command, {}, None, "", tty=False)
+            process = process_spec.for_exec(
+                await self._containers.own_process(container_id), command, {}, None, "", tty=False
+            )
             session = await self._exec(ProcessRequest(container_id, process, tty=False, stdin=False, merge_output=True))
             async with session:
                 async for _, data in session.outputs():

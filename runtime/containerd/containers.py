@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -29,6 +29,7 @@ KILL_POLL_MS_MIN = 500
 KILL_POLL_MS_MAX = 4_000
 CGROUP_POLL_MS = 20
 CGROUP_REMOVE_TRIES_MAX = 50
+OWN_PROCESSES_MAX = 4096
 
 _STATES: dict[int, ContainerState] = {
     api.Process.Status.CREATED: "created",
@@ -44,6 +45,7 @@ class Containers:
         self._connection = connection
         self._settings = settings
         self._host = host
+        self._own_processes: dict[str, dict[str, Any]] = {}
 
     async def create(
         self, container_id: str, labels: dict[str, str], image: str, spec: dict[str, Any], runtime: OciRuntime
@@ -129,6 +131,15 @@ class Containers:
         spec: dict[str, Any] = json.loads(reply.container.spec.value)
         return spec, dict(reply.container.labels)
 
+    async def own_process(self, container_id: str) -> Mapping[str, Any]:
+        """`process` of its specification. Kept until the container is deleted, since every health check needs it."""
+        if container_id not in self._own_processes:
+            spec, _ = await self.spec(container_id)
+            if len(self._own_processes) >= OWN_PROCESSES_MAX:
+                self._own_processes.clear()
+            self._own_processes[container_id] = spec["process"]
+        return self._own_processes[container_id]
+
     async def list(self) -> Sequence[ObservedContainer]:
         """All containers of the namespace; one without a task or process has lost it (power cut) and is stopped."""
         containers = await self._connection.unary(
@@ -146,6 +157,7 @@ class Containers:
         await self._delete_task(container_id)
         with suppress(NotFound):
             await self._connection.do("containers.v1.Containers/Delete", api.DeleteContainerRequest(id=container_id))
+        self._own_processes.pop(container_id, None)
         await self._remove_snapshot(container_id)
         for _ in range(CGROUP_REMOVE_TRIES_MAX):
             if await trio.to_thread.run_sync(cgroup.remove, self._host, self._settings.cgroup_parent, container_id):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -22,7 +21,7 @@ def for_exec(
     """Same capabilities, environment, user and folder as the container's, less what is given."""
     if not command:
         raise InvalidRequest("no command was given")
-    process: dict[str, Any] = copy.deepcopy(dict(first))
+    process = dict(first)  # its values are replaced, never changed
     process["args"] = list(command)
     process["terminal"] = tty
     process.pop("consoleSize", None)
