@@ -29,10 +29,10 @@ class AskerState:
 
 
 class Limits:
-    """The askers of one socket, by the four bytes of their address."""
+    """The askers of one socket, by their address as a number."""
 
     def __init__(self) -> None:
-        self.askers: dict[bytes, AskerState] = {}
+        self.askers: dict[int, AskerState] = {}
         self._window_began = 0.0
         self._making_seconds_left = MAKING_SECONDS_MAX
 

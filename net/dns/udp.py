@@ -8,6 +8,7 @@ from __future__ import annotations
 import ctypes
 import errno
 import logging
+import mmap
 import os
 import socket
 import socket as plain_socket
@@ -66,33 +67,33 @@ class _Message(ctypes.Structure):
 
 
 class DatagramBatch:
-    """The datagrams of one wake-up on an IPv4 socket, and the answers to them. One thread uses it."""
+    """The datagrams of one wake-up on an IPv4 socket. One thread uses it.
+
+    Each has a slot of QUERY_BYTES_MAX in `data`. Its answer is written over it, behind the identifier that both share,
+    and the answer's length into `answer_lengths`.
+    """
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         count = DATAGRAMS_MAX
-        sizes = (_ADDRESS_BYTES, QUERY_BYTES_MAX, ANSWER_BYTES_MAX)
-        self._buffers = [(ctypes.c_char * (count * size))() for size in sizes]
-        names, queries, answers = (ctypes.addressof(each) for each in self._buffers)
-        self._names, self._queries, self._answers = (memoryview(each).cast("B") for each in self._buffers)
-        self._names_start = names
+        self.data = mmap.mmap(-1, count * QUERY_BYTES_MAX, mmap.MAP_PRIVATE)  # its slices are bytes, and so keys
+        self._names = (ctypes.c_char * (count * _ADDRESS_BYTES))()
+        names, slots = ctypes.addressof(self._names), ctypes.addressof(ctypes.c_char.from_buffer(self.data))
         self._incoming, self._in_vectors = (_Message * count)(), (_Vector * count)()
         self._outgoing, self._out_vectors = (_Message * count)(), (_Vector * count)()
-        for number in range(count):
-            vector = self._in_vectors[number]
-            vector.base, vector.length = queries + number * QUERY_BYTES_MAX, QUERY_BYTES_MAX
-            _fill(self._incoming[number], names + number * _ADDRESS_BYTES, ctypes.addressof(vector))
-            vector = self._out_vectors[number]
-            vector.base = answers + number * ANSWER_BYTES_MAX
-            _fill(self._outgoing[number], names, ctypes.addressof(vector))
+        for messages, vectors in ((self._incoming, self._in_vectors), (self._outgoing, self._out_vectors)):
+            for number, vector in enumerate(vectors):
+                vector.base, vector.length = slots + number * QUERY_BYTES_MAX, QUERY_BYTES_MAX
+                _fill(messages[number], names + number * _ADDRESS_BYTES, ctypes.addressof(vector))
         self._received = memoryview(self._incoming).cast("B").cast("I")
-        self._receivers = memoryview(self._outgoing).cast("B").cast("P")
-        self._lengths = memoryview(self._out_vectors).cast("B").cast("P")
-        self._answer_count = 0
+        self.query_lengths = self._received[_LENGTH::_MESSAGE_WORDS]
+        self.answer_lengths = memoryview(self._out_vectors).cast("B").cast("P")[1::2]
+        self.senders = memoryview(self._names).cast("B").cast("I")[1 :: _ADDRESS_BYTES // 4]  # in network order
+        self._outgoing_from = [ctypes.byref(each) for each in self._outgoing]
 
     def receive(self) -> int:
         """Waits for datagrams; how many there are. Raises OSError; 0 where the socket was shut down."""
-        count = _libc.recvmmsg(self._descriptor, ctypes.byref(self._incoming), DATAGRAMS_MAX, _MSG_WAITFORONE, None)
+        count = _libc.recvmmsg(self._descriptor, self._incoming, DATAGRAMS_MAX, _MSG_WAITFORONE, None)
         if count < 0:
             code = ctypes.get_errno()
             raise OSError(code, os.strerror(code))
@@ -102,49 +103,23 @@ class DatagramBatch:
 
     def query(self, number: int) -> bytes:
         """Empty for one that is longer than any query of ours."""
-        word = number * _MESSAGE_WORDS
-        if self._received[word + _FLAGS] & _MSG_TRUNC:
+        if self._received[number * _MESSAGE_WORDS + _FLAGS] & _MSG_TRUNC:
             return b""
         start = number * QUERY_BYTES_MAX
-        return bytes(self._queries[start : start + self._received[word + _LENGTH]])
-
-    def sender(self, number: int) -> bytes:
-        """The four bytes of the sender's address."""
-        start = number * _ADDRESS_BYTES + 4
-        return bytes(self._names[start : start + 4])
+        return self.data[start : start + self.query_lengths[number]]
 
     def sender_port(self, number: int) -> int:
         port: int = struct.unpack_from(">H", self._names, number * _ADDRESS_BYTES + 2)[0]
         return port
 
-    def answer(self, number: int, identifier: bytes, rest: bytes) -> None:
-        """Prepares an answer to one of the datagrams: `identifier` (2 bytes) and at most 1230 bytes behind it."""
-        place = self._answer_count
-        start, size = place * ANSWER_BYTES_MAX, len(rest) + 2
-        assert size <= ANSWER_BYTES_MAX
-        self._answers[start : start + 2] = identifier
-        self._answers[start + 2 : start + size] = rest
-        self._lengths[2 * place + 1] = size
-        self._receivers[place * _MESSAGE_POINTERS] = self._names_start + number * _ADDRESS_BYTES
-        self._answer_count = place + 1
-
-    def send(self) -> int:
-        """Sends what is prepared, without waiting; returns how many the kernel did not take."""
-        count, sent, refused = self._answer_count, 0, 0
-        self._answer_count = 0
-        while sent < count:
-            done = _libc.sendmmsg(
-                self._descriptor,
-                ctypes.byref(self._outgoing, sent * ctypes.sizeof(_Message)),
-                count - sent,
-                _MSG_DONTWAIT,
-            )
+    def send(self, first: int, end: int) -> None:
+        """Sends the answers of these slots, without waiting."""
+        while first < end:
+            done = _libc.sendmmsg(self._descriptor, self._outgoing_from[first], end - first, _MSG_DONTWAIT)
             if done > 0:
-                sent += done
+                first += done
             elif ctypes.get_errno() != errno.EINTR:
-                refused += 1  # this one; the others may go elsewhere
-                sent += 1
-        return refused
+                first += 1  # the kernel refuses this one; the others may go elsewhere
 
 
 def wake(datagrams: socket.socket) -> None:
@@ -163,7 +138,6 @@ def _fill(message: _Message, name: int, vector: int) -> None:
 
 
 _MESSAGE_WORDS = ctypes.sizeof(_Message) // 4
-_MESSAGE_POINTERS = ctypes.sizeof(_Message) // ctypes.sizeof(ctypes.c_void_p)  # the first is the name
 _NAME_LENGTH = _Header.name_length.offset // 4  # the header comes first
 _FLAGS = _Header.flags.offset // 4
 _LENGTH = _Message.length.offset // 4
@@ -224,29 +198,36 @@ class UdpService:
 
     def _answer_all(self, hand_over: Forward) -> None:
         batch, limits, answers = DatagramBatch(self._socket.fileno()), self._limits, self._answers
-        askers = limits.askers
+        askers, data, senders = limits.askers, batch.data, batch.senders
+        query_lengths, answer_lengths = batch.query_lengths, batch.answer_lengths
         while count := batch.receive():
             limits.turn(time.monotonic())
             self._counters.dns_query_count += count
-            ready = answers.ready
-            for number in range(count):
-                data, sender = batch.query(number), batch.sender(number)
-                asker = askers.get(sender)
+            ready, unsent = answers.ready, 0
+            for number in range(count):  # an answer that is ready takes no call of a Python function
+                asker = askers.get(senders[number])
                 if asker is None or asker.of is not ready:
-                    asker = self._learn(sender)
+                    asker = self._learn(senders[number])
                 asker.points -= 1
-                packets = asker.packets.get(data[2:])
+                rest = number * QUERY_BYTES_MAX + 2  # behind the identifier
+                packets = asker.packets.get(data[rest : rest + query_lengths[number] - 2])
                 if packets is None or asker.points < 0:
-                    packets = self._make(data, asker, batch.sender_port(number), hand_over)
+                    packets = self._make(batch.query(number), asker, batch.sender_port(number), hand_over)
                     if packets is None:
+                        batch.send(unsent, number)
+                        unsent = number + 1
                         continue
-                batch.answer(number, data[:2], packets[data[1] % len(packets)])
-            batch.send()
+                packet = packets[data[rest - 1] % len(packets)]
+                size = len(packet)
+                assert size + 2 <= ANSWER_BYTES_MAX
+                data[rest : rest + size] = packet
+                answer_lengths[number] = size + 2
+            batch.send(unsent, count)
 
-    def _learn(self, sender: bytes) -> AskerState:
+    def _learn(self, sender: int) -> AskerState:
         asker = self._limits.askers.get(sender)
         if asker is None:
-            asker = self._limits.askers[sender] = AskerState(plain_socket.inet_ntoa(sender))
+            asker = self._limits.askers[sender] = AskerState(plain_socket.inet_ntoa(struct.pack("=I", sender)))
         asker.of, packets = self._answers.ready_for(asker.address)
         asker.packets = {} if packets is None else packets
         return asker

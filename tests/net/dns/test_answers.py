@@ -270,7 +270,7 @@ def test_a_policy_that_comes_or_goes_changes_what_was_ready() -> None:
 
 def test_an_asker_over_its_limit_waits_for_time_to_pass() -> None:
     limits, asker = Limits(), AskerState(WEB)
-    limits.askers[b"\n\x70\1\x0b"] = asker
+    limits.askers[0x0B01700A] = asker
     limits.turn(100.0)
     assert sum(limits.may_make(asker) for _ in range(POINTS_MAX)) == POINTS_MAX // MAKING_POINTS
     limits.turn(100.0 + WINDOW_SECONDS / 2)
