@@ -112,7 +112,9 @@ class ImagePulls:
             resolved = await puller.resolve(name, parts.reference, sources, host_architecture())
             progress.begin(resolved.manifest.layers)
             logger.info("pulling image %s (%s)", name, resolved.digest)
-            pulled = await puller.fetch(self._images, resolved, progress.note)
+            # Other hosts wait for the end of the pull, and no task may ever need the image on this one.
+            alone = len(self._context.store.table(objects.Node)) == 1
+            pulled = await puller.fetch(self._images, resolved, progress.note, unpack=alone)
         arrived = Arrived(pulled.image, pulled.digest, now_unix_ms())
         node_id = self._context.identity.node_id
         images, _ = await self._context.leading().writer.commit(

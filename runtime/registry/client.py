@@ -15,6 +15,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from dataclasses import dataclass
 
 import certifi
+import httpcore
 import httpx
 import trio
 
@@ -30,6 +31,7 @@ log = logging.getLogger(__name__)
 CONNECT_TIMEOUT_S = 10.0
 SILENCE_S_MAX = 30.0  # of a connection that should send
 CHUNK_BYTES = 256 << 10
+READ_BYTES_MAX = 1 << 20
 REDIRECTS_MAX = 5
 WORDS_LENGTH_MAX = 300
 RESUMES_MAX = 50  # of one blob, each of which brought bytes
@@ -38,6 +40,8 @@ CONNECT_TRIES_MAX = 2
 ASKED_MAX = 2  # for permission, for one request: a token may have run out
 _chance = random.SystemRandom().random
 MANIFEST_ACCEPT = ", ".join((*image_model.MANIFEST_TYPES, *image_model.INDEX_TYPES))
+# Each read passes through trio, h11, httpcore and httpx. There is no option for its size, which is 64 KiB.
+httpcore.AsyncHTTP11Connection.READ_NUM_BYTES = READ_BYTES_MAX
 
 
 @dataclass(frozen=True)
@@ -146,20 +150,21 @@ class RegistryClient:
             skipped = 0 if response.status_code == 206 else offset  # a server may not know ranges
             if response.status_code == 206 and not _begins_at(response, offset):
                 raise Unavailable(f"registry {self.endpoint.name} sent another part of {blob.digest} than was asked")
-            gathered = bytearray()
+            gathered, gathered_bytes = list[bytes](), 0
             try:
                 async for chunk in response.aiter_raw():  # with a size it would lose what came before a break
-                    gathered += chunk[skipped:]
+                    gathered.append(chunk[skipped:])
+                    gathered_bytes += len(gathered[-1])
                     skipped = max(0, skipped - len(chunk))
-                    if len(gathered) >= CHUNK_BYTES:
-                        yield bytes(gathered)
-                        gathered.clear()
+                    if gathered_bytes >= CHUNK_BYTES:
+                        yield b"".join(gathered)
+                        gathered, gathered_bytes = [], 0
             except httpx.HTTPError:
-                if gathered:
-                    yield bytes(gathered)
+                if gathered_bytes:
+                    yield b"".join(gathered)
                 raise
-            if gathered:
-                yield bytes(gathered)
+            if gathered_bytes:
+                yield b"".join(gathered)
 
     @contextlib.asynccontextmanager
     async def _answer(

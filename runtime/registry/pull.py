@@ -77,10 +77,16 @@ class Puller:
         raise _joined(failures)
 
     async def fetch(
-        self, images: ImageStore, resolved: Resolved, on_progress: OnProgress, *, at_once: int = LAYERS_AT_ONCE_MAX
+        self,
+        images: ImageStore,
+        resolved: Resolved,
+        on_progress: OnProgress,
+        *,
+        at_once: int = LAYERS_AT_ONCE_MAX,
+        unpack: bool = True,
     ) -> Pulled:
-        """Stores the image and unpacks it meanwhile. Raises RuntimeFailure; whole layers stay for a later try, for a
-        while."""
+        """Stores the image and, with `unpack`, unpacks it meanwhile. Raises RuntimeFailure; whole layers stay for a
+        later try, for a while."""
         manifest = resolved.manifest
         blobs = {blob.digest: blob for blob in (manifest.config, *manifest.layers)}
 
@@ -96,7 +102,7 @@ class Puller:
             layers_at_once=at_once,
             on_layer=lambda layer: on_progress(layer, layer.size_bytes, True),
             keep_part=True,
-            unpack=True,
+            unpack=unpack,
         )
         return Pulled(loaded, resolved.digest)
 
