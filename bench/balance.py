@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import statistics
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from bench.fairway_side import FairwaySide
 from bench.haproxy import HaProxy
@@ -37,7 +39,7 @@ services:
 Found = dict[tuple[str, str, str, str], list[float]]  # (place, measure, figure, path)
 
 
-def measure(sides: Sequence[str]) -> Report:
+def measure(sides: Sequence[str], measures: Sequence[str] = tuple(FIGURES), seconds: float = SECONDS) -> Report:
     """The three ways in short turns, RUNS times, for a backend on the client's host and for one on another."""
     found: Found = {}
     paths = [path for path in PATHS if path != "haproxy" or "haproxy" in sides]
@@ -45,13 +47,13 @@ def measure(sides: Sequence[str]) -> Report:
         bench = _Bench(side, stack)
         for run in range(RUNS):
             for place, service in (("same host", "near"), ("other host", "far")):
-                for name, figures in FIGURES.items():
-                    result = bench.ask(name, service, paths)
-                    for figure, _, _ in figures:
+                for name in measures:
+                    result = bench.ask(name, service, paths, seconds)
+                    for figure, _, _ in FIGURES[name]:
                         for path in paths:
                             found.setdefault((place, name, figure, path), []).append(result[path][figure])
             print(f"run {run + 1} of {RUNS} is done", file=sys.stderr, flush=True)
-    return _report(found)
+    return _report(found, measures)
 
 
 class _Bench:
@@ -72,15 +74,16 @@ class _Bench:
             name: self._network("host-2" if name == "far" else "host-1", task.meta.id) for name, task in tasks.items()
         }
         self._proxies = {}
+        self._pids: list[int] = []  # of servers and proxies
         tunnel = tasks["near"].address.rpartition(".")[0] + ".1"
         for number, name in enumerate(("near", "far")):
             stack.enter_context(self._server(name, PORT))
             stack.enter_context(self._server(name, PORT + 1 + number))
             proxy = HaProxy(self._lab, "host-1", tunnel, PORT + 1 + number, [self._addresses[name]])
-            stack.enter_context(proxy)
+            self._pids.append(stack.enter_context(proxy).pid)
             self._proxies[name] = (tunnel, PORT + 1 + number)
 
-    def ask(self, name: str, service: str, paths: Sequence[str]) -> dict[str, dict[str, float]]:
+    def ask(self, name: str, service: str, paths: Sequence[str], seconds: float) -> dict[str, dict[str, float]]:
         """One measurement by the client; figures by path."""
         places = {
             "direct": (self._addresses[service], PORT),
@@ -88,7 +91,14 @@ class _Bench:
             "haproxy": self._proxies[service],
         }
         words = [f"{path}={places[path][0]}:{places[path][1]}" for path in paths]
-        printed = output_of(self._within("client", name, str(SECONDS), *words), f"{name} of {service}")
+        # A round trip between two cores takes twice as long as on one, whatever the path, and the scheduler changes
+        # between both. On one core the path's own cost shows most.
+        cores = sorted(os.sched_getaffinity(0))[: None if name == "throughput" else 1]
+        for thread in (thread for pid in self._pids for thread in Path(f"/proc/{pid}/task").iterdir()):
+            with contextlib.suppress(ProcessLookupError):
+                os.sched_setaffinity(int(thread.name), cores)
+        pinned = ["taskset", "--cpu-list", ",".join(map(str, cores))]
+        printed = output_of([*pinned, *self._within("client", name, str(seconds), *words)], f"{name} of {service}")
         result: dict[str, dict[str, float]] = json.loads(printed)
         return result
 
@@ -107,6 +117,7 @@ class _Bench:
             self._within(service, "server", str(port)), stdout=subprocess.PIPE, stdin=subprocess.DEVNULL, cwd=ROOT
         )
         assert process.stdout is not None
+        self._pids.append(process.pid)
         try:
             if not process.stdout.readline():
                 raise LabError(f"the server in {service} did not start")
@@ -117,11 +128,11 @@ class _Bench:
             process.stdout.close()
 
 
-def _report(found: Found) -> Report:
+def _report(found: Found, measures: Sequence[str] = tuple(FIGURES)) -> Report:
     report = Report("balance", f"A connection to a service: its VIP beside the task itself and HAProxy; {RUNS} runs")
     for place in ("same host", "other host"):
-        for name, figures in FIGURES.items():
-            for figure, unit, more_is_better in figures:
+        for name in measures:
+            for figure, unit, more_is_better in FIGURES[name]:
                 ours, direct, proxied = (found.get((place, name, figure, path), []) for path in _ROWS)
                 what = f"{name}, {place}"
                 share = _better(ours, direct, more_is_better)
@@ -134,6 +145,7 @@ def _report(found: Found) -> Report:
                 report.rows.append(Row(what, unit, ours, "haproxy", proxied, "VIP / HAProxy", gain, bar, met))
     report.notes.append(
         "Python programs in the tasks' networks, the same for all; data by sendfile. Above 1: the VIP is better.\n"
+        "For latency and connections all programs run on one core.\n"
         "HAProxy: Debian's, TCP mode, on the client's host, with one backend as the VIP has."
     )
     return report

@@ -66,6 +66,11 @@ class HaProxy:
     ) -> None:
         self._stop()
 
+    @property
+    def pid(self) -> int:
+        assert self._process is not None
+        return self._process.pid
+
     def _listening(self, pid: int) -> str:
         return subprocess.run(
             ["nsenter", f"--net=/proc/{pid}/ns/net", "ss", "-Hltn"],
