@@ -1,4 +1,4 @@
-"""`./run bench [NAME] [--json FILE] [--bar]`: runs a benchmark beside its peers, or lists them."""
+"""`./run bench [NAME | --all] [--json FILE] [--bar]`: runs a benchmark beside its peers, or lists them."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from bench import (
     dns,
     endpoints,
     fetch,
+    goals,
     idle,
     logs,
     maintenance,
@@ -68,17 +69,20 @@ SIDES = ("fairway", "swarm", "containerd", "runc", "etcd", "dnsmasq", "unbound",
 def main() -> int:
     parser = argparse.ArgumentParser(prog="./run bench", description=__doc__)
     parser.add_argument("name", nargs="?", choices=sorted(BENCHMARKS), metavar="NAME")
+    parser.add_argument("--all", action="store_true", help="all goals in one table; takes about ten minutes")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the result there")
     parser.add_argument("--bar", action="store_true", help="exit with 1 where a bar is missed")
     parser.add_argument("--only", choices=SIDES, action="append", help="measure these sides only; may be repeated")
     arguments = parser.parse_args()
-    if arguments.name is None:
+    if arguments.all and (arguments.name or arguments.only):
+        parser.error("--all chooses benchmarks and sides by itself: leave out NAME and --only")
+    if arguments.name is None and not arguments.all:
         for name, (text, _) in sorted(BENCHMARKS.items()):
             print(f"{name:12} {text}")
         return 0
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that all that was started is ended
     try:
-        report = BENCHMARKS[arguments.name][1](arguments.only or list(SIDES))
+        report = goals.measure() if arguments.all else BENCHMARKS[arguments.name][1](arguments.only or list(SIDES))
     except LabError as error:
         print(f"bench {arguments.name}: {error}", file=sys.stderr)
         return 2

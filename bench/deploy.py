@@ -16,12 +16,14 @@ from lab.images import base_root
 from lab.layout import LabError
 
 COUNTS = (1, 10, 50)
+BAR_AT = 50  # tasks, beside runc
+RUNC = "runc run -d, 4 at a time"
 COMMAND = ["sleep", "1000000"]
 RUNS = 3
 RUNNING_SECONDS_MAX = 180.0
 POLL_SECONDS = 0.1
 SWARM_RATIO_MIN = 2.0  # Swarm's time / Fairway's
-LIMIT_SHARE_MIN = 0.5  # Fairway's rate / the limit's
+LIMIT_SHARE_MIN = 0.7  # Fairway's rate / the limit's
 
 
 class Orchestrator(Protocol):
@@ -48,7 +50,7 @@ def time_one(side: Orchestrator, name: str, count: int) -> tuple[float, float]:
     return now - returned, now - started
 
 
-def measure(sides: Sequence[str]) -> Report:
+def measure(sides: Sequence[str], counts: Sequence[int] = COUNTS) -> Report:
     """Alternates the sides, RUNS times for each count, and quotes medians."""
     root = base_root()
     since_return: dict[tuple[str, int], list[float]] = {}
@@ -60,7 +62,7 @@ def measure(sides: Sequence[str]) -> Report:
         if "fairway" in sides:
             orchestrators["fairway"] = stack.enter_context(FairwaySide(root))
         for run in range(RUNS):
-            for count in COUNTS:
+            for count in counts:
                 for side_name, side in orchestrators.items():
                     returned, started = time_one(side, f"n{count}r{run}", count)
                     since_return.setdefault((side_name, count), []).append(returned)
@@ -96,10 +98,10 @@ def _report(
         for times, words in ((since_return, "since the command returned"), (since_start, "the command included")):
             ours = [count / seconds for seconds in times.get(("fairway", count), []) if seconds]
             ratio = quotient(ours, limit)
-            bar = f"at least {LIMIT_SHARE_MIN:g}" if count == 50 and times is since_return else ""
+            bar = f"at least {LIMIT_SHARE_MIN:g}" if count == BAR_AT and times is since_return else ""
             met = ratio >= LIMIT_SHARE_MIN if bar and ratio is not None else None
-            peer, name = "runc run -d, 4 at a time", "fairway / runc"
-            report.rows.append(Row(f"{count} tasks, {words}", "tasks/s", ours, peer, limit, name, ratio, bar, met))
+            name = "fairway / runc"
+            report.rows.append(Row(f"{count} tasks, {words}", "tasks/s", ours, RUNC, limit, name, ratio, bar, met))
     report.notes.append(
         "Swarm: Debian's docker.io, single node, --no-resolve-image, offline images, no published ports, tasks on\n"
         "its default bridge. The same root file system everywhere. runc: no network, no image, no supervision."

@@ -29,6 +29,7 @@ SECONDS = 4
 UNDER_WAY = 10  # questions of each client
 RATE = 4000  # a second, of all clients together
 CLIENT_SECONDS_MAX = 60.0
+DNSMASQ_SHARE_MIN = 1.0  # of its rate
 LOST_SHARE_MAX = 0.01
 
 
@@ -51,7 +52,7 @@ class Load:
     latencies_ms: list[float]  # of one client
 
 
-def measure(sides: Sequence[str]) -> Report:
+def measure(sides: Sequence[str], seconds: int = SECONDS) -> Report:
     """One side after the other, in turn, so that what else the machine does hits all of them."""
     found = {side: Found() for side in ("fairway", *PEERS)}
     with tempfile.TemporaryDirectory(prefix="fairway-dns-") as folder, closing(Wire()) as wire:
@@ -60,23 +61,23 @@ def measure(sides: Sequence[str]) -> Report:
         for _ in range(ROUNDS):
             for side in (side for side in found if side in sides):
                 with running(side, wire) as server:
-                    _one_round(found[side], server, wire, questions)
+                    _one_round(found[side], server, wire, questions, seconds)
     return _report(found)
 
 
-def _one_round(found: Found, server: Server, wire: Wire, questions: Path) -> None:
+def _one_round(found: Found, server: Server, wire: Wire, questions: Path, seconds: int) -> None:
     _ask(
         wire, questions, f"-n1 -Q{2 * RATE // len(CLIENTS)}".split()
     )  # once, so that nobody is asked for the first time
     before = server.cpu_seconds()
     server.lateness_ms()
-    load = _ask(wire, questions, f"-l{SECONDS} -q{UNDER_WAY}".split())
+    load = _ask(wire, questions, f"-l{seconds} -q{UNDER_WAY}".split())
     if load.lost > load.queries * LOST_SHARE_MAX:
         raise LabError(f"{load.lost} of {load.queries} queries got no answer; is something else using this machine?")
     found.rate.append(load.rate)
     found.cost_us.append((server.cpu_seconds() - before) / load.queries * 1e6)
     found.late_ms += server.lateness_ms()
-    load = _ask(wire, questions, f"-l{SECONDS} -q{UNDER_WAY} -Q{RATE // len(CLIENTS)}".split())
+    load = _ask(wire, questions, f"-l{seconds} -q{UNDER_WAY} -Q{RATE // len(CLIENTS)}".split())
     latencies = sorted(load.latencies_ms)
     found.p50_ms.append(latencies[len(latencies) // 2])
     found.p99_ms.append(latencies[len(latencies) * 99 // 100])
@@ -121,6 +122,8 @@ def _report(found: dict[str, Found]) -> Report:
     ours = found["fairway"]
     for peer in PEERS:
         theirs = found[peer]
+        share = quotient(ours.rate, theirs.rate)
+        bar = f"at least {DNSMASQ_SHARE_MIN:g}" if peer == "dnsmasq" else ""
         report.rows += [
             Row(
                 f"{len(CLIENTS)} clients, as fast as answers come",
@@ -129,7 +132,9 @@ def _report(found: dict[str, Found]) -> Report:
                 peer,
                 theirs.rate,
                 f"Fairway's / {peer}'s",
-                quotient(ours.rate, theirs.rate),
+                share,
+                bar,
+                share >= DNSMASQ_SHARE_MIN if bar and share is not None else None,
             ),
             Row(
                 "the server's CPU for each query",

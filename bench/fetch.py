@@ -18,7 +18,7 @@ from pathlib import Path
 
 import grpc
 
-from bench.programs import output_of
+from bench.programs import ROOT, output_of
 from bench.pull import LAYER_BYTES, LAYERS, Registry, fill, registry, require_skopeo
 from bench.table import Report, Row, quotient
 from lab.cluster import Lab
@@ -29,7 +29,8 @@ RUNS = 3
 HOSTS = 3
 PORT = 5000
 SECONDS_MAX = 120.0
-POLL_SECONDS = 0.02
+POLL_SECONDS = 0.1  # each look costs the leader CPU
+RATIO_MIN = 1.5  # ctr's time / Fairway's
 READ_MAX = 1.01  # of the image's size: each blob once, and HTTP's share
 
 
@@ -38,7 +39,7 @@ def measure(_sides: Sequence[str]) -> Report:
     require_skopeo()
     seconds: dict[str, list[float]] = {"fairway": [], "ctr": []}
     read: dict[str, list[float]] = {"fairway": [], "ctr": []}
-    lab = Lab.make(f"bench-{secrets.token_hex(3)}", HOSTS)
+    lab = Lab.make(f"bench-{secrets.token_hex(3)}", HOSTS, build=ROOT)
     folder = Path(tempfile.mkdtemp(prefix="fairway-bench-"))
     try:
         lab.client("registry")
@@ -60,6 +61,7 @@ def measure(_sides: Sequence[str]) -> Report:
         lab.down()
         shutil.rmtree(folder)
     size_mb = LAYERS * LAYER_BYTES / 1e6
+    ratio = quotient(seconds["ctr"], seconds["fairway"])
     once = max(read["fairway"]) <= READ_MAX * size_mb
     return Report(
         "fetch",
@@ -72,7 +74,9 @@ def measure(_sides: Sequence[str]) -> Report:
                 "ctr",
                 seconds["ctr"],
                 "ctr's time / Fairway's",
-                quotient(seconds["ctr"], seconds["fairway"]),
+                ratio,
+                f"at least {RATIO_MIN:g}",
+                None if ratio is None else ratio >= RATIO_MIN,
             ),
             Row(
                 "read from the registry",

@@ -31,15 +31,16 @@ RUNS = 3
 READY_SECONDS_MAX = 120.0
 POLL_SECONDS = 0.1
 SETTLE_SECONDS = 4.0
-SHARE_MIN = 0.7  # of bare containerd's rate
+SHARES_MIN = {"containerd": 0.7, "runc": 0.6}  # of the peer's rate
+RUNC = "runc run -d"
 DOCKER_CALLERS = 4
 APP = "start"
 Rates = dict[tuple[str, int], list[float]]
 Memory = dict[str, tuple[float, float]]  # side -> MB of processes, of the kernel; of one container
 
 
-def measure(sides: Sequence[str]) -> Report:
-    """Memory first, one side alone; then the rates, alternating."""
+def measure(sides: Sequence[str], widths: Sequence[int] = AT_A_TIME) -> Report:
+    """Memory first, one side alone; then the rates, alternating, with each of `widths` at a time."""
     rates: Rates = {}
     memory: Memory = {}
     root = base_root()
@@ -66,10 +67,10 @@ def measure(sides: Sequence[str]) -> Report:
         if "runc" in sides:
             starters["runc"] = lambda at_a_time: runc_limit.start_seconds(root, COUNT, COMMAND, at_a_time)
         for run in range(RUNS):
-            for at_a_time in AT_A_TIME:
-                if fairway is not None:
+            for at_a_time in widths:
+                if fairway is not None and (run == 0 or len(widths) > 1):
                     fairway.allow_starts(at_a_time)
-                    time.sleep(SETTLE_SECONDS)
+                time.sleep(SETTLE_SECONDS)
                 for name, start in starters.items():
                     rate = COUNT / start(at_a_time)
                     rates.setdefault((name, at_a_time), []).append(rate)
@@ -128,12 +129,12 @@ def _progress(text: str) -> None:
 
 def _report(rates: Rates, memory: Memory) -> Report:
     report = Report("start", f"{COUNT} containers on one host, from the request until all are ready, {RUNS} runs")
-    for peer, peer_name in (("containerd", "containerd alone"), ("runc", "runc run -d")):
+    for peer, peer_name in (("containerd", "containerd alone"), ("runc", RUNC)):
         for at_a_time in AT_A_TIME:
             ours, theirs = rates.get(("fairway", at_a_time), []), rates.get((peer, at_a_time), [])
             share = quotient(ours, theirs)
-            bar = f"at least {SHARE_MIN:g}" if peer == "containerd" and at_a_time == BAR_AT else ""
-            met = share >= SHARE_MIN if bar and share is not None else None
+            bar = f"at least {SHARES_MIN[peer]:g}" if at_a_time == BAR_AT else ""
+            met = share >= SHARES_MIN[peer] if bar and share is not None else None
             what = f"{at_a_time} at a time"
             report.rows.append(Row(what, "containers/s", ours, peer_name, theirs, f"fairway / {peer}", share, bar, met))
     for position, what in enumerate(("daemons and shims, a container", "kernel, a container")):

@@ -1,0 +1,53 @@
+"""`./run bench --all`: the goals of several benchmarks in one table, each measured beside its peer."""
+
+from __future__ import annotations
+
+import sys
+import time
+import traceback
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+from bench import balance, busy, deploy, dns, fetch, idle, start
+from bench.raft import measure as raft
+from bench.table import Report, Row
+
+
+@dataclass(frozen=True)
+class Part:
+    """A benchmark, cut down to what its goals need."""
+
+    name: str
+    measure: Callable[[], Report]
+    peer_name: str | None = None  # only the bars beside this peer are goals; None: all bars are
+
+
+PARTS = (
+    Part("idle", partial(idle.measure, ["fairway"])),
+    Part("deploy", partial(deploy.measure, ["fairway", "runc"], [deploy.BAR_AT]), deploy.RUNC),
+    Part("start", partial(start.measure, ["fairway", "runc"], [start.BAR_AT]), start.RUNC),
+    Part("raft", partial(raft.measure, ["fairway", "etcd"])),
+    Part("balance", partial(balance.measure, ["fairway"], ["latency"], 0.6), "direct"),
+    Part("fetch", partial(fetch.measure, ["fairway", "containerd"])),
+    Part("dns", partial(dns.measure, ["fairway", "dnsmasq"], 2)),
+    Part("busy", partial(busy.measure, ["fairway", "swarm"])),
+)
+
+
+def measure(parts: Sequence[Part] = PARTS) -> Report:
+    """A part that fails counts as not measured, and the others go on."""
+    report = Report("all", "Goals, and what was measured")
+    for part in parts:
+        began = time.monotonic()
+        try:
+            rows = [row for row in part.measure().rows if row.bar and part.peer_name in (None, row.peer_name)]
+        except Exception as error:
+            traceback.print_exc()
+            report.notes.append(f"{part.name} failed: {error}")
+            rows = []
+        rows = rows or [Row("no result", "", [], "", [], "", None, "all of its bars")]
+        report.rows += [replace(row, what=f"{part.name}: {row.what}") for row in rows]
+        print(f"{part.name} took {time.monotonic() - began:.0f} s", file=sys.stderr, flush=True)
+    report.notes.append("`./run bench NAME` has more rows and peers. docs/performance.md explains what is missed.")
+    return report
