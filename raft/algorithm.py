@@ -181,6 +181,9 @@ class Algorithm(SyncObj):  # type: ignore[misc]
     def postpone_election(self, now: float) -> None:
         self._SyncObj__raftElectionDeadline = now + self._SyncObj__generateRaftTimeout()
 
+    def hasten_election(self, at: float) -> None:
+        self._SyncObj__raftElectionDeadline = min(self._SyncObj__raftElectionDeadline, at)
+
     def forget_leader(self) -> None:
         self._SyncObj__raftLeader = None
 

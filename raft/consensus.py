@@ -34,6 +34,7 @@ from raft.status import Role
 log = logging.getLogger(__name__)
 
 TIMER_GRAIN_SECONDS = 0.001  # PySyncObj's timers are due when they have passed, not when they are reached
+HUNG_UP_HEARTBEATS = 3  # missed, after which a leader counts as gone if the connection to it has broken too
 
 
 class Consensus:
@@ -67,6 +68,7 @@ class Consensus:
         self.lost_logs: frozenset[str] = frozenset()  # voters that this leader found to have begun anew
         self.leader_heard_at = LONG_AGO
         self.heard_at: dict[str, float] = {}
+        self._hung_up: set[str] = set()  # members whose connection broke and is not back
         self._votes: tuple[int, set[str]] = (0, set())
         self._rehearsal: set[str] | None = None  # who would vote for it, while it asks
         self._rehearsal_won = False
@@ -147,8 +149,11 @@ class Consensus:
     def connected(self, member: str, up: bool) -> None:
         """The way to a member opened, or broke and lost what was on it."""
         self.algorithm.connected(member, up)
+        (self._hung_up.discard if up else self._hung_up.add)(member)
         if self.leads:
             self.replication.forget_sent(member)
+        else:
+            self._hasten_election()
 
     def deliver(self, sender: str, message: Message, now: float) -> None:
         """One message of an authenticated member. MemberFault where it shows that the state has forked."""
@@ -174,6 +179,8 @@ class Consensus:
                 if verdict.vote:
                     self._votes[1].add(sender)
                 self.algorithm.receive(sender, verdict.deliver)
+        if verdict.from_leader and self._hung_up:
+            self._hasten_election()
         if verdict.rehearsal_vote:
             self._rehearsed(sender)
         for reply in verdict.replies:
@@ -236,6 +243,20 @@ class Consensus:
         return self.replication.round
 
     # ---- elections ----------------------------------------------------------------------------
+
+    def _leader_gone_at(self) -> float:
+        """From when on a leader whose connection broke counts as gone; infinity for any other.
+
+        The kernel closes the connections of a process that ends, and leaves those of one that is only slow.
+        """
+        if self.algorithm.leader_id() not in self._hung_up:
+            return float("inf")
+        return self.leader_heard_at + HUNG_UP_HEARTBEATS * self._settings.heartbeat_ms / 1000
+
+    def _hasten_election(self) -> None:
+        """Voters ask a heartbeat apart, in the order of their ids, so that they do not split the vote."""
+        place = sum(one <= self._me for one in self._voters - self._hung_up)
+        self.algorithm.hasten_election(self._leader_gone_at() + place * self._settings.heartbeat_ms / 1000)
 
     def _election_due(self, now: float) -> None:
         with ambient(now, self._random):
@@ -385,7 +406,7 @@ class Consensus:
             term=self.algorithm.term(),
             voted_for=self.algorithm.voted_for(),
             leader_id=self.algorithm.leader_id(),
-            leader_alive=candidate and self.quorum(now),
+            leader_alive=candidate and self.quorum(now) and now < self._leader_gone_at(),
             voters=self._voters,
             learners=self.learners,
             votes=votes if term == self.algorithm.term() else (),

@@ -11,6 +11,7 @@
     power goes in the write       of the next turn; what that turn sent before is what was sent
     start, restart                the daemon starts; again after a power cut
     tick SECONDS                  time passes
+    connection to b breaks        or: opens
     from b: MESSAGE               b says something
     ask write ID VALUE            a client does: read, write, poison (bytes that are no command), large (BYTES);
                                   the operator: follow NAME (a member without a vote gets the log),
@@ -116,6 +117,10 @@ class Replay:
                 self._start()
             case ["tick", seconds]:
                 self.now += float(seconds)
+                self._take_turn()
+            case ["connection", "to", member, ("breaks" | "opens") as what]:
+                assert self.driver is not None
+                self.driver.connected(member, what == "opens")
                 self._take_turn()
             case ["from", sender, *words]:
                 assert self.driver is not None
