@@ -368,7 +368,7 @@ class Pairs(Kind):
         """`environment LOG: info -> debug`, `... added`, `... removed`. Values that look secret are not shown."""
         was, now = old or {}, new or {}
         reasons = []
-        for key in sorted(was.keys() | now.keys()):
+        for key in sorted({*was, *now}):
             before, after = was.get(key), now.get(key)
             if before == after:
                 continue

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import re
 
 DEFAULT_REGISTRY = "docker.io"
 DEFAULT_TAG = "latest"
 NAME_LENGTH_MAX = 255
+NAMES_KEPT_MAX = 1024
 
 _PATH_PART = r"[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*"
 _PATH = re.compile(rf"{_PATH_PART}(?:/{_PATH_PART})*")
@@ -15,6 +17,7 @@ _TAG = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 
 
+@functools.lru_cache(NAMES_KEPT_MAX)  # planners ask several times for each service
 def normalise_reference(text: str) -> str:
     """redis -> docker.io/library/redis:latest; raises ValueError where it is not the name of an image.
 

@@ -123,12 +123,7 @@ class Table:
 
     def changes(self, before: Any, after: Any, *, restarts: bool = True) -> list[str]:
         """What differs, in words: of the fields that replace tasks, or of the others."""
-        if before == after:
-            return []
-        left, right = type(before)(), type(after)()
-        left.CopyFrom(before)
-        right.CopyFrom(after)
-        return _changes(self._targets, left, right, restarts)
+        return [] if before == after else _changes(self._targets, before, after, restarts)
 
     def without_restarts(self) -> Iterator[str]:
         """The targets of the fields whose changes leave tasks alone."""
@@ -248,18 +243,17 @@ def _place(tree: dict[str, Any], path: Sequence[str], field: Field) -> bool:
 
 
 def _changes(known: Mapping[str, Any], left: Any, right: Any, restarts: bool) -> list[str]:
-    """Takes away what has been compared, until the rest is the same: mostly it is one field that differs, and to ask
-    for each of them is most of the work."""
+    """In the order of the table. Looks only at what is set: most of a table is not."""
+    old = {descriptor.name: value for descriptor, value in left.ListFields()}
+    new = {descriptor.name: value for descriptor, value in right.ListFields()}
     reasons: list[str] = []
-    for name, found in known.items():
+    for name in filter((old | new).__contains__, known):
+        found = known[name]
         if isinstance(found, dict):
-            reasons += _changes(found, getattr(left, name), getattr(right, name), restarts)
-        elif found.restarts is restarts and (old := value_of(left, name)) != (new := value_of(right, name)):
-            reasons += found.kind.changes(found.name, old, new)
-        left.ClearField(name)
-        right.ClearField(name)
-        if left == right:
-            break
+            if old.get(name) != new.get(name):
+                reasons += _changes(found, getattr(left, name), getattr(right, name), restarts)
+        elif found.restarts is restarts and old.get(name) != new.get(name):
+            reasons += found.kind.changes(found.name, old.get(name), new.get(name))
     return reasons
 
 

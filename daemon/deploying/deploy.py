@@ -73,14 +73,17 @@ def plan_deploy(
     new_id: Callable[[], str],
     files: Sequence[objects.TaskFile] = (),
     origin: objects.Origin | None = None,
+    checked: bool = False,
 ) -> tuple[control.PlanAppReply, TransactionBuilder, objects.App]:
     """What the deploy changes, its transaction and the app as it will be. `files`: the secrets and configs that the
     app defines, as they may be stored. `origin`: where the app's own files come from, where that is known.
+    `checked`: it has passed `check_app`.
 
     Raises Refused: INVALID for what the spec says, CONFLICT for a port that another app publishes, EXHAUSTED
     where an address pool or the tenant's quota is, NOT_POSSIBLE while the app's volumes are being removed."""
     asked, app = app, settle_port_choices(store, app, app.tenant or DEFAULT_TENANT)
-    check_app(app)
+    if not checked or app is not asked:
+        check_app(app)
     app = settle_volume_options(app, At(Findings()))
     app = settled_app(store, app, app.tenant or DEFAULT_TENANT)
     check_floating(store, app, app.tenant or DEFAULT_TENANT)
@@ -326,7 +329,10 @@ class _Deploy:
         after.CopyFrom(before)
         after.spec.CopyFrom(spec)
         after.removing = False
-        _set_labels(after.meta, self._labels(name))
+        quiet_reasons = quiet_changes(before.spec, spec)
+        if (labels := self._labels(name)) or before.meta.labels:
+            _set_labels(after.meta, labels)
+            quiet_reasons[:0] = Pairs().changes("label", before.meta.labels, labels)
         reasons = spec_changes(before.spec, spec) + completion_changes(before.spec, spec)
         settle_runs(before, after)
         after.image_digest = self._digest(spec, before)
@@ -349,8 +355,6 @@ class _Deploy:
             else:
                 start_rollout(before, after, reasons, self.now_unix_ms, together=len(self.app.services))
             replaced = min(self._count(before.spec), self._count(spec))
-        labels = (dict(service.meta.labels) for service in (before, after))
-        quiet_reasons = Pairs().changes("label", *labels) + quiet_changes(before.spec, spec)
         settle_vip(self.store, self.leases, self.builder, after)
         self.ports.want(after)
         change = self.reply.changes.add(

@@ -15,7 +15,9 @@ def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> lis
     if before.http.port != after.http.port:
         reasons.append(f"serves HTTP on port {after.http.port}" if after.http.port else "serves no HTTP")
     for what in ("networks", "volumes"):
-        was, now = (getattr(spec, f"external_{what}") for spec in (before, after))
+        was, now = getattr(before, f"external_{what}"), getattr(after, f"external_{what}")
+        if not (was or now):
+            continue
         moved = sorted(name for name in was.keys() | now.keys() if was.get(name) != now.get(name))
         reasons += [f"{what[:-1]} {name} now belongs to another app" for name in moved]
     if reasons or as_tasks_see(before) == as_tasks_see(after):  # a copy of each: it is asked last

@@ -62,7 +62,7 @@ def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     spec = app.services[name]
     if find_image(store, spec.container.image) is None:
         yield missing_image(spec.container.image)
-    nodes = list(store.table(objects.Node))
+    nodes = list(store.table(objects.Node)) if spec.HasField("resources") or spec.constraints else []
     memory_bytes = max((node.description.memory_bytes for node in nodes), default=0)
     cpu_millis = max((node.description.cpu_millis for node in nodes), default=0)
     if spec.resources.memory_reserved_bytes > memory_bytes:

@@ -32,13 +32,15 @@ Contents = Mapping[tuple[int, str], bytes]  # by kind and name
 _room = trio.CapacityLimiter(AT_ONCE_MAX)
 
 
-async def validate_app(context: VoterContext, app: control.AppSpec) -> None:
-    """Raises Refused."""
-    if any(spec.HasField("http") for spec in app.services.values()):
-        check_app(app)
-        given: Contents = {(file.kind, file.name): file.content for file in app.files}
-        https = {name: spec.http for name, spec in app.services.items()}
-        await _validate(context, app.tenant or DEFAULT_TENANT, app.name, https, given)
+async def validate_app(context: VoterContext, app: control.AppSpec) -> bool:
+    """Whether it serves HTTP; it has then passed `check_app` too. Raises Refused."""
+    if not any(spec.HasField("http") for spec in app.services.values()):
+        return False
+    check_app(app)
+    given: Contents = {(file.kind, file.name): file.content for file in app.files}
+    https = {name: spec.http for name, spec in app.services.items()}
+    await _validate(context, app.tenant or DEFAULT_TENANT, app.name, https, given)
+    return True
 
 
 async def validate_version(context: VoterContext, file: objects.TaskFile, content: bytes) -> None:

@@ -40,13 +40,13 @@ class ControlApps(ControlPart):
 
     async def deploy_app(self, request: control.DeployAppRequest, caller: Caller) -> control.DeployAppReply:
         files = prepared_files(request.app, self._context.identity)
-        await validate_app(self._context, request.app)
+        checked = await validate_app(self._context, request.app)
         planned_at = 0
 
         def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, Deployed]:
             nonlocal planned_at
             planned_at = store.revision
-            changes, builder, app = plan_deploy(store, request.app, now, new_id, files, _origin(request))
+            changes, builder, app = plan_deploy(store, request.app, now, new_id, files, _origin(request), checked)
             check_held(store, request.app)
             if changes.other_project and not request.take_over:
                 builder = TransactionBuilder()
