@@ -23,9 +23,9 @@ from daemon.identity.identity import IdentityBroken
 from daemon.systemd import notify
 from net.errors import NetworkError
 from proto import grpc_trio, umask
+from raft import interpreter
 from raft.errors import MemberFault
 
-SWITCH_SECONDS = 0.0005  # the raft thread waits no longer for a main thread that computes
 # Of gRPC's port, which takes TLS 1.2 too: only those that keep past traffic secret when a key is lost.
 TLS_CIPHERS = (
     "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:"
@@ -57,7 +57,7 @@ def main() -> int:
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     if arguments.clean:
         return _clean(config)
-    sys.setswitchinterval(SWITCH_SECONDS)
+    interpreter.tune()
     failure = ""
     try:
         grpc_trio.run(_run, config)

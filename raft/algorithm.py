@@ -32,6 +32,7 @@ from raft.settings import RaftSettings
 Send = Callable[[str, PySyncObjMessage], None]
 
 _ROLES = {_RAFT_STATE.FOLLOWER: "follower", _RAFT_STATE.CANDIDATE: "candidate", _RAFT_STATE.LEADER: "leader"}
+_LEADER: int = _RAFT_STATE.LEADER
 LONG_AGO = float("-inf")
 
 
@@ -68,6 +69,16 @@ class _NoPoller:
 
 class Algorithm(SyncObj):  # type: ignore[misc]
     """One member's consensus state machine. Every call runs within `ambient(now, random)`."""
+
+    _SyncObj__raftState: int
+    _SyncObj__raftCurrentTerm: int
+    _SyncObj__raftCommitIndex: int
+    _SyncObj__raftLastApplied: int
+    _SyncObj__raftElectionDeadline: float
+    _SyncObj__newAppendEntriesTime: float
+    _SyncObj__raftNextIndex: dict[Node, int]
+    _SyncObj__raftMatchIndex: dict[Node, int]
+    _SyncObj__lastResponseTime: dict[Node, float]
 
     def __init__(self, settings: RaftSettings, journal: Journal, applied_index: int, send: Send) -> None:
         self._outbox = _Outbox(send)
@@ -116,7 +127,7 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         return _ROLES[self._SyncObj__raftState]
 
     def leads(self) -> bool:
-        return bool(self._SyncObj__raftState == _RAFT_STATE.LEADER)
+        return self._SyncObj__raftState == _LEADER
 
     def leader_id(self) -> str | None:
         leader = self._SyncObj__raftLeader
@@ -127,36 +138,36 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         return voted
 
     def term(self) -> int:
-        return int(self._SyncObj__raftCurrentTerm)
+        return self._SyncObj__raftCurrentTerm
 
     def commit_index(self) -> int:
-        return int(self._SyncObj__raftCommitIndex)
+        return self._SyncObj__raftCommitIndex
 
     def applied_index(self) -> int:
-        return int(self._SyncObj__raftLastApplied)
+        return self._SyncObj__raftLastApplied
 
     def noop_index(self) -> int:
         """Index of this leader's first entry: once it is committed so is all before it."""
         return int(self._SyncObj__noopIDx or 0)
 
     def election_at(self) -> float:
-        return float(self._SyncObj__raftElectionDeadline)
+        return self._SyncObj__raftElectionDeadline
 
     def heartbeat_at(self) -> float:
-        return float(self._SyncObj__newAppendEntriesTime)
+        return self._SyncObj__newAppendEntriesTime
 
     def handed_over(self) -> bool:
         """Whether the leader asked this member to campaign."""
         return bool(self._SyncObj__transferInProgress)
 
     def next_index(self, member: str) -> int:
-        return int(self._SyncObj__raftNextIndex[node_of(member)])
+        return self._SyncObj__raftNextIndex[node_of(member)]
 
     def match_index(self, member: str) -> int:
-        return int(self._SyncObj__raftMatchIndex.get(node_of(member), 0))
+        return self._SyncObj__raftMatchIndex.get(node_of(member), 0)
 
     def heard_at(self, member: str) -> float:
-        return float(self._SyncObj__lastResponseTime.get(node_of(member), LONG_AGO))
+        return self._SyncObj__lastResponseTime.get(node_of(member), LONG_AGO)
 
     # ---- changing -------------------------------------------------------------------------------
 

@@ -12,6 +12,8 @@ import errno
 import os
 import sqlite3
 import zlib
+from collections.abc import Sequence
+from itertools import chain
 from pathlib import Path
 
 from raft.errors import DatabaseBusy, DiskFull, MemberFault, NotWritten
@@ -22,6 +24,7 @@ from raft.wal_check import check_wal
 FILE_NAME = "cluster.sqlite"
 FORMAT = 1
 WAL_PAGES = 1000  # of 4 KiB, before the WAL is written back
+ROWS_AT_ONCE = (64, 16, 4, 1)  # in one statement; few sizes, since each is compiled and kept
 CACHE_KIB = 2048
 OPEN_BYTES_MIN = 256 << 10  # free on the disk, for the shared-memory file and the first pages of the WAL
 BUSY_SECONDS_MAX = 0.5  # for another program's lock; nothing is sent meanwhile, and an election takes longer to begin
@@ -80,6 +83,24 @@ def object_checksum(identifier: str, content: bytes) -> int:
     """`checksum(identifier, content)` for the many: a start computes one for every object."""
     name = identifier.encode()
     return zlib.crc32(b"%d:%b%d:%b" % (len(name), name, len(content), content))
+
+
+def request_checksum(position: int, request_id: str, result: bytes) -> int:
+    """`checksum(position, request_id, result)`, of which there is one for every write of every member."""
+    first, second = b"%d" % position, request_id.encode()
+    return zlib.crc32(b"%d:%b%d:%b%d:%b" % (len(first), first, len(second), second, len(result), result))
+
+
+def insert_rows(database: sqlite3.Connection, head: str, marks: str, rows: Sequence[tuple[object, ...]]) -> None:
+    """`head` ends in "values", `marks` stands for one row.
+
+    `executemany` gives up the interpreter's lock twice a row, and waits for it each time the main thread computes.
+    """
+    done = 0
+    for count in ROWS_AT_ONCE:
+        while len(rows) - done >= count:
+            database.execute(head + ",".join([marks] * count), tuple(chain.from_iterable(rows[done : done + count])))
+            done += count
 
 
 def open_database(path: Path | str) -> sqlite3.Connection:

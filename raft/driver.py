@@ -372,20 +372,21 @@ class Driver:
 
     def _apply_one(self, turn: Turn, entry: Entry) -> None:
         command, index, term = entry
-        result = TransactionResult(code=TransactionResult.OK, revision=self.store.revision)
-        match command[0]:
-            case kind if kind == TRANSACTION:
-                result = self._apply_transaction(turn, command, index)
-            case kind if kind == MEMBERSHIP:
+        kind = command[0]
+        if kind == TRANSACTION:
+            result = self._apply_transaction(turn, command, index)
+        elif kind in (MEMBERSHIP, NOTHING):
+            result = TransactionResult(code=TransactionResult.OK, revision=self.store.revision)
+            if kind == MEMBERSHIP:
                 self._state_file.note_membership()
-            case kind if kind != NOTHING:
-                raise MemberFault(
-                    f"log entry {index} is of kind {kind}, which this software does not know: start the newer software"
-                )
+        else:
+            raise MemberFault(
+                f"log entry {index} is of kind {kind}, which this software does not know: start the newer software"
+            )
         waiting = self._waiting.pop(index, None)
         if waiting is not None:
-            discarded = NotLeader(self.consensus.algorithm.leader_id())
-            turn.answers.append((waiting[1], result if waiting[0] == term else discarded))
+            outcome = result if waiting[0] == term else NotLeader(self.consensus.algorithm.leader_id())
+            turn.answers.append((waiting[1], outcome))
 
     def _apply_transaction(self, turn: Turn, command: bytes, index: int) -> TransactionResult:
         try:
@@ -405,10 +406,11 @@ class Driver:
             require(self._settings.feature_level, transaction.feature_level)
         if "remember-requests" not in self._rules:
             transaction.request_id = ""
-        repeated = self.store.remembers(transaction.request_id)
+        request_id = transaction.request_id
+        repeated = self.store.remembers(request_id)
         result, changes = self.store.apply(transaction, index)
         if not repeated:
-            self._state_file.note(transaction.request_id, result, changes)
+            self._state_file.note(request_id, result, changes)
         if changes:
             turn.batches.append(ChangeBatch(index, changes))
         return result

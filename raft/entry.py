@@ -19,6 +19,7 @@ Entry = tuple[bytes, int, int]
 TRANSACTION = 0
 NOTHING = 1
 MEMBERSHIP = 2
+_TRANSACTION_BYTE, _MEMBERSHIP_BYTE = bytes([TRANSACTION]), bytes([MEMBERSHIP])
 
 # Every log begins with it, so that the logs of all members agree on their first entry.
 FIRST_ENTRY: Entry = (bytes([NOTHING]), 1, 0)
@@ -26,12 +27,12 @@ FIRST_ENTRY: Entry = (bytes([NOTHING]), 1, 0)
 
 def transaction_command(transaction: store_pb2.Transaction) -> bytes:
     """The command that carries a transaction."""
-    return bytes([TRANSACTION]) + transaction.SerializeToString()
+    return _TRANSACTION_BYTE + transaction.SerializeToString()
 
 
 def membership_command(voters: Sequence[Peer]) -> bytes:
     """The command that makes `voters` the whole membership."""
-    return bytes([MEMBERSHIP]) + membership_message(voters).SerializeToString(deterministic=True)
+    return _MEMBERSHIP_BYTE + membership_message(voters).SerializeToString(deterministic=True)
 
 
 def membership_message(voters: Sequence[Peer]) -> raft_pb2.RaftMembership:
@@ -51,7 +52,7 @@ def peers_of(membership: raft_pb2.RaftMembership) -> tuple[Peer, ...]:
 
 def membership_of(command: bytes) -> tuple[Peer, ...] | None:
     """The voters that a command sets, None for another kind. MemberFault where it cannot be read."""
-    if command[:1] != bytes([MEMBERSHIP]):
+    if command[:1] != _MEMBERSHIP_BYTE:
         return None
     try:
         return peers_of(raft_pb2.RaftMembership.FromString(command[1:]))

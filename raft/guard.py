@@ -72,7 +72,7 @@ class View:
     rules: Rules = ALL_RULES  # raft/rules.py
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)  # as View
 class Verdict:
     """What to do with a message: hand `deliver` to PySyncObj, send `replies`, and what it meant."""
 

@@ -15,7 +15,7 @@ from typing import Any, overload
 
 from pysyncobj.journal import Journal as PySyncObjJournal
 
-from raft.database import checksum, entry_checksum
+from raft.database import checksum, entry_checksum, insert_rows
 from raft.entry import FIRST_ENTRY, Entry, membership_of
 from raft.errors import MemberFault
 from raft.rules import ALL_RULES, Rules
@@ -158,7 +158,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
 
     def term_at(self, index: int) -> int | None:
         """Term of an entry that is kept, else None."""
-        position = index - self.first_index
+        position = index - self._entries[0][1]
         return self._entries[position][2] if 0 <= position < len(self._entries) else None
 
     @property
@@ -199,8 +199,10 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
                 (self._stored_to, self._stored_from),
             )
         first = max(self._stored_to + 1, self.first_index)
-        self._database.executemany(
-            "insert or replace into raft_log values (?, ?, ?, ?)",
+        insert_rows(
+            self._database,
+            "insert or replace into raft_log values",
+            "(?, ?, ?, ?)",
             [
                 (index, term, command, entry_checksum(index, term, command))
                 for command, index, term in self._entries[first - self.first_index :]

@@ -143,7 +143,7 @@ class Replication:
     # ---- one member ---------------------------------------------------------------------------
 
     def _of(self, member: str) -> _Progress:
-        return self._progress.setdefault(member, _Progress())
+        return self._progress.get(member) or self._progress.setdefault(member, _Progress())
 
     def _clear_sent(self, progress: _Progress) -> None:
         progress.sent.clear()

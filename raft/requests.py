@@ -27,7 +27,7 @@ Outcome = TransactionResult | None | NotServed
 Answer = tuple[object, Outcome]
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Propose:
     """Append a transaction's command (raft/entry.py)."""
 

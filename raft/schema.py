@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
@@ -46,7 +46,7 @@ class Kind:
 
 def meta_of(stored: Message) -> objects.Meta:
     """The Meta that every stored object begins with."""
-    return cast(objects.Meta, cast(Any, stored).meta)
+    return stored.meta  # type: ignore[attr-defined, no-any-return]  # a cast is a call, for every object
 
 
 M = TypeVar("M", bound=Message)

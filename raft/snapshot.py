@@ -23,6 +23,7 @@ from raft.features import FEATURE_LEVEL, level, require
 from raft.schema import kind_of_table
 from raft.settings import Peer
 from raft.store import Store
+from raft.table import Listing
 
 FORMAT = 1
 _LENGTH = struct.Struct(">I")
@@ -36,7 +37,7 @@ class Snapshot:
     term: int
     revision: int
     membership: tuple[Peer, ...]
-    objects: list[tuple[str, Message]] = field(default_factory=list)
+    objects: list[tuple[str, Message]] | Listing = field(default_factory=list)
     requests: list[tuple[str, TransactionResult]] = field(default_factory=list)
     feature_level: int = 1  # of the cluster
 
@@ -52,7 +53,7 @@ class Piece:
 
 def take(store: Store, index: int, term: int, membership: tuple[Peer, ...]) -> Snapshot:
     """The store as it is now."""
-    found, requests = list(store.objects()), store.requests()
+    found, requests = store.objects(), store.requests()
     return Snapshot(index, term, store.revision, membership, found, requests, level_of(store))
 
 
@@ -131,6 +132,7 @@ def read_records(records: Iterator[RaftSnapshotRecord], feature_level: int = FEA
         count += 1
         which = record.WhichOneof("record")
         if which == "object":
+            assert isinstance(snapshot.objects, list)
             snapshot.objects.append((record.object.table, _object(record.object)))
         elif which == "request":
             snapshot.requests.append((record.request.request_id, record.request.result))

@@ -10,6 +10,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any
 
 from google.protobuf import json_format
@@ -18,7 +19,7 @@ from google.protobuf.message import DecodeError, Message
 from proto import raft_pb2
 from proto.objects_pb2 import Cluster
 from proto.store_pb2 import TransactionResult
-from raft.database import checksum, object_checksum
+from raft.database import checksum, insert_rows, object_checksum, request_checksum
 from raft.entry import membership_message, peers_of
 from raft.errors import MemberFault
 from raft.features import FEATURE_LEVEL, require
@@ -29,6 +30,7 @@ from raft.table import Table
 from raft.watch import Change
 
 TEXTS_STEP_MAX = 16  # objects turned into JSON at a time, about 5 ms
+_Row = tuple[str, str, int, bytes, int]  # id, name, version, object, checksum
 
 
 @dataclass(frozen=True)
@@ -47,7 +49,7 @@ class StateFile:
         """`feature_level`: that this build knows."""
         self._database = database
         self._feature_level = feature_level
-        self._dirty: dict[tuple[str, str], Message | None] = {}
+        self._dirty: dict[tuple[str, str], _Row | None] = {}
         self._requests: list[tuple[str, TransactionResult]] = []
         self._position = 0
         self._without_text: dict[tuple[str, str], None] = {}
@@ -72,19 +74,20 @@ class StateFile:
             raise MemberFault(f"the stored state cannot be read: {error}") from error
 
     def _read_table(self, kind: Kind) -> Table[Any]:
-        found: dict[str, Message] = {}
+        table: Table[Any] = Table(kind)
         parse, without_text = kind.message.FromString, self._without_text
         for identifier, content, crc, text in self._database.execute(
             f"select id, object, crc, text is not null from {kind.table}"  # noqa: S608 - our own names
         ):
             if crc != object_checksum(identifier, content):
                 raise MemberFault(f"{kind.table}/{identifier} is damaged on disk: restore it or rejoin")
-            stored = found[identifier] = parse(content)
+            stored = parse(content)
+            table.replace(identifier, stored, content)
             if isinstance(stored, Cluster):  # the first table: before a later one is found to be unknown
                 require(self._feature_level, stored.feature_level)
             if not text:
                 without_text[kind.table, identifier] = None
-        return Table.filled(kind, found)
+        return table
 
     def _read_requests(self) -> Iterable[tuple[str, TransactionResult]]:
         for position, request_id, result, crc in self._database.execute(
@@ -112,7 +115,9 @@ class StateFile:
         if request_id:
             self._requests.append((request_id, result))
         for change in changes:
-            self._dirty[change.table, change.id] = change.after
+            self._dirty[change.table, change.id] = (
+                None if change.after is None else _row(change.id, change.after, change.content)
+            )
 
     def note_membership(self) -> None:
         """A change of the membership was applied."""
@@ -122,17 +127,14 @@ class StateFile:
 
     def flush(self, applied: Applied, revision: int) -> None:
         """Writes all that was noted, as of `applied`. The caller has begun the transaction."""
-        written: dict[str, list[tuple[str, Message]]] = {}
-        for (table, identifier), stored in self._dirty.items():
-            if stored is None:
+        written: dict[str, list[_Row]] = {}
+        for (table, identifier), row in self._dirty.items():
+            if row is None:
                 self._database.execute(f"delete from {table} where id = ?", (identifier,))  # noqa: S608 - our own names
             else:
-                written.setdefault(table, []).append((identifier, stored))
-        for table, rows in written.items():  # a call for each row would cost more than all else here
-            self._database.executemany(
-                f"insert or replace into {table} values (?, ?, ?, ?, ?, null)",  # noqa: S608 - our own names
-                (_row(identifier, stored) for identifier, stored in rows),
-            )
+                written.setdefault(table, []).append(row)
+        for table, rows in written.items():
+            insert_rows(self._database, f"insert or replace into {table} values", "(?, ?, ?, ?, ?, null)", rows)
         self._write_requests(self._requests[-REQUESTS_REMEMBERED_MAX:])
         self._database.execute("delete from requests where position <= ?", (self._position - REQUESTS_REMEMBERED_MAX,))
         self._write_position(applied, revision)
@@ -155,13 +157,15 @@ class StateFile:
         self._database.execute("delete from requests")
         self._without_text.clear()
         self._requests.clear()
-        self._dirty = {(table, meta_of(stored).id): stored for table, stored in store.objects()}
+        self._dirty = {
+            (table, meta_of(stored).id): _row(meta_of(stored).id, stored) for table, stored in store.objects()
+        }
         self._write_requests(store.requests())
         self.flush(applied, store.revision)
 
     def write_texts(self) -> None:
         """Fills in the JSON of a few rows. The caller has begun the transaction."""
-        for table, identifier in list(self._without_text)[:TEXTS_STEP_MAX]:
+        for table, identifier in list(islice(self._without_text, TEXTS_STEP_MAX)):
             row = self._database.execute(
                 f"select object from {table} where id = ?",  # noqa: S608 - our own names
                 (identifier,),
@@ -182,8 +186,8 @@ class StateFile:
         for request_id, result in requests:
             self._position += 1
             content = result.SerializeToString()
-            rows.append((self._position, request_id, content, checksum(self._position, request_id, content)))
-        self._database.executemany("insert into requests values (?, ?, ?, ?)", rows)
+            rows.append((self._position, request_id, content, request_checksum(self._position, request_id, content)))
+        insert_rows(self._database, "insert into requests values", "(?, ?, ?, ?)", rows)
 
     def _write_position(self, applied: Applied, revision: int) -> None:
         membership = membership_message(applied.membership).SerializeToString(deterministic=True)
@@ -199,7 +203,7 @@ class StateFile:
         )
 
 
-def _row(identifier: str, stored: Message) -> tuple[str, str, int, bytes, int]:
-    content = stored.SerializeToString()
+def _row(identifier: str, stored: Message, content: bytes = b"") -> _Row:
+    content = content or stored.SerializeToString()
     meta = meta_of(stored)
     return identifier, meta.name, meta.version, content, object_checksum(identifier, content)

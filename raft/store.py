@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 import trio
 from google.protobuf.message import DecodeError, Message
@@ -19,8 +19,8 @@ from proto import objects_pb2 as objects
 from proto import store_pb2
 from proto.store_pb2 import TransactionResult
 from raft.features import level
-from raft.schema import KINDS, Key, kind_of_message, kind_of_table, meta_of
-from raft.table import Table
+from raft.schema import KINDS, Key, Kind, kind_of_message, meta_of
+from raft.table import Listing, Table
 from raft.transaction import ANY_VERSION, TRANSACTION_FORMAT
 from raft.watch import Change, ChangeBatch, Subscription
 
@@ -58,15 +58,15 @@ class Store:
 
     def table(self, message: type[M]) -> Table[M]:
         """The table of a message class; TypeError for one that is not stored."""
-        return cast(Table[M], self._tables[kind_of_message(message).table])
+        return self._tables[kind_of_message(message).table]
 
     def get(self, message: type[M], identifier: str) -> M | None:
         """The object of this class with this id."""
         return self.table(message).get(identifier)
 
-    def objects(self) -> Iterator[tuple[str, Message]]:
+    def objects(self) -> Listing:
         """Every object with its table's name, as all are now."""
-        return iter([(name, stored) for name, table in self._tables.items() for stored in table])
+        return Listing(self._tables.values())
 
     def requests(self) -> list[tuple[str, TransactionResult]]:
         """The remembered request ids, oldest first, each with the result it had."""
@@ -101,26 +101,27 @@ class Store:
         What it writes gets `revision` as its version. A request id that is remembered changes nothing and
         returns its first result. Where the result is not OK nothing was changed.
         """
-        known = self._requests.get(transaction.request_id) if transaction.request_id else None
-        if known is not None:
-            return known, []
+        request_id = transaction.request_id
+        if request_id and request_id in self._requests:
+            return self._requests[request_id], []
+        changes: list[Change] = []
         try:
             planned = self._plan(transaction, revision)
         except _Refusal as refusal:
-            result, changes = refusal.result, []
-            result.revision = self.revision
+            result = refusal.result
         else:
             now_unix_ms = transaction.proposed_unix_ms
-            changes = [
-                Change(table, identifier, self._tables[table].replace(identifier, after), after, now_unix_ms)
-                for (table, identifier), after in planned.items()
-            ]
+            for (table, identifier), after in planned.items():
+                content = b"" if after is None else after.SerializeToString()
+                before = self._tables[table].replace(identifier, after, content)
+                changes.append(Change(table, identifier, before, after, now_unix_ms, content))
             if changes:
                 self.revision = revision
-            result = TransactionResult(code=TransactionResult.OK, revision=self.revision)
-        if transaction.request_id:
-            self.remember(transaction.request_id, result)
-        if changes:
+            result = TransactionResult()  # OK
+        result.revision = self.revision
+        if request_id:
+            self.remember(request_id, result)
+        if changes and (self._subscriptions or self._waiters):
             self._publish(ChangeBatch(revision, changes))
         return result, changes
 
@@ -152,7 +153,7 @@ class Store:
     def absorb(self, changes: Sequence[Change], revision: int) -> None:
         """Takes over what another member or thread applied already; tells the watchers."""
         for change in changes:
-            self._tables[change.table].replace(change.id, change.after)
+            self._tables[change.table].replace(change.id, change.after, change.content)
         self.revision = revision
         if changes:
             self._publish(ChangeBatch(revision, changes))
@@ -164,10 +165,10 @@ class Store:
         revision: int,
     ) -> None:
         """Replaces everything by a snapshot; watchers get a resync. KeyError for an unknown table."""
-        objects_of: dict[str, dict[str, Message]] = {kind.table: {} for kind in KINDS}
+        tables: dict[str, Table[Any]] = {kind.table: Table(kind) for kind in KINDS}
         for table, one in stored:
-            objects_of[table][meta_of(one).id] = one
-        self.take_over([Table.filled(kind, objects_of[kind.table]) for kind in KINDS], requests, revision)
+            tables[table].replace(meta_of(one).id, one, one.SerializeToString())
+        self.take_over(tables.values(), requests, revision)
 
     def tables(self) -> list[Table[Any]]:
         """Copies of all tables as they are now, for `take_over` of another store."""
@@ -191,67 +192,63 @@ class Store:
     # ---- one transaction ----------------------------------------------------------------------
 
     def _plan(self, transaction: store_pb2.Transaction, revision: int) -> dict[tuple[str, str], Message | None]:
-        if transaction.format != TRANSACTION_FORMAT or len(transaction.operations) > OPERATIONS_MAX:
+        # Each field is read once: every reading makes a new Python object.
+        operations = transaction.operations[:]
+        if transaction.format != TRANSACTION_FORMAT or len(operations) > OPERATIONS_MAX:
             raise _Refusal(
                 TransactionResult.INVALID,
                 store_pb2.Operation(),
-                f"transaction of format {transaction.format} with {len(transaction.operations)} operations: "
+                f"transaction of format {transaction.format} with {len(operations)} operations: "
                 f"this store knows format {TRANSACTION_FORMAT} and at most {OPERATIONS_MAX} operations",
             )
         planned: dict[tuple[str, str], Message | None] = {}
-        for operation in transaction.operations:
-            if not operation.id or len(operation.id) > IDENTIFIER_CHARACTERS_MAX:
+        claiming: list[tuple[store_pb2.Operation, tuple[str, str]]] = []
+        for operation in operations:
+            identifier, table = operation.id, self._tables.get(operation.table)
+            if not identifier or len(identifier) > IDENTIFIER_CHARACTERS_MAX:
                 raise _Refusal(TransactionResult.INVALID, operation, "id is empty or too long")
-            before = self._compare(operation)
+            if table is None:
+                raise _Refusal(TransactionResult.INVALID, operation, f"no table {operation.table!r}")
+            kind, before = table.kind, table.get(identifier)
+            _compare(operation, before)
             if operation.check_only:
                 continue
-            key = (operation.table, operation.id)
+            key = (kind.table, identifier)
             if key in planned:
                 raise _Refusal(TransactionResult.INVALID, operation, "written twice in one transaction")
             if operation.object:
-                planned[key] = _stamped(operation, before, transaction.proposed_unix_ms, revision)
+                planned[key] = _stamped(kind, operation, before, transaction.proposed_unix_ms, revision)
             elif before is not None:
                 planned[key] = None
-        self._check_unique(transaction, planned)
+            if kind.unique:
+                claiming.append((operation, key))
+        if claiming:
+            self._check_unique(claiming, planned)
         return planned
 
-    def _compare(self, operation: store_pb2.Operation) -> Message | None:
-        table = self._tables.get(operation.table)
-        if table is None:
-            raise _Refusal(TransactionResult.INVALID, operation, f"no table {operation.table!r}")
-        before: Message | None = table.get(operation.id)
-        expected = operation.expected_version
-        if expected == ANY_VERSION:
-            return before
-        actual = meta_of(before).version if before is not None else 0
-        if actual != expected:
-            raise _Refusal(
-                TransactionResult.CONFLICT,
-                operation,
-                f"{operation.table}/{operation.id} has {_version_text(actual)}, "
-                f"the request expects {_version_text(expected)}: read it again and retry",
-            )
-        return before
-
-    def _check_unique(self, transaction: store_pb2.Transaction, planned: dict[tuple[str, str], Message | None]) -> None:
+    def _check_unique(
+        self,
+        claiming: list[tuple[store_pb2.Operation, tuple[str, str]]],
+        planned: dict[tuple[str, str], Message | None],
+    ) -> None:
         claimed: dict[tuple[str, str, Key], str] = {}
-        for operation in transaction.operations:
-            after = planned.get((operation.table, operation.id))
-            if operation.check_only or after is None:
+        for operation, (table_name, identifier) in claiming:
+            after = planned.get((table_name, identifier))
+            if after is None:
                 continue
-            table = self._tables[operation.table]
+            table = self._tables[table_name]
             for name, key_of in table.kind.unique.items():
                 key = key_of(after)
                 if key is None:
                     continue
-                holder = table.unique(name, key)
-                taken = holder is not None and (operation.table, meta_of(holder).id) not in planned
-                other = claimed.setdefault((operation.table, name, key), operation.id)
-                if taken or other != operation.id:
+                holder = table.holder(name, key)
+                taken = holder is not None and (table_name, holder) not in planned
+                other = claimed.setdefault((table_name, name, key), identifier)
+                if taken or other != identifier:
                     raise _Refusal(
                         TransactionResult.DUPLICATE,
                         operation,
-                        f"{operation.table}: {name} {_key_text(key)} is taken already",
+                        f"{table_name}: {name} {_key_text(key)} is taken already",
                     )
 
     def _publish(self, batch: ChangeBatch) -> None:
@@ -265,15 +262,28 @@ class Store:
             self._subscriptions.remove(subscription)
 
 
-def _stamped(operation: store_pb2.Operation, before: Message | None, now_unix_ms: int, revision: int) -> Message:
-    kind = kind_of_table(operation.table)
-    assert kind is not None  # _compare refused unknown tables
-    after = kind.message()
+def _compare(operation: store_pb2.Operation, before: Message | None) -> None:
+    expected = operation.expected_version
+    if expected == ANY_VERSION:
+        return
+    actual = meta_of(before).version if before is not None else 0
+    if actual != expected:
+        raise _Refusal(
+            TransactionResult.CONFLICT,
+            operation,
+            f"{operation.table}/{operation.id} has {_version_text(actual)}, "
+            f"the request expects {_version_text(expected)}: read it again and retry",
+        )
+
+
+def _stamped(
+    kind: Kind, operation: store_pb2.Operation, before: Message | None, now_unix_ms: int, revision: int
+) -> Message:
     try:
-        after.ParseFromString(operation.object)
+        after = kind.message.FromString(operation.object)
     except DecodeError:
         raise _Refusal(TransactionResult.INVALID, operation, "the object cannot be read") from None
-    if isinstance(after, objects.Cluster) and isinstance(before, objects.Cluster):
+    if type(after) is objects.Cluster and isinstance(before, objects.Cluster):
         known, wanted = level(before.feature_level), level(after.feature_level)
         if wanted < known:
             raise _Refusal(

@@ -1,15 +1,22 @@
-"""One table of the store: objects by id, by secondary index and by unique key, all in memory."""
+"""One table of the store: objects by id, by secondary index and by unique key, all in memory.
+
+A parsed message takes 7 to 17 times its serialised size. So a large table keeps further objects serialised ("packed")
+until somebody walks through it, as the leader's planners do; from then on it keeps all of them parsed.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Generic, TypeVar, cast
+import threading
+from collections.abc import Iterable, Iterator
+from typing import Any, Generic, TypeVar, cast
 
 from google.protobuf.message import Message
 
-from raft.schema import Key, Kind, meta_of
+from raft.schema import Key, Kind
 
 M = TypeVar("M", bound=Message)
+
+PARSED_MAX = 1024  # objects in a table, from which on it packs
 
 
 class Table(Generic[M]):
@@ -17,24 +24,16 @@ class Table(Generic[M]):
 
     def __init__(self, kind: Kind) -> None:
         self.kind = kind
-        self._objects: dict[str, M] = {}
-        self._indexes: dict[str, dict[Key, dict[str, M]]] = {name: {} for name in kind.indexes}
-        self._unique: dict[str, dict[Key, M]] = {name: {} for name in kind.unique}
-
-    @classmethod
-    def filled(cls, kind: Kind, stored: dict[str, M]) -> Table[M]:
-        """A table of these objects by id; takes the dictionary over."""
-        table = cls(kind)
-        table._objects = stored
-        if kind.indexes or kind.unique:
-            for identifier, one in stored.items():
-                table._link(identifier, one)
-        return table
+        self._objects: dict[str, Any] = {}  # M, or bytes where it is packed
+        self._indexes: dict[str, dict[Key, dict[str, None]]] = {name: {} for name in kind.indexes}
+        self._unique: dict[str, dict[Key, str]] = {name: {} for name in kind.unique}
+        self._has_packed = False
+        self._walked = threading.Event()  # shared with its copies: to pack what another one keeps parsed saves nothing
 
     def copied(self) -> Table[M]:
         """A table of the same objects, which changes by itself from now on."""
         copy = Table[M](self.kind)
-        copy._objects = self._objects.copy()
+        copy._objects, copy._has_packed, copy._walked = self._objects.copy(), self._has_packed, self._walked
         copy._indexes = {
             name: {key: bucket.copy() for key, bucket in index.items()} for name, index in self._indexes.items()
         }
@@ -46,6 +45,8 @@ class Table(Generic[M]):
 
     def __iter__(self) -> Iterator[M]:
         """All objects as they are now; the table may change while the iterator is in use."""
+        if self._has_packed:
+            self._unpack()
         return iter(list(self._objects.values()))
 
     def __contains__(self, identifier: object) -> bool:
@@ -53,26 +54,53 @@ class Table(Generic[M]):
 
     def get(self, identifier: str) -> M | None:
         """The object with this id."""
-        return self._objects.get(identifier)
+        held = self._objects.get(identifier)
+        return cast(M, self.kind.message.FromString(held)) if type(held) is bytes else held
 
     def by(self, index: str, key: Key) -> list[M]:
         """All objects under `key` of a secondary index of raft/schema.py; KeyError for an unknown index."""
-        return list(self._indexes[index].get(key, {}).values())
+        if self._has_packed:
+            self._unpack()
+        return list(map(self._objects.__getitem__, self._indexes[index].get(key, ())))
 
     def unique(self, name: str, key: Key) -> M | None:
         """The one object that holds `key` of a unique key of raft/schema.py; KeyError for an unknown one."""
+        holder = self._unique[name].get(key)
+        return None if holder is None else self.get(holder)
+
+    # ---- only for the store -------------------------------------------------------------------
+
+    def holder(self, name: str, key: Key) -> str | None:
+        """The id of what `unique` gives."""
         return self._unique[name].get(key)
 
-    def replace(self, identifier: str, after: Message | None) -> M | None:
-        """Only for the store: puts or removes one object, returns what was there."""
-        before = self._objects.pop(identifier, None)
-        if before is not None:
-            self._unlink(identifier, before)
+    def held(self) -> list[M | bytes]:
+        """All objects in the form that they are kept in."""
+        return list(self._objects.values())
+
+    def replace(self, identifier: str, after: Message | None, content: bytes = b"") -> M | None:
+        """Puts or removes one object, returns what was there. `content`: `after` serialised, where it may be packed."""
+        before, keyed = None, self._indexes or self._unique
+        if identifier in self._objects:
+            before = self.get(identifier)
+            del self._objects[identifier]
+            if keyed:
+                self._unlink(identifier, before)
         if after is not None:
-            self._link(identifier, cast(M, after))
+            if content and len(self._objects) >= PARSED_MAX and not self._walked.is_set():
+                self._objects[identifier], self._has_packed = content, True
+            else:
+                self._objects[identifier] = after
+            if keyed:
+                self._link(identifier, after)
         return before
 
-    def _unlink(self, identifier: str, stored: M) -> None:
+    def _unpack(self) -> None:
+        self._walked.set()
+        self._objects = {identifier: self.get(identifier) for identifier in self._objects}
+        self._has_packed = False
+
+    def _unlink(self, identifier: str, stored: M | None) -> None:
         for name, keys_of in self.kind.indexes.items():
             index = self._indexes[name]
             for key in keys_of(stored):
@@ -82,17 +110,33 @@ class Table(Generic[M]):
                     del index[key]
         for name, key_of in self.kind.unique.items():
             claimed = key_of(stored)
-            holder = self._unique[name].get(claimed)
             # Another object of the same transaction may have taken the key over already.
-            if holder is not None and meta_of(holder).id == identifier:
+            if self._unique[name].get(claimed) == identifier:
                 del self._unique[name][claimed]
 
-    def _link(self, identifier: str, stored: M) -> None:
-        self._objects[identifier] = stored
+    def _link(self, identifier: str, stored: Message) -> None:
         for name, keys_of in self.kind.indexes.items():
             for key in keys_of(stored):
-                self._indexes[name].setdefault(key, {})[identifier] = stored
+                self._indexes[name].setdefault(key, {})[identifier] = None
         for name, key_of in self.kind.unique.items():
             claimed = key_of(stored)
             if claimed is not None:
-                self._unique[name][claimed] = stored
+                self._unique[name][claimed] = identifier
+
+
+class Listing:
+    """Every object of some tables with its table's name, as all were at one moment. Leaves the tables packed."""
+
+    def __init__(self, tables: Iterable[Table[Any]]) -> None:
+        self._held = [(table.kind, table.held()) for table in tables]
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, list | Listing) and list(self) == list(other)
+
+    def __len__(self) -> int:
+        return sum(len(held) for _, held in self._held)
+
+    def __iter__(self) -> Iterator[tuple[str, Message]]:
+        for kind, held in self._held:
+            for one in held:
+                yield kind.table, kind.message.FromString(one) if isinstance(one, bytes) else one

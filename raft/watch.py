@@ -11,7 +11,7 @@ import trio
 from google.protobuf.message import Message
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)  # not frozen, which would cost thrice as much for every object written
 class Change:
     """One object before and after; None where it did not or does not exist. Never alter the objects."""
 
@@ -20,9 +20,10 @@ class Change:
     before: Message | None
     after: Message | None
     unix_ms: int = field(default=0, compare=False)  # when it was proposed
+    content: bytes = field(default=b"", compare=False, repr=False)  # `after` serialised, by `Store.apply`
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class ChangeBatch:
     """Changes up to `revision`. With `resync` the list is empty and anything may have changed: look again."""
 
@@ -66,6 +67,18 @@ class Subscription:
         batch = self._batches.popleft()
         self._change_count -= len(batch.changes)
         return batch
+
+    async def gathered(self, changes_max: int) -> ChangeBatch:
+        """The next batch, joined with those that wait behind it until it has `changes_max` changes."""
+        batch = await anext(self)
+        if batch.resync:
+            return batch
+        changes = list(batch.changes)
+        while self._batches and len(changes) < changes_max:  # a resync is always alone
+            batch = self._batches.popleft()
+            self._change_count -= len(batch.changes)
+            changes += batch.changes
+        return ChangeBatch(batch.revision, changes)
 
     def close(self) -> None:
         """Ends the watch; safe to repeat."""

@@ -22,13 +22,13 @@ import trio
 from bench.raft.certificates import BenchTls
 from bench.raft.load import VALUE_BYTES, Measurement
 from proto import objects_pb2 as objects
+from raft import interpreter
 from raft.member import Member, NotServed, Peer, RaftSettings
 from raft.transaction import TransactionBuilder
 
 LOOPBACK = "127.0.0.1"
 FILL_AT_ONCE = 64
 BURN_CHUNK = 100_000
-SWITCH_SECONDS = 0.0005  # as fairwayd has it (daemon/main.py)
 
 
 class Process:
@@ -108,6 +108,10 @@ class Process:
                     break
         return {"at": None}
 
+    async def walk(self) -> dict[str, Any]:
+        """Reads every object, as a planner would."""
+        return {"objects": len(list(self.member.store.table(objects.JoinToken)))}
+
     async def burn(self, seconds: float) -> dict[str, Any]:
         """Holds the main thread with computing, as a scheduling pass would."""
         until = time.monotonic() + seconds
@@ -163,5 +167,5 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
-    sys.setswitchinterval(SWITCH_SECONDS)
+    interpreter.tune()
     trio.run(main)

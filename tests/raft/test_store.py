@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 import trio
 import trio.testing
@@ -221,3 +223,55 @@ def test_what_depends_on_a_transaction_that_came_to_nothing_comes_to_nothing() -
 
 def _at_version(identifier: str, version: int) -> objects.Tenant:
     return objects.Tenant(meta=objects.Meta(id=identifier, name=identifier, version=version))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_packed_table_answers_as_a_parsed_one(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    def history(parsed_max: int) -> list[object]:
+        monkeypatch.setattr("raft.table.PARSED_MAX", parsed_max)
+        dice, store, replica, seen = random.Random(seed), Store(), Store(), list[object]()
+        replica.take_over(store.tables(), (), 0)
+        table = replica.table(objects.Service)
+        for revision in range(1, 200):
+            builder = TransactionBuilder()
+            for identifier in dice.sample("abcdefgh", 2):
+                if (known := table.get(identifier)) is not None and dice.random() < 0.3:
+                    builder.delete(known)
+                else:
+                    builder.put(service(identifier, dice.choice("klmnop"), dice.choice("xy")))
+            transaction = builder.build("", "test", revision)
+            with replica.rehearsal() as rehearse:
+                seen.append(rehearse(transaction, revision))
+            result, changes = store.apply(transaction, revision)
+            replica.absorb(changes, store.revision)
+            seen += [result, changes, table.unique("name", ("default", "x", "k")), list(store.objects())]
+            if revision > 150:
+                seen += [table.by("app", ("default", "x")), list(table)]
+        return seen
+
+    assert history(2) == history(100)
+
+
+def test_a_large_table_packs_until_it_or_a_copy_is_walked(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raft.table.PARSED_MAX", 1)
+    store = Store()
+    table = store.table(objects.Service)
+    commit(store, TransactionBuilder().create(service("s1")).create(service("s2")))
+    assert len(list(store.objects())) == 2
+    assert [one.meta.id for one in table.copied()] == ["s1", "s2"]
+    commit(store, TransactionBuilder().create(service("s3")))
+    assert [type(one) for one in table.held()] == [objects.Service, bytes, objects.Service]
+
+
+def test_waiting_batches_are_gathered_up_to_a_bound() -> None:
+    async def main() -> None:
+        store = Store()
+        async with store.watch(changes_max=3) as batches:
+            for names, revision, changed in (("abc", 2, "ab"), ("de", 4, "cd"), ("fgh", 8, "")):
+                for name in names:
+                    commit(store, TransactionBuilder().create(service(name)))
+                batch = await batches.gathered(2)
+                assert (batch.revision, "".join(change.id for change in batch.changes)) == (revision, changed)
+                assert batch.resync == (not changed)
+
+    trio.run(main)
