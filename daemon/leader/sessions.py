@@ -31,6 +31,7 @@ logger = logging.getLogger(__name__)
 
 BATCH_WAIT_S = 0.004
 REPORTS_WAITING_MAX = 4_096
+CHANGES_AT_ONCE_MAX = 1_024
 CHANGES_PENDING_MAX = 256  # of one session, before it gets the complete state instead
 
 
@@ -198,7 +199,7 @@ class Sessions:
 
     async def distribute(self) -> None:
         """Sends the next changes down the sessions; after a failure, the complete state."""
-        resync = self._torn or (batch := await anext(self._changes)).resync
+        resync = self._torn or (batch := await self._changes.gathered(CHANGES_AT_ONCE_MAX)).resync
         self._torn = True
         if resync:
             self._states = HostStates(self._store)
