@@ -19,8 +19,10 @@ from lab.layout import LabError
 SETTLE_SECONDS = 5.0
 WATCH_SECONDS = 20.0
 TASK_COUNT = 50
-PSS_MB_MAX = 120.0
-CPU_PERCENT_MAX = 2.0
+PSS_MB_MAX = 70.0
+CPU_PERCENT_MAX = 0.5
+WORKER_CPU_PERCENT_MAX = 0.3
+CLUSTER_HOSTS = 4  # of which the first leads and the last gets no vote
 POLL_SECONDS = 0.1
 APP = "idle"
 OWN_DAEMON = {"fairway": "fairwayd", "swarm": "dockerd"}
@@ -49,7 +51,26 @@ def measure(sides: Sequence[str]) -> Report:
             side.create(APP, TASK_COUNT, COMMAND)
             _wait_running(side)
             costs |= _watch(name, f"with {TASK_COUNT} tasks", side)
-    return _report(costs)
+    report = _report(costs)
+    if "fairway" in sides:
+        report.rows += _of_cluster()
+    return report
+
+
+def _of_cluster() -> list[Row]:
+    """CPU only: the hosts of a lab share their libraries, so each one's memory would look smaller than it is."""
+    hosts = (
+        ("leader of three voters", "host-1", CPU_PERCENT_MAX),
+        ("worker", f"host-{CLUSTER_HOSTS}", WORKER_CPU_PERCENT_MAX),
+    )
+    with FairwaySide(base_root(), CLUSTER_HOSTS) as side:
+        time.sleep(SETTLE_SECONDS)
+        used = cpu_percent([[side.lab.process_ids(host)["fairwayd"]] for _, host, _ in hosts], WATCH_SECONDS)
+    unit = "% of a core"
+    return [
+        Row(f"fairwayd idle, {what}", unit, [percent], "", [], "", None, f"at most {limit:g} {unit}", percent <= limit)
+        for (what, _, limit), percent in zip(hosts, used, strict=True)
+    ]
 
 
 def _wait_running(side: Measured) -> None:

@@ -121,14 +121,15 @@ class EtcdMembers:
     def fill(self, count: int) -> None:
         EtcdClient([self._client_ports[self._leader()]]).fill(count)
 
-    def failover_seconds(self) -> float:
-        """Kills the leader; seconds until a put is acknowledged by another. The dead one starts again."""
+    def failover_seconds(self, end: signal.Signals = signal.SIGKILL) -> float:
+        """Ends the leader; seconds until a put is acknowledged by another. The dead one starts again."""
         leader = self._leader()
         ports = [self._client_ports[name] for name in NAMES if name != leader]
         killed = time.monotonic()
-        self._processes[leader].send_signal(signal.SIGKILL)
-        self._processes[leader].wait()
+        self._processes[leader].send_signal(end)
         moment = EtcdClient(ports).first_write(WRITE_SECONDS_MAX)
+        self._processes[leader].kill()
+        self._processes[leader].wait()
         self._launch(leader)
         self._wait_ready(leader)
         return moment - killed

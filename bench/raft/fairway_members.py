@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import random
 import select
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -166,15 +168,16 @@ class FairwayMembers:
     def fill(self, count: int) -> None:
         self.leader.ask("fill", count=count)
 
-    def failover_seconds(self) -> float:
-        """Kills the leader; seconds until a write is acknowledged by another. The dead one starts again."""
+    def failover_seconds(self, end: signal.Signals = signal.SIGKILL) -> float:
+        """Ends the leader; seconds until a write is acknowledged by another. The dead one starts again."""
         leader = self._wait_leader("".join(NAMES))
         others = [self._processes[name] for name in NAMES if name != leader]
         for process in others:
             process.tell("first_write", seconds_max=LEADER_SECONDS_MAX)
         killed = time.monotonic()
-        self._processes[leader].kill()
+        os.kill(self._processes[leader].pid, end)
         answers = [process.answer()["at"] for process in others]
+        self._processes[leader].kill()
         self.start(leader)
         moments = [float(moment) for moment in answers if moment is not None]
         if not moments:

@@ -7,15 +7,15 @@ environment, and the app. Replicas are 0, so that nothing but the cluster's stat
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Any
 
 import grpc
 
+from bench.fairway_side import IMAGE, FairwaySide
 from bench.raft.load import VALUE_BYTES, Load, Measurement
-from lab.cluster import Lab
+from lab.images import base_root
 from lab.layout import LabError
 from proto import control_pb2 as control
 from proto import control_pb2_grpc as control_grpc
@@ -29,17 +29,16 @@ class GrpcSide:
     """A lab whose leader is asked over its Unix socket; leaving the `with` block removes it."""
 
     def __init__(self) -> None:
-        self._lab: Lab | None = None
+        self._side = FairwaySide(base_root(), 3)  # with the image, or the leader would look for it in a registry
 
     def __enter__(self) -> GrpcSide:
-        self._lab = Lab.make(f"bench-{secrets.token_hex(3)}", 3)
+        self._lab = self._side.__enter__().lab
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if self._lab is not None:
-            self._lab.down()
+        self._side.__exit__(kind, error, traceback)
 
     def write(self, clients: int, seconds: float) -> Load:
         """Each client deploys its app again and again; what counts is objects written."""
@@ -67,7 +66,6 @@ class GrpcSide:
         return Load(**measurement.result())
 
     def _leader_socket(self) -> str:
-        assert self._lab is not None
         with grpc.insecure_channel(f"unix:{self._lab.socket('host-1')}") as channel:
             reply = control_grpc.ControlStub(channel).GetCluster(control.GetClusterRequest(), timeout=CALL_SECONDS_MAX)
         names = {node.meta.id: node.meta.name for node in reply.nodes}
@@ -83,7 +81,7 @@ def _deploy(stub: Any, services: int) -> Callable[[int, int], Awaitable[Any]]:
         app = control.AppSpec(name=f"bench-{number}", tenant="default")
         for position in range(services):
             spec = objects.ServiceSpec(replicas=0)
-            spec.container.image = "bench:1"
+            spec.container.image = IMAGE
             spec.container.environment["VALUE"] = f"{count:08}{position:08}{half}"
             app.services[f"s{position}"].CopyFrom(spec)
         await stub.DeployApp(control.DeployAppRequest(app=app), timeout=CALL_SECONDS_MAX)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import signal
 import sys
 import time
 from collections.abc import Sequence
@@ -27,10 +28,12 @@ SETTLE_SECONDS = 3.0
 IDLE_SECONDS = 8.0
 LOADS = (("write", 1), ("write", 64), ("write", 256), ("read", 1), ("read", 64))
 
-FAILOVER_SECONDS_MAX = 2.0
+FAILOVER_SECONDS_MAX = 0.8
 START_SECONDS_MAX = 5.0
 IDLE_PERCENT_MAX = 1.0
-GRPC_SHARE_MIN = 0.5
+ONE_WRITE_RATIO_MIN = 1.2
+MANY_WRITES_RATIO_MIN = 1.5
+GRPC_RATIO_MIN = 1.0
 
 
 @dataclass
@@ -39,6 +42,8 @@ class Found:
 
     loads: dict[tuple[str, int], list[Load]] = field(default_factory=dict)
     failover_seconds: list[float] = field(default_factory=list)
+    frozen_seconds: list[float] = field(default_factory=list)
+    walked_mb: list[float] = field(default_factory=list)
     start_seconds: list[float] = field(default_factory=list)
     fresh_mb: list[float] = field(default_factory=list)
     full_mb: list[float] = field(default_factory=list)
@@ -51,12 +56,12 @@ def measure(sides: Sequence[str]) -> Report:
     found = {"fairway": Found(), "etcd": Found()}
     grpc: list[Load] = []
     grpc_single: list[Load] = []
+    makers = [make for make in (EtcdMembers, FairwayMembers) if make.name in sides]
     with contextlib.ExitStack() as stack:
         members: list[FairwayMembers | EtcdMembers] = []
-        if "etcd" in sides:
-            members.append(stack.enter_context(EtcdMembers(FOLDER)))
-        if "fairway" in sides:
-            members.append(stack.enter_context(FairwayMembers(FOLDER)))
+        for make in makers:
+            members.append(make(FOLDER))
+            stack.enter_context(members[-1])
         for one in members:
             _idle(one, found[one.name])
         disturbed = {load: _alternate(members, found, *load) for load in LOADS}
@@ -67,7 +72,12 @@ def measure(sides: Sequence[str]) -> Report:
                 if isinstance(one, FairwayMembers):
                     before, after = one.term_after_burning(BURN_SECONDS)
                     found[one.name].elections.append(after - before)
-        for one in members:
+        for _ in range(FAILOVERS):
+            time.sleep(SETTLE_SECONDS)
+            for one in members:
+                found[one.name].frozen_seconds.append(one.failover_seconds(signal.SIGSTOP))
+    for make in makers:
+        with make(FOLDER) as one:  # new members: the loads have left more objects on the faster side
             _full(one, found[one.name])
     if "fairway" in sides:
         with GrpcSide() as lab:
@@ -115,8 +125,11 @@ def _full(members: FairwayMembers | EtcdMembers, found: Found) -> None:
     members.fill(OBJECTS)
     time.sleep(SETTLE_SECONDS)
     found.full_mb = [pss_mb([pid]) for pid in members.pids()]
+    if isinstance(members, FairwayMembers):
+        members.leader.ask("walk")
+        found.walked_mb = [pss_mb([members.leader.pid])]
     found.start_seconds = [members.restart_seconds() for _ in range(2)]
-    _say(members.name, f"{found.full_mb} MB and {found.start_seconds} s to start with {OBJECTS} objects more")
+    _say(members.name, f"{found.full_mb} MB and {found.start_seconds} s to start with {OBJECTS} objects")
 
 
 def _report(
@@ -131,12 +144,11 @@ def _report(
         mine, theirs = ours.loads.get((what, clients), []), etcd.loads.get((what, clients), [])
         if clients == 1:
             for name, values in (("median", "p50_ms"), ("99th percentile", "p99_ms")):
-                bar = "no worse than etcd's" if what == "write" and name == "median" else ""
                 row = _compared(f"{what}, one client, {name}", "ms", mine, theirs, values, larger_is_better=False)
-                report.rows.append(_with_bar(row, bar, 1.0))
+                report.rows.append(_with_bar(row, ONE_WRITE_RATIO_MIN) if (what, name) == ("write", "median") else row)
         else:
             row = _compared(f"{what}s, {clients} clients", "per s", mine, theirs, "per_second", larger_is_better=True)
-            report.rows.append(_with_bar(row, "at least etcd's" if (what, clients) == ("write", 64) else "", 1.0))
+            report.rows.append(_with_bar(row, MANY_WRITES_RATIO_MIN) if what == "write" else row)
     theirs = etcd.loads.get(("write", 64), [])
     row = _compared(
         f"objects by gRPC, 64 clients, {SERVICES + 1} a call",
@@ -146,21 +158,24 @@ def _report(
         "per_second",
         larger_is_better=True,
     )
-    report.rows.append(_with_bar(row, "at least half of etcd's", GRPC_SHARE_MIN))
+    report.rows.append(_with_bar(row, GRPC_RATIO_MIN))
     report.rows.append(
         _compared("objects by gRPC, 64 clients, 1 a call", "per s", grpc_single, theirs, "per_second", True)
     )
     for what, unit, mine_values, theirs_values, limit in (
         ("leader killed to next write", "s", ours.failover_seconds, etcd.failover_seconds, FAILOVER_SECONDS_MAX),
+        ("leader frozen to next write", "s", ours.frozen_seconds, etcd.frozen_seconds, None),
         (f"start with {OBJECTS} objects", "s", ours.start_seconds, etcd.start_seconds, START_SECONDS_MAX),
         ("memory of a fresh member", "MB PSS", ours.fresh_mb, etcd.fresh_mb, None),
-        (f"memory with {OBJECTS} objects", "MB PSS", ours.full_mb, etcd.full_mb, None),
         ("idle member", "% of a core", ours.idle_percent, etcd.idle_percent, IDLE_PERCENT_MAX),
     ):
         ratio = quotient(theirs_values, mine_values)
         met = max(mine_values) <= limit if mine_values and limit is not None else None
         bar = f"at most {limit:g} {unit}" if limit is not None else ""
         report.rows.append(Row(what, unit, mine_values, "etcd", theirs_values, "etcd's / Fairway's", ratio, bar, met))
+    for what, used in ((f"memory with {OBJECTS} objects", ours.full_mb), ("the same, all parsed", ours.walked_mb)):
+        row = Row(what, "MB PSS", used, "etcd", etcd.full_mb, "etcd's / Fairway's", quotient(etcd.full_mb, used))
+        report.rows.append(_with_bar(row, 1.0) if used is ours.full_mb else row)
     elections = [float(count) for count in ours.elections]
     report.rows.append(
         Row(
@@ -183,6 +198,8 @@ def _report(
         "Ours is asked at the proposal interface, in the leader's process; etcd by its gRPC API with grpcio's asyncio "
         "client at the leader, which costs as much CPU as etcd itself on a machine of two cores.",
         "Memory of ours counts every process: Python, TLS, two copies of the tables (readers and consensus).",
+        "A member parses all objects of a table when it walks through it, as a leader does with tasks and services.",
+        "A killed leader's connections close; a frozen one's stay open, as after a power cut.",
     ]
     return report
 
@@ -197,8 +214,7 @@ def _compared(
     return Row(what, unit, ours, "etcd", peer, name, ratio)
 
 
-def _with_bar(row: Row, bar: str, ratio_min: float) -> Row:
-    if not bar:
-        return row
+def _with_bar(row: Row, ratio_min: float) -> Row:
+    bar = f"at least {ratio_min:g}"
     met = row.ratio >= ratio_min if row.ratio is not None else None
     return Row(row.what, row.unit, row.fairway, row.peer_name, row.peer, row.ratio_name, row.ratio, bar, met)
