@@ -220,7 +220,7 @@ class TimingConfig:
     )
     raft_heartbeat_ms: int = _setting(100, check.between(10, 10_000), "interval of the leader's heartbeat to voters")
     raft_election_ms_min: int = _setting(
-        1000, check.between(50, 60_000), "shortest silence of the leader before an election"
+        1000, check.between(50, 60_000), "shortest silence of a connected leader before an election"
     )
     raft_election_ms_max: int = _setting(
         2000, check.between(100, 120_000), "longest silence of the leader before an election"

@@ -22,8 +22,7 @@ from raft.settings import RaftSettings
 
 log = logging.getLogger(__name__)
 
-READ_BYTES = 65536
-RECORD_BYTES = 16384  # of a full TLS record (RFC 8446, 5.1): most often another follows
+READ_BYTES = 16384  # of a full TLS record (RFC 8446, 5.1)
 SEND_BYTES = 256 * 1024  # frames joined into one TLS write
 KEEPALIVE_IDLE_SECONDS = 5
 KEEPALIVE_INTERVAL_SECONDS = 2
@@ -53,7 +52,6 @@ class Line:
         self._connection = connection
         self._waiting: deque[bytes] = deque()
         self._begun = b""  # given to TLS and not taken yet: TLS wants exactly these bytes again
-        self._drained = False  # TLS holds nothing more: only the socket can have something
         self.waiting_bytes = 0
 
     def certificate_der(self) -> bytes:
@@ -90,22 +88,26 @@ class Line:
         while not self.push():
             await trio.lowlevel.wait_writable(self._connection)
 
+    def fileno(self) -> int:
+        return self._connection.fileno()
+
+    def read(self) -> bytes | None:
+        """One TLS record; None where none is complete, empty where the other end has closed.
+
+        OpenSSL does not read ahead, so the socket stays readable while there are more.
+        """
+        try:
+            return self._connection.read(READ_BYTES)
+        except ssl.SSLWantReadError:
+            return None
+        except ssl.SSLEOFError:
+            return b""
+
     async def receive(self) -> bytes:
-        """At most READ_BYTES, and at least one; empty where the other end has closed."""
-        connection = self._connection
-        if self._drained:
-            # OpenSSL does not read ahead. To try first would most often be a call and an exception in vain.
-            await trio.lowlevel.wait_readable(connection)
-        while True:
-            try:
-                arrived = connection.recv(READ_BYTES)
-            except ssl.SSLWantReadError:
-                await trio.lowlevel.wait_readable(connection)
-            except ssl.SSLEOFError:
-                return b""
-            else:
-                self._drained = len(arrived) < RECORD_BYTES and not connection.pending()
-                return arrived
+        """Waits until `read` has something."""
+        while (arrived := self.read()) is None:
+            await trio.lowlevel.wait_readable(self._connection)
+        return arrived
 
     def close(self) -> None:
         """Closes the socket without a goodbye; safe to repeat. Who waits on it gets trio.ClosedResourceError."""
@@ -164,34 +166,22 @@ def _quick(stream: trio.SocketStream, settings: RaftSettings) -> None:
 class Frames:
     """What arrives on a line, cut into frames."""
 
-    def __init__(self, line: Line, frame_bytes_max: int) -> None:
-        self._line, self._frame_bytes_max = line, frame_bytes_max
-        self._rest = b""
+    def __init__(self, frame_bytes_max: int) -> None:
+        self._frame_bytes_max = frame_bytes_max
+        self._pieces: list[bytes] = []
+        self._missing_bytes = LENGTH_BYTES
 
-    async def receive(self) -> list[bytes]:
-        """The contents of the frames that have arrived, at least one; none where the other end has closed.
-
-        ValueError for a frame that is too long.
-        """
-        gathered = self._rest
-        wanted = LENGTH_BYTES
-        pieces = [gathered]
-        size = len(gathered)
-        while True:
-            arrived = await self._line.receive()
-            if not arrived:
-                return []
-            pieces.append(arrived)
-            size += len(arrived)
-            if size < wanted:
-                continue
-            content = b"".join(pieces) if len(pieces) > 1 else arrived
-            taken, position = self._cut(content)
-            if taken:
-                self._rest = content[position:]
-                return taken
-            pieces = [content]
-            wanted = self._wanted(content)
+    def add(self, arrived: bytes) -> list[bytes]:
+        """The contents of the frames that are complete with these bytes. ValueError for one that is too long."""
+        self._pieces.append(arrived)
+        self._missing_bytes -= len(arrived)
+        if self._missing_bytes > 0:
+            return []
+        content = b"".join(self._pieces)
+        taken, position = self._cut(content)
+        rest = content[position:]
+        self._pieces, self._missing_bytes = [rest] if rest else [], self._wanted(rest) - len(rest)
+        return taken
 
     def _cut(self, content: bytes) -> tuple[list[bytes], int]:
         taken: list[bytes] = []

@@ -21,6 +21,7 @@ import trio
 from raft.codec import decode, decode_hello, encode, encode_hello, framed
 from raft.link import Frames, Line, TlsSource, closing, dial, secured
 from raft.messages import Message
+from raft.readiness import Readiness
 from raft.refusals import Newcomers, Refusals
 from raft.settings import Peer, RaftSettings
 
@@ -45,7 +46,15 @@ class Transport:
     `ring` is called when something is there. `inbox`: (sender, message); `events`: (member, up).
     """
 
-    def __init__(self, settings: RaftSettings, tls: TlsSource, peers: Collection[Peer], ring: Callable[[], None]):
+    def __init__(
+        self,
+        settings: RaftSettings,
+        tls: TlsSource,
+        peers: Collection[Peer],
+        ring: Callable[[], None],
+        readiness: Readiness,
+    ):
+        self._readiness = readiness
         self.inbox: deque[tuple[str, Message]] = deque()
         self.events: deque[tuple[str, bool]] = deque()
         self._settings, self._tls, self._ring = settings, tls, ring
@@ -308,23 +317,29 @@ class Transport:
         return member != self._settings.node_id and (not known or member in known)
 
     async def _read(self, member: str, line: Line, scope: trio.CancelScope) -> None:
-        greeted = False
-        frames = Frames(line, self._settings.frame_bytes_max)
-        while arrived := await frames.receive():
-            for content in arrived:
-                if not greeted:
+        greeted = ended = False
+        frames = Frames(self._settings.frame_bytes_max)
+
+        def read() -> bool:
+            nonlocal greeted, ended
+            # Cancelled: a newer connection took its place, and nothing older may follow its messages.
+            arrived = b"" if scope.cancel_called else line.read()
+            ended = arrived == b""
+            for content in frames.add(arrived) if arrived else ():
+                if greeted:
+                    self.inbox.append((member, decode(content)))
+                    self._inbox_bytes += len(content)
+                else:
                     self._take_hello(member, content, line)
                     greeted = True
-                    continue
-                message = decode(content)
-                while self._inbox_bytes > self._settings.inbox_bytes_max:
-                    await self._room.park()
-                if scope.cancel_called:
-                    return  # a newer connection took its place: nothing older may follow its messages
-                self.inbox.append((member, message))
-                self._inbox_bytes += len(content)
             if self.inbox:
                 self._ring()
+            return not ended and self._inbox_bytes <= self._settings.inbox_bytes_max
+
+        while not ended:
+            while self._inbox_bytes > self._settings.inbox_bytes_max:
+                await self._room.park()
+            await self._readiness.serve(line.fileno(), read)
 
     def _take_hello(self, member: str, content: bytes, line: Line) -> None:
         """Where it is, it knows best; the log tells of a new address only when a majority is connected."""

@@ -8,11 +8,14 @@ from disk, as a restart would, after a bounded pause.
 from __future__ import annotations
 
 import logging
+import os
 import random
 import sqlite3
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Collection
+from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -23,6 +26,7 @@ from raft.driver import NEVER, Driver, Turn
 from raft.errors import DiskFull, MemberFault, NotWritten
 from raft.handover import Handover
 from raft.link import TlsSource
+from raft.readiness import Readiness
 from raft.requests import Asked
 from raft.settings import Peer, RaftSettings
 from raft.status import Role
@@ -36,6 +40,7 @@ log = logging.getLogger(__name__)
 RESTART_MS_MIN = 500
 RESTART_MS_MAX = 10_000
 SEEN_MS = 10  # `seen` trails what it tells by so long, except for roles, terms and voters
+BUSY_MS = 3  # after a turn that changed or answered something, more is expected for so long
 CALM_MS = 60_000  # a life longer than this makes the next pause short again
 
 
@@ -95,6 +100,9 @@ class Worker:
         self.seen = Seen()
         self.requests: deque[Asked] = deque()  # the main thread appends, then calls `wake`
         self._called = False  # the bell was rung for requests, and no turn has looked since
+        self._bell = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        weakref.finalize(self, os.close, self._bell)  # not before: the main thread may ring after `run` has ended
+        self._busy_until = self._turn_due = 0.0
         self._settings, self._peers, self._tls = settings, {peer.node_id: peer for peer in peers}, tls
         self._handover = handover
         self._started = started
@@ -114,7 +122,7 @@ class Worker:
         """There are requests."""
         if not self._called:
             self._called = True
-            self._soon(self._ring, idempotent=True)
+            os.eventfd_write(self._bell, 1)
 
     def stop(self) -> None:
         """Ends `run`; safe before it began."""
@@ -137,10 +145,10 @@ class Worker:
             self._peers.pop(node_id, None)
         self._soon(self._drop_peer, node_id)
 
-    def _soon(self, function: Callable[..., Any], *arguments: Any, idempotent: bool = False) -> None:
+    def _soon(self, function: Callable[..., Any], *arguments: Any) -> None:
         if self._token is not None:
             try:
-                self._token.run_sync_soon(function, *arguments, idempotent=idempotent)
+                self._token.run_sync_soon(function, *arguments)
             except trio.RunFinishedError:
                 log.debug("the raft thread has ended already")
 
@@ -158,6 +166,11 @@ class Worker:
     def _ring(self) -> None:
         if self._turning is not None:
             self._turning.ring()
+
+    def _hear_bell(self) -> bool:
+        os.eventfd_read(self._bell)
+        self._ring()
+        return True
 
     def _take_address(self, peer: Peer) -> None:
         self._peers[peer.node_id] = peer
@@ -197,7 +210,8 @@ class Worker:
         try:
             database = open_database(self._settings.state_folder / FILE_NAME)
             driver = Driver(self._settings, database, time.monotonic(), random.random)
-            return await self._connected_life(driver)
+            with closing(Readiness()) as readiness:
+                return await self._connected_life(driver, readiness)
         except NotWritten as fault:
             return _End(str(fault), final=False, disk_full=isinstance(fault, DiskFull))
         except MemberFault as fault:
@@ -210,10 +224,10 @@ class Worker:
             if database is not None:
                 database.close()
 
-    async def _connected_life(self, driver: Driver) -> _End:
+    async def _connected_life(self, driver: Driver, readiness: Readiness) -> _End:
         end = _End("it ended without a reason", final=False)
         async with trio.open_nursery() as nursery:
-            transport = Transport(self._settings, self._tls, self._peers.values(), self._ring)
+            transport = Transport(self._settings, self._tls, self._peers.values(), self._ring, readiness)
             try:
                 await nursery.start(transport.run)
             except OSError as error:
@@ -223,6 +237,8 @@ class Worker:
                     final=False,
                 )
             self._transport, self._members = transport, ()
+            nursery.start_soon(readiness.run, lambda: min(self._busy_until, self._turn_due))
+            nursery.start_soon(readiness.serve, self._bell, self._hear_bell)
             self._handover.ship(driver.store, (), (), whole=True)
             try:
                 end = await self._turns(driver, transport)
@@ -246,9 +262,10 @@ class Worker:
 
     async def _turn_forever(self, driver: Driver, transport: Transport) -> None:
         def pause() -> float:
-            if self.requests or transport.inbox or transport.events:
-                return 0.0
-            return min(driver.wake_at(now := time.monotonic()), self._show_due) - now
+            now = time.monotonic()
+            waiting = self.requests or transport.inbox or transport.events
+            self._turn_due = now if waiting else min(driver.wake_at(now), self._show_due)
+            return self._turn_due - now
 
         self._turning = Turns(lambda: self._one_turn(driver, transport), pause)
         try:
@@ -270,6 +287,8 @@ class Worker:
         if messages_only and self._show_due > now and driver.idle(now) and self._seen_lately(driver, now):
             return  # the answer of the slower half, of which there is one for every change
         turn = driver.turn(now, transport.send_all)
+        if turn.batches or turn.answers:
+            self._busy_until = now + BUSY_MS / 1000
         members = driver.journal.membership + tuple(driver.consensus.learners.values())
         if members != self._members:
             self._members = members

@@ -182,9 +182,9 @@ def test_what_the_kernel_does_not_take_at_once_arrives_later_whole_and_in_order(
         with trio.fail_after(20):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(lines["a"].drain)
-                arriving = Frames(lines["b"], settings.frame_bytes_max)
+                arriving = Frames(settings.frame_bytes_max)
                 while len(arrived) < len(frames_sent):
-                    arrived += await arriving.receive()
+                    arrived += arriving.add(await lines["b"].receive())
         assert arrived == frames_sent
         assert lines["a"].waiting_bytes == 0
         for line in lines.values():
