@@ -26,6 +26,7 @@ from storage.replica import COPY_PREFIX
 
 LOOK_S = 0.1  # while it waits for other volumes or tasks of this host
 IDLE_S = 2.0  # a volume stays mounted, for the task that follows
+ATTACHED_IDLE_S = 60.0  # attaching a disk is slow
 SOURCE_S_MAX = 30.0
 
 
@@ -180,6 +181,7 @@ class Primary(Role):
 
     async def _mount(self) -> None:
         driver = self.driver
+        driver.leased = lambda: self.leased
         if self.volume.claim.lease_ms:
             await self.host.holds.arm()
         if self.leased:
@@ -266,7 +268,8 @@ class Primary(Role):
         """Unmounts it when it is not needed: every mount slows down the start of every container."""
         if self._used_s is None or self._in_use or self._sending.busy:
             return math.inf
-        if (left_s := self._used_s + IDLE_S - trio.current_time()) > 0:
+        idle_s = ATTACHED_IDLE_S if Can.ATTACH in capabilities(self.volume.storage) else IDLE_S
+        if (left_s := self._used_s + idle_s - trio.current_time()) > 0:
             return left_s
         with contextlib.suppress(StorageFailure):  # somebody is looking at it on the host
             await self.driver.unmount()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -43,6 +43,7 @@ class Service:
     name: str  # Identity, Controller or Node
     socket: str
     secrets_file: str
+    leased: Callable[[], bool] = lambda: True  # asked before each try
 
     async def ask(self, request: Any, reply: type[Reply]) -> Reply:
         method = request.DESCRIPTOR.name.removesuffix("Request")
@@ -50,6 +51,8 @@ class Service:
             request.secrets.update(await read_secrets(self.secrets_file))
         waits_s = list(BUSY_WAITS_S)
         while True:
+            if not self.leased():
+                raise StorageFailure("its lease has run out")
             try:
                 return reply.FromString(await self._send(method, request.SerializeToString()))
             except (DecodeError, ConnectionAbortedError):

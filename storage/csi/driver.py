@@ -5,13 +5,14 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import trio
 
 from proto import csi_pb2 as csi
 from proto.objects_pb2 import Volume
-from proto.storage_pb2 import CsiVolume, Topology, VolumeSnapshot
+from proto.storage_pb2 import Claim, CsiVolume, Topology, VolumeSnapshot
 from storage.csi.calls import Declined
 from storage.csi.plugin import Plugin
 from storage.drivers.driver import Driver
@@ -77,10 +78,14 @@ class Csi(Driver):
 
     async def mount(self) -> None:
         if not await self._is_mounted():
-            plugin = await self._plugin()
+            plugin = await self._leased_plugin()
             with contextlib.suppress(Declined):  # the driver may believe in mounts that the fence or a reboot has ended
                 await self._unpublish(plugin)
-            await self._detach(plugin, {*self.volume.claim.csi_node_ids} - {plugin.description.node_id})
+            try:
+                await self._detach(plugin, {*self.volume.claim.csi_node_ids} - {plugin.description.node_id})
+            except Declined:
+                if self.volume.claim.state == Claim.STATE_GRANTED:  # later, it only undoes an attachment that came late
+                    raise
             await self._publish(plugin, await self._attach(plugin))
             if not await self._is_mounted():  # tasks would write to memory
                 raise StorageFailure(
@@ -122,8 +127,7 @@ class Csi(Driver):
             on_node &= (
                 await plugin.controller.ask(request, csi.ControllerExpandVolumeResponse)
             ).node_expansion_required
-        if plugin.grows_offline:  # not `mount`: by now another host may have it, and must keep it
-            await self._publish(plugin, await self._attach(plugin))
+        await self.mount()
         if on_node:
             await plugin.node.do(
                 csi.NodeExpandVolumeRequest(
@@ -167,6 +171,12 @@ class Csi(Driver):
         if not taken.snapshot_id:
             raise StorageFailure("its CSI driver gave the snapshot no id")
         return taken
+
+    async def _leased_plugin(self) -> Plugin:
+        """Calls are slow. A host whose lease ends between them must not take the disk from the next one."""
+        plugin = await self._plugin()
+        controller, node = (replace(each, leased=self.leased) for each in (plugin.controller, plugin.node))
+        return replace(plugin, controller=controller, node=node)
 
     async def _is_mounted(self) -> bool:
         return await trio.to_thread.run_sync(os.path.ismount, self.mount_point, abandon_on_cancel=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
 import trio
@@ -27,6 +27,7 @@ class Driver:
         self.volume = volume  # replaced as the cluster changes it
         self.folder = folder
         self.mount_point = mount_point
+        self.leased: Callable[[], bool] = lambda: True  # for steps that could harm the next host
 
     @property
     def data(self) -> Path:

@@ -12,6 +12,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -26,6 +27,7 @@ from proto import csi_pb2 as csi
 NAME = "loop.csi.test"
 SECRET = "open sesame"
 ALL = ("controller", "node", "topology", "attach", "stage", "snapshots", "online")  # the other ability: offline
+FREE_LOOKS_MAX = 50
 Code = grpc.StatusCode
 
 
@@ -50,6 +52,15 @@ def state_of(folder: Path) -> Iterator[dict[str, Any]]:
 
 def run(*command: object) -> str:
     return subprocess.run([*map(str, command)], check=True, capture_output=True, text=True).stdout.strip()
+
+
+def is_free(disk: Path) -> bool:
+    """The kernel frees a loop device a moment after its last mount."""
+    for _ in range(FREE_LOOKS_MAX):
+        if not run("losetup", "--associated", disk):
+            return True
+        time.sleep(0.02)
+    return False
 
 
 class LoopDriver:
@@ -99,7 +110,7 @@ class LoopDriver:
         return self.state["volumes"][handle]
 
     def mount(self, handle: str, target: str) -> None:
-        assert not run("losetup", "--associated", self.folder / handle), "a second writer"
+        assert is_free(self.folder / handle), "a second writer"
         run("mount", "-o", "loop,nouuid", self.folder / handle, target)
 
     def Probe(self, _: Any) -> Any:
@@ -164,7 +175,7 @@ class LoopDriver:
         volume = self.volume(request.volume_id)
         assert "attach" in self.able and request.node_id, "not to be called"
         if volume["node"] == request.node_id:
-            assert not run("losetup", "--associated", self.folder / request.volume_id), "still mounted"
+            assert is_free(self.folder / request.volume_id), "still mounted"
             volume["node"] = ""
 
     def ControllerExpandVolume(self, request: Any) -> Any:

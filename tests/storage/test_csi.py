@@ -58,6 +58,8 @@ class San:
 def fence(driver: Driver) -> None:
     for path in driver.mounts:
         unmount(path)
+        with contextlib.suppress(FileNotFoundError):
+            path.rmdir()  # which unmounts it in labs that have started meanwhile
 
 
 @pytest.fixture
@@ -108,6 +110,10 @@ def test_after_the_fence_the_same_host_or_another_one_mounts_it(san: San) -> Non
             fence(old)
             await driver.mount()
             assert (driver.data / "file").read_text() == "one"
+        old.volume.claim.csi_node_ids.append("b")
+        old.leased = lambda: False
+        with pytest.raises(StorageFailure, match="lease has run out"):
+            await old.mount()
         await old.unmount()
         assert [each["node"] for each in san.state()["volumes"].values()] == ["b"]
         san.last.kill()
