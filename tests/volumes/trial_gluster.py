@@ -27,6 +27,7 @@ services:
     deploy: {{replicas: {readers}, placement: {{constraints: [node.hostname == host-2]}}}}
 volumes:
   files:
+    driver: shared
     driver_opts: {{type: glusterfs, device: "{server}:/files", o: "backup-volfile-servers={backup},noatime,acl"}}
 """
 
@@ -70,12 +71,11 @@ def test_tasks_of_several_hosts_share_a_gluster_volume(served: Cluster) -> None:
     run_in_task(served, "app/writer", "sh", "-c", "cd /files; mkdir inner; ln -s / link; echo one > inner/a")
     served.deploy(app(1))
     assert run_in_task(served, "app/reader", "cat", "/files/a") == "one\n"
-    for service, mode in (("app/writer", "rw"), ("app/reader", "ro")):
-        assert f" {mode},nosuid,nodev" in run_in_task(served, service, "grep", " /files ", "/proc/mounts")
+    mounts = [run_in_task(served, each, "grep", " /files ", "/proc/mounts") for each in ("app/writer", "app/reader")]
 
     served.restart("host-1")
     served.lab.kill("host-3")
-    served.wait_steady()
+    served.wait(lambda: served.leader() != "host-3", "a host that is on leads")
     run_in_task(served, "app/writer", "sh", "-c", "echo two > /files/inner/b")
     served.deploy(app(0))
     served.deploy(app(1))  # by the backup server
@@ -88,3 +88,4 @@ def test_tasks_of_several_hosts_share_a_gluster_volume(served: Cluster) -> None:
     served.remove("app")
     served.wait(lambda: "fairway.log" not in clients(), "the clients have ended", 20)
     assert served.lab.run_in("host-1", ["cat", f"{BRICK}/inner/b"]).stdout == "two\n"
+    assert " rw,nosuid,nodev" in mounts[0] and " ro,nosuid,nodev" in mounts[1], mounts
