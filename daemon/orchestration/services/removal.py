@@ -177,7 +177,7 @@ def _used(draft: Draft) -> tuple[set[Name], set[str]]:
     stored = draft.store.table(objects.Service)
     services = [service for each in stored if (service := draft.get(objects.Service, each.meta.id)) is not None]
     users: list[objects.Service | objects.Task] = [*services]
-    users += [task for task in draft.store.table(objects.Task) if not gone(task)]
+    users += [task for task in draft.store.table(objects.Task) if not gone(task) and not task.fenced]
     for user in users:
         external.update(user.spec.external_volumes.values())
         for name in named_volumes(user.spec):

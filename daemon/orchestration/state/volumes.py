@@ -94,7 +94,8 @@ def _named(mount: objects.Mount) -> bool:
 
 def check_unused(volume: objects.Volume, tasks: Iterable[objects.Task], other_way: str = "") -> None:
     """Raises Refused (NOT_POSSIBLE) where one of the tasks mounts it."""
-    users = sorted({f"{task.app}/{task.service}" for task in tasks if not gone(task) and uses(task, volume)})
+    present = (task for task in tasks if not gone(task) and not task.fenced)
+    users = sorted({f"{task.app}/{task.service}" for task in present if uses(task, volume)})
     if users:
         raise Refused(
             f"volume {full_name(volume)} is in use by {', '.join(users)}; stop what uses it first: "
