@@ -45,6 +45,7 @@ class BindMount:
     # (st_dev, st_ino) that the source must still have when it is mounted; None: any.
     identity: tuple[int, int] | None = None
     propagation: str = ""  # of mount(8), "rslave"; empty: none
+    flags: tuple[str, ...] = ()  # of mount(8), "nosuid": a runtime that remounts it drops those of the source
 
 
 @dataclass(frozen=True)

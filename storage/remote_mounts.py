@@ -18,9 +18,13 @@ from storage.mounting import mount
 GLUSTER_S_MAX = 25.0
 GLUSTER_LOG = "/var/log/glusterfs/fairway.log"  # the client's package rotates what is in this folder
 _FUSE = Path("/dev/fuse")
-_ALWAYS = ("nosuid", "nodev")  # what is there is nobody's of this host
 _MNT_DETACH = 0x2  # <sys/mount.h>
 _libc = ctypes.CDLL(None, use_errno=True)
+
+
+def restrictions(need: RemoteNeed) -> tuple[str, ...]:
+    """Flags of mount(8). What is there is nobody's of this host."""
+    return "nosuid", "nodev", *({"noexec"} & {*need.options})
 
 
 def mount_remote(folder: Path, task_id: str, need: RemoteNeed) -> Path:
@@ -29,7 +33,7 @@ def mount_remote(folder: Path, task_id: str, need: RemoteNeed) -> Path:
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     if os.path.ismount(path):
         return path
-    flags = sorted(FLAGS.keys() & {*need.options, *_ALWAYS})
+    flags = sorted(FLAGS.keys() & {*need.options, *restrictions(need)})
     options = [option for option in need.options if option not in FLAGS]
     try:
         if need.file_system == GLUSTER:

@@ -26,7 +26,7 @@ from storage.bind_mounts import HARMLESS, CheckedSource, allowed_source, is_dock
 from storage.errors import InvalidMount, NoSpace, NotAllowed, NotFound, StorageFailure
 from storage.mount_plan import BindNeed, Need, RemoteNeed, ShippedNeed, TmpfsNeed
 from storage.population import populate
-from storage.remote_mounts import mount_remote, unmount_remotes
+from storage.remote_mounts import mount_remote, restrictions, unmount_remotes
 from storage.unchanged import Unchanged
 
 log = logging.getLogger(__name__)
@@ -61,6 +61,7 @@ class PreparedMount:
     identity: tuple[int, int] | None = None
     propagation: str = ""  # of a path of the host
     tmpfs_options: tuple[str, ...] = ()
+    flags: tuple[str, ...] = ()  # of mount(8), that it must keep in the container
 
 
 @dataclass(frozen=True)
@@ -163,7 +164,7 @@ class LocalVolumes:
                 )
             elif isinstance(need, RemoteNeed):
                 path = await self._remote(task_id, need)
-                prepared.append(PreparedMount(need.target, path, need.read_only))
+                prepared.append(PreparedMount(need.target, path, need.read_only, flags=restrictions(need)))
             elif isinstance(need, BindNeed):
                 mount = await trio.to_thread.run_sync(self._bind, need, allowed)
                 prepared += [mount] if mount is not None else []

@@ -231,7 +231,7 @@ class ContainerHost:
         return tuple(
             TmpfsMount(mount.target, mount.tmpfs_size_bytes, mount.tmpfs_mode, mount.read_only, mount.tmpfs_options)
             if mount.source is None
-            else BindMount(mount.source, mount.target, mount.read_only, mount.identity, mount.propagation)
+            else BindMount(mount.source, mount.target, mount.read_only, mount.identity, mount.propagation, mount.flags)
             for mount in prepared
         )
 

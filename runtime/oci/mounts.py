@@ -110,6 +110,7 @@ def task_mounts(
             entries.append(_tmpfs(mount, target))
         else:
             entries.append(_bind(mount.source, target, mount.read_only, mount.propagation))
+            entries[-1]["options"] += mount.flags
             if mount.read_only and recursive_read_only:
                 entries[-1]["options"].append("rro")
     entries += [

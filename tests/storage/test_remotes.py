@@ -10,6 +10,8 @@ from daemon.deploying.compose_level import says_storage
 from daemon.orchestration.state.permissions import asks
 from proto.container_rules import REMOTE_FILE_SYSTEMS
 from proto.objects_pb2 import ContainerSpec, Mount, ServiceSpec
+from runtime.model import BindMount
+from runtime.oci.mounts import task_mounts
 from spec.remotes import PROTOCOLS
 from spec.volume_options import mount_of, volume_options_problem
 from storage import mount_plan, remote_mounts
@@ -77,6 +79,12 @@ def test_what_the_kernel_is_given(
     monkeypatch.setattr(remote_mounts, "mount", lambda *arguments: calls.append(arguments))
     path = remote_mounts.mount_remote(tmp_path, "t", mount_plan.RemoteNeed(device, "/t", kind, (*options.split(","),)))
     assert calls == [(given[0], path, kind, *given[1:])]
+
+
+def test_the_runtime_is_told_the_restrictions() -> None:
+    flags = remote_mounts.restrictions(mount_plan.RemoteNeed("a:/x", "/t", "nfs", ("noexec", "soft")))
+    [entry] = task_mounts((BindMount(Path("/x"), "/t", read_only=True, flags=flags),), (), None)
+    assert entry["options"][-4:] == ["ro", "nosuid", "nodev", "noexec"]
 
 
 def test_a_host_without_a_gluster_client_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
