@@ -21,6 +21,7 @@ from daemon.rpc.peers import Peers
 from daemon.volumes.disks import Disks
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, VolumeReport
+from spec.storage import IMAGE, LOCAL, driver_of
 from storage import fence
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
@@ -177,6 +178,8 @@ class Copy(Role):
     async def step(self) -> float:
         if self._entry.discard and not self.report.discarded:
             self.host.disks.check(self.pool)
+            if driver_of(self.volume.storage) in (LOCAL, IMAGE):  # a restored backup may take the primary for a copy
+                await self.replica.become_copy()
             await self.replica.delete()
             self.report.discarded = self._entry.id
         return math.inf
