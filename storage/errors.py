@@ -21,3 +21,7 @@ class NotFound(StorageFailure):
 
 class NoSpace(StorageFailure):
     """The disk that holds the volumes is full."""
+
+
+class InUse(StorageFailure):
+    """An image that a loop device or a program still has."""

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import trio
 
-from storage.errors import StorageFailure
+from storage.errors import InUse, StorageFailure
 
 Command = Sequence[str | Path]
 
@@ -28,6 +28,7 @@ MS_NODEV, MS_REMOUNT = 0x4, 0x20  # <sys/mount.h>
 _LOOP_SET_CAPACITY, _LOOP_CONFIGURE, _LOOP_CTL_GET_FREE = 0x4C07, 0x4C0A, 0x4C82  # <linux/loop.h>
 _AUTOCLEAR, _DIRECT_IO = 4, 16
 _LOOP_CONFIG = struct.Struct("II52xI240x")  # file, block size, flags
+_LOOP_GET_STATUS64, _LOOP_INFO = 0x4C05, struct.Struct("QQ216x")  # device and inode of the file
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -63,7 +64,7 @@ def detached(image: Path) -> Iterator[int]:
                 break
             except BlockingIOError:
                 if time.monotonic() > until_s:
-                    raise StorageFailure(f"{image} is still in use; `losetup -j {image}` shows its device") from None
+                    raise InUse(f"{image} is still in use; `losetup -j {image}` shows its device") from None
                 time.sleep(0.02)
         yield file.fileno()
 
@@ -84,6 +85,26 @@ def mount_image(image: Path, target: Path, file_system: str, options: str) -> No
                 mount(name, target, file_system, options)
                 return
     raise StorageFailure("this host has no free loop device")
+
+
+async def mount_attached(image: Path, target: Path, file_system: str, options: str) -> bool:
+    """Where an image still has a loop device, mounts that again: it is the same file system, not a second one.
+
+    An open file keeps the device, and so does a freeze whose program was killed."""
+    name = (await run(["losetup", "--noheadings", "--output=NAME", "--associated", image])).strip()
+
+    def blocking() -> bool:
+        with Path(name).open("rb", 0) as device:  # from now on it cannot become another image's
+            status, file = fcntl.ioctl(device, _LOOP_GET_STATUS64, bytes(_LOOP_INFO.size)), image.stat()
+            if _LOOP_INFO.unpack(status) != (file.st_dev, file.st_ino):
+                return False
+            mount(name, target, file_system, options)
+        return True
+
+    if not name or not await trio.to_thread.run_sync(blocking):
+        return False
+    await run(["fsfreeze", "--unfreeze", target], codes=(0, 1))  # 1: it was not frozen
+    return True
 
 
 async def resize_device(target: Path) -> str:

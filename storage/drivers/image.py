@@ -14,8 +14,8 @@ from spec.storage import BTRFS, EXT4, XFS, is_incremental
 from spec.words import bytes_text
 from storage.drivers import extents
 from storage.drivers.driver import Driver
-from storage.errors import NoSpace, StorageFailure
-from storage.mounting import Command, detached, mount_image, resize_device, run, sync
+from storage.errors import InUse, NoSpace, StorageFailure
+from storage.mounting import Command, detached, mount_attached, mount_image, resize_device, run, sync
 
 # Discards would punch holes into the image, and give its reserved space away. So would zeroing inode tables.
 _MKFS = {
@@ -107,7 +107,11 @@ class Image(Driver):
     async def _attach(self, image: Path, target: Path) -> None:
         if not await trio.to_thread.run_sync(os.path.ismount, target):
             file_system = self.volume.storage.file_system
-            await trio.to_thread.run_sync(mount_image, image, target, file_system, _OPTIONS[file_system])
+            try:
+                await trio.to_thread.run_sync(mount_image, image, target, file_system, _OPTIONS[file_system])
+            except InUse:
+                if not await mount_attached(image, target, file_system, _OPTIONS[file_system]):
+                    raise
 
     async def _wait_detached(self) -> None:
         def blocking() -> None:

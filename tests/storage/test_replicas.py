@@ -95,6 +95,17 @@ def test_data_are_neither_overwritten_nor_replaced_by_an_empty_volume(replica_of
         trio.run(replica.activate)
 
 
+def test_an_image_that_was_unmounted_while_frozen_opens_again(replica_of, monkeypatch):
+    monkeypatch.setattr(mounting, "DETACH_S_MAX", 0.1)
+    replica = replica_of("a", "xfs")
+    trio.run(replica.activate)
+    trio.run(replica.driver.mount)
+    subprocess.run(["fsfreeze", "--freeze", replica.driver.mount_point], check=True)
+    trio.run(replica.driver.unmount)
+    trio.run(replica.driver.mount)
+    assert (replica.driver.data / "file").write_text("thawed")
+
+
 def test_differences_of_extents():
     old = [(0, 10, 100), (10, 20, None), (30, 40, 100)]
     new = [(0, 5, 100), (5, 10, 700), (10, 20, None), (50, 60, 100)]
