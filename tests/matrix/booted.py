@@ -146,6 +146,9 @@ def install(hosts: Booted) -> None:
 
 def fence(hosts: Booted) -> None:
     """It is a unit of its own, which systemd starts again, and works while all of fairwayd's unit is stopped."""
+    for host in hosts.hosts:  # these hosts have a /dev of their own
+        hosts.shell(host, "mknod /dev/loop-control c 10 237; for n in $(seq 0 99); do mknod /dev/loop$n b 7 $n; done")
+        hosts.wait(lambda host=host: hosts.node(host)["description"]["storage"]["file_systems"], "it has loop devices")
     hosts.deploy(COPIED)
     hosts.shell("host-1", "fairway volume move copied/data host-2")
     hosts.wait(lambda: "sleep 7d" in hosts.shell("host-2", "ps -eo args"), "the task runs on host-2")
