@@ -27,7 +27,7 @@ PARTS = (
     Part("idle", partial(idle.measure, ["fairway"])),
     Part("deploy", partial(deploy.measure, ["fairway", "runc"], [deploy.BAR_AT]), deploy.RUNC),
     Part("start", partial(start.measure, ["fairway", "runc"], [start.BAR_AT]), start.RUNC),
-    Part("raft", partial(raft.measure, ["fairway", "etcd"])),
+    Part("raft", partial(raft.measure, ["fairway", "etcd"], brief=True)),
     Part("balance", partial(balance.measure, ["fairway"], ["latency"], 0.6), "direct"),
     Part("fetch", partial(fetch.measure, ["fairway", "containerd"])),
     Part("dns", partial(dns.measure, ["fairway", "dnsmasq"], 2)),

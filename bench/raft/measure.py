@@ -20,6 +20,7 @@ from bench.table import Report, Row, quotient
 
 FOLDER = Path("/var/tmp")  # a real disk, where /tmp may be memory
 ROUNDS = 5
+BRIEF_ROUNDS = 3
 WINDOW_SECONDS = 2.0
 FAILOVERS = 3
 OBJECTS = 100_000
@@ -51,8 +52,10 @@ class Found:
     elections: list[int] = field(default_factory=list)  # terms passed while the main thread was busy
 
 
-def measure(sides: Sequence[str]) -> Report:
-    """Runs everything for the sides named ("fairway", "etcd")."""
+def measure(sides: Sequence[str], *, brief: bool = False) -> Report:
+    """Runs everything for the sides named ("fairway", "etcd"); `brief`: only what has a bar, in fewer rounds."""
+    rounds = BRIEF_ROUNDS if brief else ROUNDS
+    loads = [load for load in LOADS if load[0] == "write" or not brief]
     found = {"fairway": Found(), "etcd": Found()}
     grpc: list[Load] = []
     grpc_single: list[Load] = []
@@ -64,7 +67,7 @@ def measure(sides: Sequence[str]) -> Report:
             stack.enter_context(members[-1])
         for one in members:
             _idle(one, found[one.name])
-        disturbed = {load: _alternate(members, found, *load) for load in LOADS}
+        disturbed = {load: _alternate(members, found, *load, rounds) for load in loads}
         for _ in range(FAILOVERS):
             for one in members:
                 found[one.name].failover_seconds.append(one.failover_seconds())
@@ -72,7 +75,7 @@ def measure(sides: Sequence[str]) -> Report:
                 if isinstance(one, FairwayMembers):
                     before, after = one.term_after_burning(BURN_SECONDS)
                     found[one.name].elections.append(after - before)
-        for _ in range(FAILOVERS):
+        for _ in range(0 if brief else FAILOVERS):
             time.sleep(SETTLE_SECONDS)
             for one in members:
                 found[one.name].frozen_seconds.append(one.failover_seconds(signal.SIGSTOP))
@@ -81,8 +84,8 @@ def measure(sides: Sequence[str]) -> Report:
             _full(one, found[one.name])
     if "fairway" in sides:
         with GrpcSide() as lab:
-            grpc_single += [lab.write_singly(64, WINDOW_SECONDS) for _ in range(ROUNDS)]
-            grpc += [lab.write(64, 2 * WINDOW_SECONDS) for _ in range(ROUNDS)]
+            grpc_single += [lab.write_singly(64, WINDOW_SECONDS) for _ in range(0 if brief else rounds)]
+            grpc += [lab.write(64, 2 * WINDOW_SECONDS) for _ in range(rounds)]
             _say("fairway", f"gRPC: {[round(load.per_second) for load in grpc]} writes/s in deploys")
     return _report(found["fairway"], found["etcd"], grpc, grpc_single, disturbed)
 
@@ -99,14 +102,14 @@ def _idle(members: FairwayMembers | EtcdMembers, found: Found) -> None:
 
 
 def _alternate(
-    members: Sequence[FairwayMembers | EtcdMembers], found: dict[str, Found], what: str, clients: int
+    members: Sequence[FairwayMembers | EtcdMembers], found: dict[str, Found], what: str, clients: int, count: int
 ) -> float:
     """One kind of load on both sides in turn, the calmest rounds; the share of the machine that others used."""
 
     def one_round() -> list[Load]:
         return [_load(one, what, clients) for one in members]
 
-    rounds, share = calmest(ROUNDS, lambda: [pid for one in members for pid in one.pids()], one_round)
+    rounds, share = calmest(count, lambda: [pid for one in members for pid in one.pids()], one_round)
     for position, one in enumerate(members):
         found[one.name].loads[what, clients] = [loads[position] for loads in rounds]
     return share
