@@ -20,7 +20,7 @@ from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
 from storage.beneath import opened_folder, placed, split
 from storage.errors import NoSpace
 from storage.following_plan import entries_of, plan_update
-from storage.trees import CHUNK_BYTES, read_all, read_at
+from storage.trees import CHUNK_BYTES, is_empty, read_all, read_at
 
 log = logging.getLogger(__name__)
 
@@ -52,7 +52,7 @@ def follow(data: Path, files: Path, digest: str) -> list[KeptFile]:
         tree = ShippedTree(digest=digest, entries=read_all(source))
         old, new = entries_of(before), entries_of(tree)
         update = plan_update(old, read_at(root, old.keys() | new.keys()), new)
-        if not before.digest and not any(data.iterdir()):
+        if not before.digest and is_empty(data):
             top = tree.entries[0]
             os.fchown(root, top.uid, top.gid)
             os.fchmod(root, top.mode)

@@ -13,6 +13,7 @@ import stat
 from pathlib import Path
 
 from storage.errors import NoSpace
+from storage.trees import is_empty
 
 LINKS_MAX = 16
 
@@ -25,7 +26,7 @@ def populate(volume_path: Path, image_root: Path, inside: str) -> bool:
     the volume stays empty.
     """
     source = _in_root(image_root, inside)
-    if source is None or any(volume_path.iterdir()):
+    if source is None or not is_empty(volume_path):
         return False
     beside = volume_path.with_name(f".{volume_path.name}.filling")
     shutil.rmtree(beside, ignore_errors=True)

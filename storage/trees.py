@@ -6,11 +6,18 @@ import hashlib
 import os
 import stat
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 from proto.shipped_pb2 import ShippedEntry
 from storage.beneath import opened_folder, split
 
 CHUNK_BYTES = 128 << 10
+
+
+def is_empty(folder: Path) -> bool:
+    """Stops at the first name; `Path.iterdir` would read them all."""
+    with os.scandir(folder) as entries:
+        return next(entries, None) is None
 
 
 def read_all(root: int) -> Iterator[ShippedEntry]:

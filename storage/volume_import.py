@@ -12,6 +12,7 @@ from proto.copy_rules import CopyRefused
 from proto.tar_in import Incoming, Unpacking
 from proto.umask import usual_umask
 from storage.errors import InvalidMount, NoSpace, StorageFailure
+from storage.trees import is_empty
 
 BESIDE = ".data.importing"
 _ROOT = "data"
@@ -83,7 +84,7 @@ def clean_up(path: Path) -> None:
 
 
 def holds_data(path: Path) -> bool:
-    return any(path.iterdir())
+    return not is_empty(path)
 
 
 def _beside(path: Path) -> Path:

@@ -27,6 +27,7 @@ from storage.errors import InvalidMount, NoSpace, NotAllowed, NotFound, StorageF
 from storage.mount_plan import BindNeed, Need, RemoteNeed, ShippedNeed, TmpfsNeed
 from storage.population import populate
 from storage.remote_mounts import mount_remote, restrictions, unmount_remotes
+from storage.trees import is_empty
 from storage.unchanged import Unchanged
 
 log = logging.getLogger(__name__)
@@ -186,7 +187,7 @@ class LocalVolumes:
                     identity = found.device, found.inode
                     prepared.append(PreparedMount(need.target, found.path, need.read_only, identity=identity))
                     continue
-                empty = not need.no_copy and await trio.to_thread.run_sync(_is_empty, path)
+                empty = not need.no_copy and await trio.to_thread.run_sync(is_empty, path)
                 prepared.append(PreparedMount(need.target, path, need.read_only, wants_image_content=empty))
         return prepared
 
@@ -334,7 +335,3 @@ def _make_within(path: Path, need: mount_plan.VolumeNeed) -> None:
         raise NotFound(f"mount {need.target}: {need.subpath!r} in volume {need.name} leads through a file") from None
     finally:
         os.close(root)
-
-
-def _is_empty(path: Path) -> bool:
-    return not any(path.iterdir())
