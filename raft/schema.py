@@ -78,6 +78,15 @@ def _one(value: str) -> tuple[Key, ...]:
     return (value,) if value else ()
 
 
+def _rests_on(volume: objects.Volume) -> tuple[Key, ...]:
+    """Of a volume with a claim: its host, if placement has nothing to do for it while that host is well; else ""."""
+    if not volume.HasField("claim"):
+        return ()
+    troubled = volume.problem or volume.claim.revoked or volume.claim.state != volume.claim.STATE_ACTIVE
+    tended = volume.storage.copies or volume.copies or volume.kept_until_unix_ms or volume.HasField("move")
+    return ("" if troubled or tended else volume.node_id,)
+
+
 def _name(stored: Any) -> Key | None:
     return stored.meta.name or None
 
@@ -136,7 +145,12 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         objects.Volume,
         "volumes",
-        indexes={"app": _app, "node": lambda volume: _one(volume.node_id)},
+        indexes={
+            "app": _app,
+            "node": lambda volume: _one(volume.node_id),
+            "rests_on": _rests_on,
+            "removing": lambda volume: (volume.removing,),
+        },
         unique={"name": _name_in_app},
         told=(CREATED, REMOVED),
     ),

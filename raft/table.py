@@ -63,6 +63,10 @@ class Table(Generic[M]):
             self._unpack()
         return list(map(self._objects.__getitem__, self._indexes[index].get(key, ())))
 
+    def index_keys(self, index: str) -> list[Key]:
+        """Those under which `by` finds something."""
+        return list(self._indexes[index])
+
     def unique(self, name: str, key: Key) -> M | None:
         """The one object that holds `key` of a unique key of raft/schema.py; KeyError for an unknown one."""
         holder = self._unique[name].get(key)

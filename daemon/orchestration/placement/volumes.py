@@ -37,14 +37,23 @@ class VolumePlacement:
 
     def plan(self) -> None:
         draft, seen = self._draft, set[str]()
-        for stored in draft.store.table(Volume):
-            if not stored.HasField("claim"):
-                continue
+        for stored in self._restless():
             if draft.full:
                 return
             for step in (self._tidy, lambda volume: self._change_host(volume, seen), self._keep_copies):
                 if (volume := draft.get(Volume, stored.meta.id)) is not None:
                     step(volume)
+
+    def _restless(self) -> list[Volume]:
+        """Those that may need a step. A new reason for one must also be added to the index in raft/schema.py."""
+        table = self._draft.store.table(Volume)
+        well = {
+            node_id
+            for node_id, node in self._nodes.items()
+            if node.state != objects.NODE_STATE_DOWN and node.availability != objects.AVAILABILITY_DRAINING
+        }
+        found = (each for key in table.index_keys("rests_on") if key not in well for each in table.by("rests_on", key))
+        return sorted(found, key=lambda each: (each.meta.created_unix_ms, each.meta.id))
 
     def refusals(self, group: Group, failover: bool) -> dict[str, str]:
         """For every other host: why it cannot take the group, to follow its name; empty where it can."""

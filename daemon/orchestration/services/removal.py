@@ -146,7 +146,7 @@ Name = tuple[str, str, str]  # tenant, app, name within the app
 
 def remove_volumes(draft: Draft) -> None:
     """One step of it for all volumes; that the data is gone is reported (daemon/leader/report_plan.py)."""
-    marked = (each.meta.id for each in draft.store.table(objects.Volume) if each.removing)
+    marked = (each.meta.id for each in draft.store.table(objects.Volume).by("removing", True))
     removing = [volume for each in marked if (volume := draft.get(objects.Volume, each)) is not None]
     if not removing:
         return
