@@ -28,6 +28,7 @@ from bench import (
 from bench.ingress import measure as ingress
 from bench.raft import measure as raft
 from bench.table import Report
+from bench.volume import measure as volume
 from lab.layout import LabError
 
 BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
@@ -61,6 +62,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
         start.measure,
     ),
     "busy": ("CPU and memory for 50 tasks with health checks and logs, beside Docker", busy.measure),
+    "volume": ("starts with volumes; fio in a task beside the bare file system", volume.measure),
     "idle": ("memory and CPU of fairwayd, idle and with 50 tasks, beside dockerd", idle.measure),
 }
 SIDES = ("fairway", "swarm", "containerd", "runc", "etcd", "dnsmasq", "unbound", "haproxy", "nginx", "caddy", "envoy")

@@ -1,0 +1,1 @@
+"""`./run bench volume`: what volumes cost at a start and in I/O."""

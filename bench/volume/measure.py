@@ -1,0 +1,22 @@
+"""All measurements of volumes, each on a new lab of one host."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from bench.table import Report, shown
+from bench.volume import starts, throughput
+
+
+def measure(_sides: Sequence[str]) -> Report:
+    """Needs about 8 GB on the disk of the lab."""
+    report = Report("volume", "Volumes on one host: medians and ranges")
+    for part in (starts.by_driver, starts.by_files, starts.by_volumes, throughput.by_workload):
+        for row in part():
+            print(f"{row.what}: {shown(row.fairway)} {row.unit}", file=sys.stderr, flush=True)
+            report.rows.append(row)
+    report.notes.append(
+        "The method is in docs/storage.md. `shared` and `csi` are not measured: their speed is that of their server."
+    )
+    return report

@@ -1,0 +1,60 @@
+"""A task with one volume, which is started and stopped through the API."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Mapping
+
+from bench.fairway_side import IMAGE, FairwaySide
+from bench.programs import wait
+
+WAIT_SECONDS_MAX = 60.0
+POLL_SECONDS = 0.1  # answering costs the daemon CPU time, which is measured
+PATH = "/data"
+
+Definition = Mapping[str, object]  # of a volume in a Compose file
+
+
+def image(file_system: str, size: str, **options: str) -> Definition:
+    return {"driver": "image", "x-fairway": {"filesystem": file_system, "size": size, **options}}
+
+
+class VolumeTask:
+    """An app without tasks at first, so its volume gets a host and is created at the first start."""
+
+    def __init__(self, side: FairwaySide, app: str, volume: Definition | None) -> None:
+        self._side, self._app = side, app
+        path = "/dev/data" if volume and volume.get("driver") == "block" else PATH
+        service = {
+            "image": IMAGE,
+            "command": ["sleep", "86400"],
+            "stop_grace_period": "0s",
+            "volumes": [] if volume is None else [f"data:{path}"],
+            "deploy": {"replicas": 0},
+        }
+        volumes = {} if volume is None else {"data": volume}
+        side.deploy(app, json.dumps({"name": app, "services": {"tasks": service}, "volumes": volumes}))
+
+    def start(self) -> float:
+        """Milliseconds from the request until the container ran."""
+        asked_ms = time.time() * 1000
+        self._side.scale(self._app, 1)
+        wait(lambda: self._side.running_count(self._app) == 1, f"{self._app} runs", WAIT_SECONDS_MAX, POLL_SECONDS)
+        return max(task.status.started_unix_ms for task in self._side.tasks(self._app)) - asked_ms
+
+    def stop(self) -> None:
+        self._side.scale(self._app, 0)
+        wait(lambda: not self._side.tasks(self._app), f"{self._app} has stopped", WAIT_SECONDS_MAX, POLL_SECONDS)
+
+    def run(self, *command: str) -> str:
+        return self._side.fairway("exec", f"{self._app}/tasks", "--", *command)
+
+    def remove(self) -> None:
+        """Returns when the volume is gone too."""
+        self._side.fairway("rm", self._app, "--volumes")
+
+        def gone() -> bool:
+            return all(row["app"] != self._app for row in json.loads(self._side.fairway("volume", "ls", "-o", "json")))
+
+        wait(gone, f"the volume of {self._app} is gone", WAIT_SECONDS_MAX, POLL_SECONDS)

@@ -1,0 +1,79 @@
+"""fio in a task, beside the same program on the file system that holds the volumes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from bench.fairway_side import FairwaySide
+from bench.programs import output_of
+from bench.table import Row, quotient
+from bench.volume.tasks import PATH, Definition, VolumeTask, image
+from lab import debian_packages
+from lab.images import base_root
+
+RUNS = 5
+RUN_SECONDS = 1
+FILE_MIB = 512
+RATIO_MIN = 0.95
+VOLUMES: dict[str, Definition] = {"local": {}, "xfs": image("xfs", "3g"), "btrfs": image("btrfs", "3g")}
+WITH_BAR = ("local", "xfs")
+
+Runner = Callable[..., str]  # runs a command where PATH is the folder to measure
+
+
+@dataclass(frozen=True)
+class Workload:
+    name: str
+    options: str
+
+
+_TIMED = f"--time_based --runtime={RUN_SECONDS}"
+_DIRECT = f"{_TIMED} --direct=1 --ioengine=libaio --iodepth=16"
+# Reads come first: random writes fragment the file on btrfs. fio drops the file from the cache before each pass.
+WORKLOADS = (
+    Workload("sequential read, direct", f"--rw=read --bs=1m {_DIRECT}"),
+    Workload("sequential read, buffered", f"--rw=read --bs=1m {_TIMED}"),
+    Workload("random write, direct", f"--rw=randwrite --bs=4k {_DIRECT}"),
+    Workload("random write, buffered", "--rw=randwrite --bs=4k --io_size=128m --end_fsync=1"),
+    Workload("random write, each synced", f"--rw=randwrite --bs=4k --fdatasync=1 {_TIMED}"),
+)
+
+
+def by_workload() -> Iterator[Row]:
+    tree, root = debian_packages.unpacked("fio", ["fio"]), base_root()
+    debian_packages.add_program(root, tree / "usr/bin/fio", "usr/bin/fio", tree)
+    root.folders[PATH.lstrip("/")] = 0o755
+    with FairwaySide(root) as side:
+        bare = side.lab.paths.state / "bare"
+        root.write_to(bare)
+        runners: dict[str, Runner] = {"bare": lambda *command: output_of(["chroot", str(bare), *command], "fio")}
+        for name, volume in VOLUMES.items():
+            task = VolumeTask(side, name, volume)
+            task.start()
+            runners[name] = task.run
+        for runner in runners.values():
+            _fio(runner, "--rw=write --bs=1m --end_fsync=1")
+        for workload in WORKLOADS:
+            yield from _compare(runners, workload)
+
+
+def _compare(runners: dict[str, Runner], workload: Workload) -> Iterator[Row]:
+    names = list(runners)
+    found: dict[str, list[float]] = {name: [] for name in names}
+    for _ in range(RUNS):
+        for name in names:
+            found[name].append(_fio(runners[name], workload.options))
+        names.append(names.pop(0))
+    for name in VOLUMES:
+        ratio = quotient(found[name], found["bare"])
+        bar, met = (f"at least {RATIO_MIN}", (ratio or 0) >= RATIO_MIN) if name in WITH_BAR else ("", None)
+        yield Row(f"{workload.name}: {name}", "MB/s", found[name], "bare", found["bare"], "of bare", ratio, bar, met)
+
+
+def _fio(runner: Runner, options: str) -> float:
+    """Megabytes a second. The disk is flushed afterwards, so that the next side does not pay for this one."""
+    fio = f"fio --name=file --directory={PATH} --size={FILE_MIB}m --disk_util=0 --output-format=json {options}"
+    (job,) = json.loads(runner("sh", "-ec", f"{fio}; sync {PATH}/file.0.0"))["jobs"]
+    return float(job["read"]["bw_bytes"] + job["write"]["bw_bytes"]) / 1e6
