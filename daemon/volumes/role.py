@@ -32,6 +32,7 @@ logger = logging.getLogger(__name__)
 
 RETRY_S = 2.0
 STEPS_AT_ONCE_MAX = 16
+TRANSFERS_AT_ONCE_MAX = 32  # each is a process; enough that a few large ones hold up no other
 EXPECTED = (StorageFailure, OSError, Refused, grpc.aio.AioRpcError)
 
 
@@ -66,6 +67,7 @@ class Host:
     roles: dict[str, Role] = field(default_factory=dict)
     visits: Counter[str] = field(default_factory=Counter)  # by volume id: imports, exports and clones under way
     steps: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(STEPS_AT_ONCE_MAX))
+    transfers: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(TRANSFERS_AT_ONCE_MAX))
 
     @contextlib.contextmanager
     def visited(self, volume_id: str) -> Iterator[None]:

@@ -156,7 +156,7 @@ class Sending:
 
         try:
             with trio.move_on_after(STALLED_S_MAX) as stalled:
-                async with trio.open_nursery() as nursery:
+                async with self._role.host.transfers, trio.open_nursery() as nursery:
                     nursery.start_soon(read, stalled)
                     await relay(channel, host_method("WriteCopy"), begun(WriteCopyRequest(start=header), get.receive))
         except ExceptionGroup as group:
