@@ -47,8 +47,13 @@ async def unmount(target: Path) -> None:
     def blocking() -> None:
         if _libc.umount2(bytes(target), 0) and (code := ctypes.get_errno()) not in (errno.EINVAL, errno.ENOENT):
             raise StorageFailure(f"{target} cannot be unmounted: {os.strerror(code)}")
-        with contextlib.suppress(FileNotFoundError):
+        try:
             target.rmdir()
+        except OSError as error:
+            if error.errno == errno.ENOTEMPTY:  # written after the fence's unmount; it must not keep the volume here
+                target.rename(target.with_name(f".left-{time.time_ns()}"))
+            elif error.errno != errno.ENOENT:
+                raise
 
     await trio.to_thread.run_sync(blocking)
 

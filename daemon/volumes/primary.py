@@ -167,7 +167,9 @@ class Primary(Role):
             if volume.created and (report.problem or volume.claim.state == Claim.STATE_GRANTED):
                 await self._mount()  # the host before keeps its data until this one is sure
         if volume.storage.driver != CSI and volume.claim.state == Claim.STATE_GRANTED and volume.snapshots:
-            for missing in {each.id for each in volume.snapshots if each.handle} - {*await self.driver.points()}:
+            here = await self.driver.points()
+            await self._mount()  # raises where the fence has hidden them
+            for missing in {each.id for each in volume.snapshots if each.handle} - {*here}:
                 report.failed[missing] = "it had not been copied when the volume's host was lost"
         if volume.claim.state == Claim.STATE_GRANTED:
             self._used_s = trio.current_time()

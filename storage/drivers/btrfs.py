@@ -129,5 +129,6 @@ async def _commit(within: Path) -> None:
 
 
 async def _declare(top: Path, point: str) -> None:
-    await trio.Path(top / f"{point}{POINT}").touch(exist_ok=False)
-    await trio.to_thread.run_sync(sync, top / f"{point}{POINT}")
+    marker = top / point / ".." / f"{point}{POINT}"  # by way of the subvolume: fails once the fence has unmounted it
+    await trio.Path(marker).touch(exist_ok=False)
+    await trio.to_thread.run_sync(sync, marker)

@@ -106,6 +106,13 @@ def test_an_image_that_was_unmounted_while_frozen_opens_again(replica_of, monkey
     assert (replica.driver.data / "file").write_text("thawed")
 
 
+def test_a_file_in_a_bare_mount_point_neither_blocks_nor_is_deleted(tmp_path):
+    (tmp_path / "mount").mkdir()
+    (tmp_path / "mount/late").touch()
+    trio.run(mounting.unmount, tmp_path / "mount")
+    assert [each.parent.name[:6] for each in tmp_path.glob("*/late")] == [".left-"]
+
+
 def test_differences_of_extents():
     old = [(0, 10, 100), (10, 20, None), (30, 40, 100)]
     new = [(0, 5, 100), (5, 10, 700), (10, 20, None), (50, 60, 100)]
