@@ -21,7 +21,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class Storage(_message.Message):
-    """what a user asks of a volume; see spec/storage.py"""
+    """what a user asks of a volume; see spec/volumes/storage.py"""
 
     DESCRIPTOR: _descriptor.Descriptor
 

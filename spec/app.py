@@ -9,7 +9,6 @@ from typing import Any
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.container_rules import REMOTE_FILE_SYSTEMS
-from spec import storage
 from spec.files import settle_files
 from spec.http.service import check_routes_together
 from spec.kinds import Choice, Flag, Own, Pairs, Text, entries, ignored, one_of, text_of, word_of
@@ -18,7 +17,8 @@ from spec.problems import At, Findings, Path, Problem
 from spec.service import Whole, check_service, read_service
 from spec.sharing import owner_of_tasks, settle_containers
 from spec.table import Field, Part, Table, why_unknown
-from spec.volume_options import settle_volume_options, volume_options_problem
+from spec.volumes import storage
+from spec.volumes.options import settle_volume_options, volume_options_problem
 
 DEFAULT_TENANT = "default"
 SERVICES_MAX = 500

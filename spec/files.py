@@ -10,8 +10,8 @@ from typing import Any
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from spec.kinds import Flag, entries, pairs, text_of
-from spec.mounts import FILE_KINDS, FILE_WORDS
 from spec.problems import At, Path
+from spec.volumes.mounts import FILE_KINDS, FILE_WORDS
 
 FILE_BYTES_MAX = 500 << 10  # of a secret or a config
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")

@@ -16,7 +16,6 @@ from spec.http.routes import ROUTE
 from spec.http.service import HTTP, MESH, TABLE
 from spec.jobs import KIND
 from spec.lifecycle import LIFECYCLE
-from spec.mounts import MOUNTS
 from spec.pages import DOCS
 from spec.placement import PLACEMENT
 from spec.resources import RESOURCES
@@ -28,6 +27,7 @@ from spec.sharing import SHARING
 from spec.single_task import SINGLE_TASK
 from spec.stored import STORED
 from spec.table import Field, Table
+from spec.volumes.mounts import MOUNTS
 
 MODULE = "spec.reference"
 SCHEMA = DOCS / "compose.schema.json"

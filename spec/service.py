@@ -19,7 +19,6 @@ from spec.jobs import KIND, settle_job
 from spec.kinds import Flag, Own, Pairs, entries, text_of, word_of
 from spec.lifecycle import LIFECYCLE
 from spec.logging import LOGS
-from spec.mounts import MOUNTS
 from spec.network import NETWORK
 from spec.placement import FOLLOWING, PLACEMENT, RESTART_DELAY_MS
 from spec.problems import At
@@ -29,6 +28,7 @@ from spec.scaling import SCALING, settle_replicas
 from spec.sharing import SHARING
 from spec.single_task import SINGLE_TASK
 from spec.table import Field, Table
+from spec.volumes.mounts import MOUNTS
 from spec.without_effect import WITHOUT_EFFECT
 
 # Keys of the Compose Specification that Fairway does not support, and what to write instead.

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from proto.objects_pb2 import Mount
 from proto.shipped_pb2 import ShippedFiles
-from spec.remotes import remote_problem
+from spec.volumes.remotes import remote_problem
 from storage.errors import InvalidMount
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from proto.storage_pb2 import Pool
-from spec.storage import IMAGE_BYTES_MIN
+from spec.volumes.storage import IMAGE_BYTES_MIN
 from storage.drivers.extents import FICLONE
 
 FREE_STEPS = 64  # free space is told in such parts of the disk, so that it seldom changes

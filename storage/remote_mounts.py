@@ -10,7 +10,7 @@ import socket
 import subprocess
 from pathlib import Path
 
-from spec.remotes import CEPH, FLAGS, GLUSTER, GLUSTER_BACKUPS, PROTOCOLS, servers_in, split_source
+from spec.volumes.remotes import CEPH, FLAGS, GLUSTER, GLUSTER_BACKUPS, PROTOCOLS, servers_in, split_source
 from storage.errors import NotFound, StorageFailure
 from storage.mount_plan import RemoteNeed
 from storage.mounting import mount

@@ -17,7 +17,7 @@ from pathlib import Path
 import trio
 
 from proto.storage_pb2 import CopyHeader, CsiVolume
-from spec.storage import DEFAULT_POOL, IMAGE, LOCAL, driver_of
+from spec.volumes.storage import DEFAULT_POOL, IMAGE, LOCAL, driver_of
 from storage.drivers.driver import Driver
 from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
 from storage.mounting import running, sync

@@ -51,7 +51,7 @@ STORED: tuple[Command, ...] = (
             option("--node", metavar="NODE", default="", help="create it now on this node"),
             TIMEOUT,
         ),
-        form="spec.storage:STORAGE",
+        form="spec.volumes.storage:STORAGE",
     ),
     Command(
         "volume rm",

@@ -13,7 +13,7 @@ from cli.failure import EXIT_OK
 from cli.printing import output, words
 from cli.targets import list_services
 from proto import control_pb2, objects_pb2
-from spec.storage import kind_words, state_words
+from spec.volumes.storage import kind_words, state_words
 from spec.words import bytes_text
 
 Stored = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)

@@ -10,7 +10,7 @@ from cli.migration.hidden_values import option_list
 from cli.migration.mounts import allow
 from proto.container_rules import REMOTE_FILE_SYSTEMS
 from proto.objects_pb2 import Mount
-from spec.remotes import remote_names
+from spec.volumes.remotes import remote_names
 
 
 def drivers(listed: Part | None) -> dict[str, tuple[str, Mapping[str, str]]]:

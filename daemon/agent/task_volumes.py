@@ -9,7 +9,7 @@ from pathlib import Path
 
 from proto import objects_pb2 as objects
 from runtime.model import ContainerRequest
-from spec.storage import Can, capabilities
+from spec.volumes.storage import Can, capabilities
 from storage.errors import InvalidMount
 
 FENCE_VARIABLE = "FAIRWAY_FENCE"

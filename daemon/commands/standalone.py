@@ -18,7 +18,7 @@ from raft.features import STORAGE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import part_name_problem
-from spec.storage import settled, standalone_problems
+from spec.volumes.storage import settled, standalone_problems
 
 TENANT = "default"
 NO_APP = ""

@@ -16,7 +16,7 @@ from proto.volume_data_pb2 import VolumeTarget
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT, app_name_problem, part_name_problem
-from spec.storage import Can
+from spec.volumes.storage import Can
 
 
 def plan_import(

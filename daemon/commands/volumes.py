@@ -22,7 +22,7 @@ from raft.features import STORAGE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import part_name_problem
-from spec.storage import SIZE_BYTES_MAX, Can, capabilities, fails_over, kind_words, lag_ms, state_words
+from spec.volumes.storage import SIZE_BYTES_MAX, Can, capabilities, fails_over, kind_words, lag_ms, state_words
 from spec.words import bytes_text, duration_text
 
 SNAPSHOTS_MAX = 64

@@ -51,8 +51,8 @@ from spec.app import DEFAULT_TENANT
 from spec.http.files import all_files
 from spec.kinds import Pairs
 from spec.problems import At, Findings
-from spec.storage import settled
-from spec.volume_options import settle_volume_options
+from spec.volumes.options import settle_volume_options
+from spec.volumes.storage import settled
 
 __all__ = [
     "plan_deploy",

@@ -22,7 +22,7 @@ from proto.doctor_pb2 import ExamineReply, Finding
 from proto.http_pb2 import Certificate
 from proto.webhooks_pb2 import Webhook
 from spec.pages import Page
-from spec.storage import state_words
+from spec.volumes.storage import state_words
 from spec.words import names_text
 
 CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000

@@ -16,7 +16,7 @@ from daemon.ids import new_id
 from daemon.systemd import detaching
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import HostStorage, Pool
-from spec.storage import BLOCK, BTRFS, CSI, DEFAULT_POOL, IMAGE, MEMORY
+from spec.volumes.storage import BLOCK, BTRFS, CSI, DEFAULT_POOL, IMAGE, MEMORY
 from storage import pools
 from storage.csi.plugins import Endpoint, Plugins
 from storage.drivers.btrfs import Btrfs

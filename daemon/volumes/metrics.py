@@ -10,7 +10,7 @@ from daemon.doctor.metrics import Family, Sample
 from daemon.orchestration.state.claims import full_name, live_copies
 from daemon.volumes.primary import Primary
 from daemon.volumes.role import Host
-from spec.storage import IMAGE, MEMORY, lag_ms
+from spec.volumes.storage import IMAGE, MEMORY, lag_ms
 from storage.errors import StorageFailure
 
 

@@ -17,7 +17,7 @@ from daemon.volumes.role import Host, Role, words
 from daemon.volumes.sending import Point, Sending
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import Claim, CopyHeader
-from spec.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
+from spec.volumes.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
 from storage import volume_import
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure

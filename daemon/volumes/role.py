@@ -21,7 +21,7 @@ from daemon.rpc.peers import Peers
 from daemon.volumes.disks import Disks
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, VolumeReport
-from spec.storage import IMAGE, LOCAL, driver_of
+from spec.volumes.storage import IMAGE, LOCAL, driver_of
 from storage import fence
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure

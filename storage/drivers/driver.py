@@ -1,4 +1,4 @@
-"""The interface of volume drivers. What each can do is declared in spec/storage.py."""
+"""The interface of volume drivers. What each can do is declared in spec/volumes/storage.py."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import trio
 
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import CsiVolume, VolumeSnapshot
-from spec.storage import kind_words
+from spec.volumes.storage import kind_words
 from storage.errors import StorageFailure
 from storage.mounting import Command, unmount
 

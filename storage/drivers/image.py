@@ -10,7 +10,7 @@ from pathlib import Path
 
 import trio
 
-from spec.storage import BTRFS, EXT4, XFS, is_incremental
+from spec.volumes.storage import BTRFS, EXT4, XFS, is_incremental
 from spec.words import bytes_text
 from storage.drivers import extents
 from storage.drivers.driver import Driver

@@ -12,8 +12,8 @@ from proto.container_rules import REMOTE_FILE_SYSTEMS
 from proto.objects_pb2 import ContainerSpec, Mount, ServiceSpec
 from runtime.model import BindMount
 from runtime.oci.mounts import task_mounts
-from spec.remotes import PROTOCOLS
-from spec.volume_options import mount_of, volume_options_problem
+from spec.volumes.options import mount_of, volume_options_problem
+from spec.volumes.remotes import PROTOCOLS
 from storage import mount_plan, remote_mounts
 from storage.errors import InvalidMount, StorageFailure
 

@@ -18,7 +18,7 @@ from proto.objects_pb2 import Volume
 from proto.standalone_pb2 import StandalonePart
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, Storage
 from spec.problems import At, Findings
-from spec.storage import SIZE, STORAGE, standalone_problems, take_driver_options
+from spec.volumes.storage import SIZE, STORAGE, standalone_problems, take_driver_options
 
 POLL_S_MIN, POLL_S_MAX = 0.02, 1.0
 Done = Callable[[Volume], bool]

@@ -11,7 +11,7 @@ from cli.connection import connect
 from cli.failure import EXIT_OK
 from cli.printing import output
 from proto.storage_pb2 import ExplainVolumeRequest
-from spec.storage import reservations
+from spec.volumes.storage import reservations
 from spec.words import bytes_text
 
 

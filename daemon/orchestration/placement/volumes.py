@@ -21,7 +21,7 @@ from daemon.orchestration.state.volumes import clones_of
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Claim, VolumeCopy
-from spec.storage import INTERVAL_MS_DEFAULT, MEMORY, Can, capabilities, fails_over, is_incremental
+from spec.volumes.storage import INTERVAL_MS_DEFAULT, MEMORY, Can, capabilities, fails_over, is_incremental
 
 COPY_WAIT_MS = 600_000  # for a copy that fails or whose host is down, before another one is made
 FAILING_COPIES_MAX = 2  # that are replaced at a time: the fault may be the sender's

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Claim, Failover, Storage, VolumeCopy
-from spec.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, fails_over
+from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, fails_over
 
 GROW, DELETE = "grow ", "delete "  # keys of results in a VolumeReport
 CSI_NODES_MAX = 8

@@ -18,7 +18,7 @@ from proto.objects_pb2 import Permission
 from raft.store import Store
 from runtime.errors import InvalidRequest
 from runtime.oci.capabilities import DEFAULT, normalise
-from spec.remotes import remote_names
+from spec.volumes.remotes import remote_names
 from storage.bind_mounts import is_docker_socket, is_harmless
 
 PRIVILEGED, HOST_NETWORK = Permission.KIND_PRIVILEGED, Permission.KIND_HOST_NETWORK

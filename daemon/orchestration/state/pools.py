@@ -9,7 +9,7 @@ from daemon.orchestration.state.claims import copy_on, is_lost
 from daemon.orchestration.state.reasons import Refusal
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Pool, Storage
-from spec.storage import BLOCK, CSI, DEFAULT_POOL, IMAGE, MEMORY, XFS, reservations
+from spec.volumes.storage import BLOCK, CSI, DEFAULT_POOL, IMAGE, MEMORY, XFS, reservations
 from spec.words import bytes_text
 
 Place = tuple[str, str]  # node id, and pool or CSI driver

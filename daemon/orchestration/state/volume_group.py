@@ -15,7 +15,7 @@ from daemon.orchestration.state.volumes import spec_of_slot, uses
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Claim, Failover, VolumeCopy, VolumeMove, VolumeSource
-from spec.storage import MEMORY, Can, capabilities, fails_over, kind_words
+from spec.volumes.storage import MEMORY, Can, capabilities, fails_over, kind_words
 
 LOST_KEPT_MS = 30 * 86_400_000
 

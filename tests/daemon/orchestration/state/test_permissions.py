@@ -11,7 +11,7 @@ from daemon.orchestration.state.permissions import Ask, Asker, asks, confines, r
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import HostPermissions, Mount, Permission
-from spec.remotes import remote_names
+from spec.volumes.remotes import remote_names
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
 
 BIND = Mount.KIND_BIND

@@ -11,9 +11,9 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.container_rules import REMOTE_FILE_SYSTEMS, remote_option_problem
 from spec.kinds import one_of
-from spec.mounts import tmpfs_option
 from spec.problems import At
-from spec.remotes import remote_problem
+from spec.volumes.mounts import tmpfs_option
+from spec.volumes.remotes import remote_problem
 
 BIND, TMPFS = "bind", "tmpfs"
 _KEYS = ("type", "o", "device")

@@ -12,9 +12,9 @@ from proto.shipped_files import is_digest
 from spec import values, words
 from spec.kinds import Flag, Integer, Own, Schema, Size, elements, entries, one_of, text_of, word_of
 from spec.problems import At
-from spec.remotes import remote_problem
-from spec.storage import BLOCK
 from spec.table import Field
+from spec.volumes.remotes import remote_problem
+from spec.volumes.storage import BLOCK
 
 MOUNTS_MAX = 256  # of one service
 FILES_MAX = 100  # secrets and configs of one service

@@ -153,7 +153,7 @@ def check_together(storage: Storage, at: At) -> None:
 
 
 def take_driver_options(said: MutableMapping[str, str], storage: Storage, at: At) -> None:
-    """Moves `driver_opts` into `storage`, except those that describe a mount (spec/volume_options.py)."""
+    """Moves `driver_opts` into `storage`, except those that describe a mount (spec/volumes/options.py)."""
     if driver_of(storage) in (LOCAL, SHARED):
         return
     if storage.driver == CSI:
