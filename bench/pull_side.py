@@ -9,7 +9,7 @@ from pathlib import Path
 
 import trio
 
-from proto import grpc_trio
+from proto.process import grpc_trio
 from runtime.images.manifests import host_architecture
 from runtime.model import RuntimeSettings
 from runtime.registry.address import Endpoint, Source, parse_name

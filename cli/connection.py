@@ -17,7 +17,7 @@ from cli import contexts
 from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.printing.plain_replies import without_colours
 from proto import control_pb2_grpc
-from proto.metadata import REFUSAL_CODE
+from proto.rules.metadata import REFUSAL_CODE
 
 T = TypeVar("T")
 

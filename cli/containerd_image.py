@@ -19,7 +19,7 @@ import grpc
 from cli.failure import CommandFailed
 from cli.image_names import whole_names
 from proto import containerd_pb2 as api
-from proto.shipped_files import tar_header
+from proto.formats.shipped_files import tar_header
 
 CALL_SECONDS_MAX = 30.0
 READ_SECONDS_MAX = 3600.0

@@ -14,10 +14,10 @@ import grpc
 import trio
 
 from daemon.rpc.peers import Peers
-from proto import beat
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
 from proto.host_pb2 import LeaderMovedRequest
+from proto.process import beat
+from proto.process.grpc_trio import call
 
 logger = logging.getLogger(__name__)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from proto import beat
+from proto.process import beat
 
 TICK_S = 1 / 3
 STEP_S_MAX = 0.5  # what is longer between two ticks this process has slept through

@@ -81,8 +81,8 @@ from daemon.webhooks import WebhookSender
 from net.addresses import tunnel_mac
 from net.network import Network
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
 from proto.host_pb2 import ReadTaskFilesReply, RenewCertificateReply, RenewCertificateRequest
+from proto.process.grpc_trio import call
 from proto.store_pb2 import Transaction
 from raft.member import Member
 from raft.settings import Peer

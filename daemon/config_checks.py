@@ -9,8 +9,8 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from daemon.identity.node_names import node_name_error
-from proto.container_rules import runtime_problem
-from proto.device_rules import is_kind, split_name
+from proto.rules.container_rules import runtime_problem
+from proto.rules.device_rules import is_kind, split_name
 from spec.volumes.storage import DEFAULT_POOL, POOL_NAME
 
 CHECK = "check"  # key of the check in a dataclass field's metadata

@@ -20,10 +20,10 @@ from daemon.rpc.peers import Peers
 from daemon.rpc.relay import host_method, relay
 from daemon.rpc.service import Send
 from proto import objects_pb2 as objects
-from proto.callers import rule_of
-from proto.grpc_trio import call
 from proto.host_pb2 import RaftMember, ReadRaftRequest
 from proto.host_pb2_grpc import HostStub
+from proto.process.grpc_trio import call
+from proto.rules.callers import rule_of
 from raft.errors import NotServed
 from raft.member import Member
 from raft.store import Store

@@ -52,7 +52,7 @@ from daemon.stopping import say_goodbye
 from daemon.systemd import DescriptorStore
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
-from proto.grpc_trio import Portal
+from proto.process.grpc_trio import Portal
 from proto.store_pb2 import Transaction
 
 logger = logging.getLogger(__name__)

@@ -22,7 +22,7 @@ from daemon.host.description import fairway_version
 from daemon.identity.identity import IdentityBroken
 from daemon.systemd import notify
 from net.errors import NetworkError
-from proto import grpc_trio, umask
+from proto.process import grpc_trio, umask
 from raft import interpreter
 from raft.errors import MemberFault
 

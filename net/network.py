@@ -39,9 +39,9 @@ from net.slow_checks import SlowChecks
 from net.tasks.interfaces import Surroundings, TaskInterfaces
 from net.tasks.listeners import Listener
 from net.tasks.networks import TaskNetworks
-from proto import beat
 from proto.doctor_pb2 import ObservePathRequest, PathObservation
 from proto.host_pb2 import ReadPolicyCountsReply
+from proto.process import beat
 
 log = logging.getLogger(__name__)
 

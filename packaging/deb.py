@@ -27,7 +27,7 @@ from daemon.upgrade.package import BUILD_IN_PACKAGE
 from daemon.upgrade.versions import FOLDER
 from lab.layout import CACHE
 from lab.trees import for_python
-from proto.packages import signed_text
+from proto.formats.packages import signed_text
 
 SOURCE = Path(__file__).resolve().parent.parent
 PACKAGING = SOURCE / "packaging"

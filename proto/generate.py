@@ -7,7 +7,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from proto.callers import undeclared
+from proto.rules.callers import undeclared
 
 FOLDER = Path(__file__).parent
 WITH_SERVICES = ("control", "host")
@@ -43,7 +43,7 @@ def _undeclared() -> bool:
     for name in WITH_SERVICES:
         for service in importlib.import_module(f"proto.{name}_pb2").DESCRIPTOR.services_by_name.values():
             for method in undeclared(service.full_name, [method.name for method in service.methods]):
-                sys.stderr.write(f"proto/callers.py does not say who may call {method} of {service.name}\n")
+                sys.stderr.write(f"proto/rules/callers.py does not say who may call {method} of {service.name}\n")
                 found = True
     return found
 

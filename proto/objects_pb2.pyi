@@ -662,7 +662,7 @@ class ContainerSpec(_message.Message):
 
     @_builtins.property
     def ulimits(self) -> _containers.RepeatedCompositeFieldContainer[_containers_pb2.Ulimit]:
-        """24 to 33: what they may hold is said in proto/container_rules.py."""
+        """24 to 33: what they may hold is said in proto/rules/container_rules.py."""
 
     @_builtins.property
     def sysctls(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:

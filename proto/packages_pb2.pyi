@@ -34,7 +34,7 @@ class FairwayPackage(_message.Message):
     files_digest: _builtins.str
     """manifest digest of the image that holds it"""
     signature: _builtins.bytes
-    """Ed25519, see proto/packages.py; empty: none"""
+    """Ed25519, see proto/formats/packages.py; empty: none"""
     def __init__(
         self,
         *,

@@ -1,12 +1,12 @@
-"""The store as a backup file, and a backup file as a snapshot. The format is in proto/backup_file.py."""
+"""The store as a backup file, and a backup file as a snapshot. The format is in proto/formats/backup_file.py."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import BinaryIO
 
-from proto.backup_file import FILES_FORMAT, FORMAT, BackupBroken, BackupWriter, read_header, read_stream
 from proto.backup_pb2 import BackupHeader
+from proto.formats.backup_file import FILES_FORMAT, FORMAT, BackupBroken, BackupWriter, read_header, read_stream
 from raft.features import LevelUnknown
 from raft.schema import KINDS
 from raft.snapshot import Outgoing, Snapshot, read_records, take

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import trio
 
-from proto.container_rules import ULIMITS
+from proto.rules.container_rules import ULIMITS
 from runtime import cgroups as cgroup
 from runtime.oci import capabilities, user_namespaces
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.container_rules import REMOTE_FILE_SYSTEMS
+from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from spec.files import settle_files
 from spec.http.service import check_routes_together
 from spec.kinds import Choice, Flag, Own, Pairs, Text, entries, ignored, one_of, text_of, word_of

@@ -7,7 +7,7 @@ import re
 from typing import Any
 
 from proto import objects_pb2 as objects
-from proto.container_rules import (
+from proto.rules.container_rules import (
     CPU_PERIOD_US_MAX,
     CPU_PERIOD_US_MIN,
     CPU_SHARES_MAX,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from proto import objects_pb2 as objects
-from proto.device_rules import DEVICES_MAX, is_kind, parse_property, request_words, requests_problem, split_name
+from proto.rules.device_rules import DEVICES_MAX, is_kind, parse_property, request_words, requests_problem, split_name
 from spec.kinds import Integer, Own, Schema, elements, entries, set_changes, text_of
 from spec.problems import At
 from spec.table import Field

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from proto import objects_pb2 as objects
-from proto.cron import CronError, UnknownZone, parse
+from proto.rules.cron import CronError, UnknownZone, parse
 from spec.kinds import Choice, Duration, Flag, Integer, Own, Text, entries
 from spec.problems import At
 from spec.rollout import JOBS

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from proto.container_rules import HOOKS_MAX, INIT_TASKS_MAX
+from proto.rules.container_rules import HOOKS_MAX, INIT_TASKS_MAX
 from spec.container import Environment, absolute_problem
 from spec.kinds import Flag, Own, Text, Words, command, text_of
 from spec.problems import At

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from proto import log_receivers
 from proto import objects_pb2 as objects
-from proto.container_rules import (
+from proto.rules import log_receivers
+from proto.rules.container_rules import (
     LOG_AGE_S_MAX,
     LOG_AGE_S_MIN,
     LOG_BYTES_PER_S_MAX,

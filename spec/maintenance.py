@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from proto import maintenance_pb2 as maintenance
-from proto.cron import parse_zone
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule, MaintenanceSpec
+from proto.rules.cron import parse_zone
 from spec.forms import Form
 from spec.kinds import Choice, Duration, Flag, Integer, Text, Texts, read_by
 from spec.problems import At, Findings

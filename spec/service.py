@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.container_rules import CPU_PERIOD_US_MAX
+from proto.rules.container_rules import CPU_PERIOD_US_MAX
 from spec import container, values
 from spec.balance import BALANCE
 from spec.container import KERNEL, MICROSECONDS, RIGHTS, RUNNING

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from proto import objects_pb2 as objects
-from proto.container_rules import SHIM_PREFIX, ipc_sysctl
+from proto.rules.container_rules import SHIM_PREFIX, ipc_sysctl
 from spec.kinds import Own, Schema, Text, text_of, yes_or_no
 from spec.problems import At
 from spec.rollout import JOBS

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 
-from proto.cron import parse_zone
+from proto.rules.cron import parse_zone
 
 DAYS_AHEAD_MAX = 3_660
 _WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from proto.umask import usual_umask
+from proto.process.umask import usual_umask
 from storage.errors import NotAllowed, NotFound
 
 CONFIGURATION_KEY = "storage.allowed_bind_mounts"

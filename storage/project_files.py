@@ -15,11 +15,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from proto.copy_rules import CopyRefused
-from proto.shipped_files import OWNER_ID, TOP
+from proto.formats.shipped_files import OWNER_ID, TOP
+from proto.formats.tar_in import Unpacking
+from proto.process.umask import usual_umask
+from proto.rules.copy_rules import CopyRefused
 from proto.shipped_pb2 import ShippedEntry
-from proto.tar_in import Unpacking
-from proto.umask import usual_umask
 from storage.beneath import open_folder
 from storage.errors import InvalidMount, NoSpace
 from storage.trees import read_all

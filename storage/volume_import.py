@@ -8,9 +8,9 @@ import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from proto.copy_rules import CopyRefused
-from proto.tar_in import Incoming, Unpacking
-from proto.umask import usual_umask
+from proto.formats.tar_in import Incoming, Unpacking
+from proto.process.umask import usual_umask
+from proto.rules.copy_rules import CopyRefused
 from storage.errors import InvalidMount, NoSpace, StorageFailure
 from storage.trees import is_empty
 

@@ -18,8 +18,8 @@ from pathlib import Path
 import trio
 
 from proto.objects_pb2 import Mount
+from proto.process.umask import usual_umask
 from proto.shipped_pb2 import KeptFile, ShippedFiles, ShippedTree
-from proto.umask import usual_umask
 from storage import following, mount_plan, volume_import
 from storage.beneath import opened_folder
 from storage.bind_mounts import HARMLESS, CheckedSource, allowed_source, is_docker_socket, is_harmless

@@ -14,8 +14,9 @@ from cli.commands.cluster import labels_of, store_context
 from cli.connection import connect, connect_local
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
-from proto import backup_envelope, backup_file, control_pb2, passphrase
+from proto import control_pb2
 from proto.backup_pb2 import BackupSeal
+from proto.formats import backup_envelope, backup_file, passphrase
 
 CALL_SECONDS_MAX = 3600.0
 CHUNK_BYTES = 512 << 10

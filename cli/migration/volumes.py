@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from cli.migration.app import App, Part, escaped
 from cli.migration.hidden_values import option_list
 from cli.migration.mounts import allow
-from proto.container_rules import REMOTE_FILE_SYSTEMS
 from proto.objects_pb2 import Mount
+from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from spec.volumes.remotes import remote_names
 
 

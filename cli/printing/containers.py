@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from cli.printing import words
 from proto import objects_pb2
-from proto.log_receivers import driver_name
+from proto.rules.log_receivers import driver_name
 
 COMMAND_CHARACTERS_MAX = 60
 

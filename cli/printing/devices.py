@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from proto import objects_pb2
-from proto.device_rules import request_words
+from proto.rules.device_rules import request_words
 
 HEADINGS = ("DEVICE", "SHARED", "PROPERTIES", "HELD BY")
 

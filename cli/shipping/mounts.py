@@ -23,7 +23,7 @@ from cli.shipping.packing import (
     pack_empty_folder,
 )
 from proto import control_pb2, objects_pb2
-from proto.shipped_files import APP_BYTES_MAX, APP_FILES_MAX
+from proto.formats.shipped_files import APP_BYTES_MAX, APP_FILES_MAX
 from spec.words import names_text
 
 MOUNTS_SHOWN = 3

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import IO
 
 from cli.printing import words
-from proto.shipped_files import (
+from proto.formats.shipped_files import (
     MOUNT_BYTES_MAX,
     MOUNT_FILES_MAX,
     OWNER_ID,

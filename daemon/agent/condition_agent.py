@@ -18,8 +18,8 @@ from daemon.config import Config
 from daemon.host import facts as host_facts
 from daemon.host.conditions import FileSystem, Readings, clock_condition, conditions_of
 from daemon.host.facts import CONTAINERD_FOLDER, text_or_empty
-from proto import beat
 from proto.objects_pb2 import NodeCondition
+from proto.process import beat
 
 logger = logging.getLogger(__name__)
 

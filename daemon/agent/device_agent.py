@@ -8,8 +8,8 @@ from collections.abc import Sequence
 import trio
 
 from daemon.agent.reports import Reports
-from proto import beat
 from proto import objects_pb2 as objects
+from proto.process import beat
 from runtime.cdi.devices import host_devices
 from runtime.cdi.folders import CdiFolders, missing_node
 

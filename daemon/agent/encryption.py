@@ -5,9 +5,9 @@ from __future__ import annotations
 from daemon.agent.reports import Reports
 from net.model import Encryption
 from net.network import Network
-from proto import beat
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport
+from proto.process import beat
 
 LOOK_INTERVAL_S = 1.0  # devices may fail, and be mended, at any time
 

@@ -16,8 +16,8 @@ from daemon.host.view import HostView
 from daemon.orchestration.services.secrets import words_of
 from daemon.rpc.peers import Peers
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
 from proto.host_pb2 import ReadTaskFilesReply, ReadTaskFilesRequest
+from proto.process.grpc_trio import call
 from runtime.model import BindMount
 from storage.memory_files import MemoryFiles, write_file
 

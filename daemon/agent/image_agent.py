@@ -22,7 +22,7 @@ from daemon.host.view import HostView
 from daemon.orchestration.state.images import further_digests
 from daemon.rpc.peers import Peers
 from proto import objects_pb2 as objects
-from proto.shipped_files import is_project_files
+from proto.formats.shipped_files import is_project_files
 from runtime.errors import RuntimeFailure, Unavailable
 from runtime.images.space import ImageSpaces
 from runtime.images.store import ImageStore

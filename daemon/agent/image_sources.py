@@ -15,7 +15,7 @@ from daemon.host.view import HostView
 from daemon.rpc.peers import Peers
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
+from proto.process.grpc_trio import call
 from runtime.errors import Unavailable
 from runtime.images.manifests import Blob
 

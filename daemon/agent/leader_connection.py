@@ -17,9 +17,9 @@ import trio
 
 from daemon.rpc.errors import is_removal
 from daemon.rpc.peers import Peers
-from proto import beat
-from proto.grpc_trio import call
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest, HostInstruction, HostReport
+from proto.process import beat
+from proto.process.grpc_trio import call
 
 logger = logging.getLogger(__name__)
 

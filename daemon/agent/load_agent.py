@@ -15,9 +15,9 @@ from daemon.agent.task_load import connections_of, cpu_seconds_of, memory_bytes_
 from daemon.host.view import HostView
 from net.errors import NetworkError
 from net.tasks.sockets import TaskSockets
-from proto import beat
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
+from proto.process import beat
 
 INTERVAL_S_MIN = 1.0
 INTERVAL_S_MAX = 10.0  # what is older soon counts for nothing

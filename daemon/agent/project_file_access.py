@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from daemon.orchestration.state.images import packages_in_use, shipped_digests
 from daemon.orchestration.state.tasks import gone
 from proto import objects_pb2 as objects
-from proto.shipped_files import is_project_files
+from proto.formats.shipped_files import is_project_files
 from raft.store import Store
 
 

@@ -23,9 +23,9 @@ from daemon.rpc.errors import NO_LEADER
 from daemon.rpc.peers import Peers
 from daemon.rpc.relay import relay
 from daemon.rpc.service import Context, Method, Receive, Send
-from proto.callers import rule_of
-from proto.grpc_trio import call
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest
+from proto.process.grpc_trio import call
+from proto.rules.callers import rule_of
 
 CALL_TIMEOUT_S = 60.0
 ELECTION_S_MAX = 3.0  # nobody leads for less than that, where a majority is up

@@ -22,8 +22,8 @@ from daemon.rpc.service import Send
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
-from proto.log_place import LogPlace
+from proto.process.grpc_trio import call
+from proto.rules.log_place import LogPlace
 from raft.store import Store
 
 logger = logging.getLogger(__name__)

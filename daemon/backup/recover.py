@@ -16,7 +16,7 @@ from daemon.errors import Kind, Refused
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
+from proto.process.grpc_trio import call
 from raft.errors import MemberFault
 from raft.recovery import StoredMember, begin_anew, keep_copy, read_member
 from raft.settings import Peer

@@ -22,8 +22,8 @@ from daemon.joining.join_plan import host_network
 from daemon.orchestration.state.leases import LeasePool
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.backup_file import BackupBroken, check_author
-from proto.passphrase import WrongPassphrase, unsealed
+from proto.formats.backup_file import BackupBroken, check_author
+from proto.formats.passphrase import WrongPassphrase, unsealed
 from proto.store_pb2 import TransactionResult
 from raft.backup import read_backup
 from raft.recovery import begin_anew

@@ -22,8 +22,8 @@ from daemon.config import BackupConfig
 from daemon.errors import Kind, Refused
 from daemon.identity.atomic_files import sync_folder
 from daemon.identity.identity import Identity
-from proto.backup_envelope import Envelope
-from proto.passphrase import WrongPassphrase, new_seal, passphrase_of, sealing_key
+from proto.formats.backup_envelope import Envelope
+from proto.formats.passphrase import WrongPassphrase, new_seal, passphrase_of, sealing_key
 from raft.member import Member
 
 logger = logging.getLogger(__name__)

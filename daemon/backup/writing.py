@@ -14,7 +14,7 @@ from daemon.host.description import fairway_version
 from daemon.identity.authority import cluster_of
 from daemon.identity.identity import Identity
 from proto.backup_pb2 import BackupHeader, BackupSeal
-from proto.passphrase import KEY_BYTES, sealed
+from proto.formats.passphrase import KEY_BYTES, sealed
 from raft.backup import backup_of
 from raft.member import Member
 

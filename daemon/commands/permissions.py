@@ -22,8 +22,8 @@ from daemon.orchestration.state.permissions import (
 )
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.container_rules import REMOTE_FILE_SYSTEMS
 from proto.objects_pb2 import Permission, PermissionView
+from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from raft.features import COMPOSE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder

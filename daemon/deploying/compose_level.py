@@ -8,7 +8,7 @@ from __future__ import annotations
 from google.protobuf.message import Message
 
 from proto import objects_pb2 as objects
-from proto.container_rules import STORAGE_LEVEL_FILE_SYSTEMS
+from proto.rules.container_rules import STORAGE_LEVEL_FILE_SYSTEMS
 
 # First and last number of the fields that came with the level.
 _FIELDS: dict[str, tuple[int, int]] = {

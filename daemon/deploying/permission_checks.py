@@ -25,7 +25,7 @@ from daemon.orchestration.state.permissions import (
 )
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.container_rules import UNCONFINED
+from proto.rules.container_rules import UNCONFINED
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
 from storage.bind_mounts import is_docker_socket, is_harmless

@@ -19,8 +19,8 @@ from daemon.rpc.peers import target
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
 from proto.http_pb2 import Certificate
+from proto.process.grpc_trio import call
 from proto.webhooks_pb2 import Webhook
 
 HOST_S_MAX = 5.0

@@ -16,7 +16,7 @@ from daemon.rpc.peers import target
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
+from proto.process.grpc_trio import call
 from raft.member import Member
 
 ASK_TIMEOUT_S = 1.0

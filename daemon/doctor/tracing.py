@@ -27,7 +27,7 @@ from net.model import Encryption
 from net.overlay.wireguard_plan import device_port
 from proto import doctor_pb2 as doctor
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
+from proto.process.grpc_trio import call
 from raft.store import Store
 
 OBSERVE_S_MAX = 8.0

@@ -20,9 +20,9 @@ from daemon.garbage import garbage_plan, items_plan
 from daemon.garbage.garbage_plan import FileSystem, GarbagePlan, Going, Item
 from daemon.garbage.observation import INCOMING, Need, Observer
 from daemon.host.disk_space import CONDITION
-from proto import beat
 from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
+from proto.process import beat
 from runtime.errors import NotFound, RuntimeFailure
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from daemon.garbage.garbage_plan import Item
 from proto import objects_pb2 as objects
-from proto.shipped_files import is_project_files
+from proto.formats.shipped_files import is_project_files
 from runtime.images.space import ImageSpace
 from storage.volumes import LocalVolume
 

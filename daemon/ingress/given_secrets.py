@@ -21,8 +21,8 @@ from daemon.orchestration.state.tasks import ended
 from daemon.rpc.peers import Peers
 from net.proxy.model import INGRESS, SecretName, spiffe_id
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
 from proto.http_pb2 import Certificate, ProxySecret, ReadProxySecretsReply, ReadProxySecretsRequest
+from proto.process.grpc_trio import call
 from raft.store import Store
 from spec.http.files import proxy_files
 

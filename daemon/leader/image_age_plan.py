@@ -11,7 +11,7 @@ from daemon.host.disk_space import CONDITION
 from daemon.orchestration.state.images import further_digests, unneeded
 from daemon.orchestration.state.tasks import ended
 from proto import objects_pb2 as objects
-from proto.shipped_files import is_project_files
+from proto.formats.shipped_files import is_project_files
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 

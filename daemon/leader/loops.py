@@ -13,7 +13,7 @@ import trio
 
 from daemon.errors import Refused
 from daemon.watchdog import watched
-from proto import beat
+from proto.process import beat
 from raft.errors import NotServed
 from raft.store import Store
 from raft.watch import ChangeBatch

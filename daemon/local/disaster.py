@@ -22,7 +22,7 @@ from daemon.identity.identity import IdentityBroken
 from daemon.rpc.service import Receive
 from net.addresses import tunnel_mac
 from proto import control_pb2 as control
-from proto.backup_file import DATA_BYTES_MAX
+from proto.formats.backup_file import DATA_BYTES_MAX
 from raft.errors import MemberFault
 from runtime.errors import RuntimeFailure
 

@@ -15,7 +15,7 @@ from daemon.known_peers import peer_of
 from daemon.rpc.errors import refusal
 from proto import leaving_pb2 as leaving
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
+from proto.process.grpc_trio import call
 from raft.errors import NotServed
 from raft.store import Store
 from spec.words import plural

@@ -5,7 +5,7 @@ from __future__ import annotations
 from daemon.runtime_failures import refused
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.shipped_files import is_project_files
+from proto.formats.shipped_files import is_project_files
 from runtime.errors import RuntimeFailure
 from runtime.runtime import Runtime
 

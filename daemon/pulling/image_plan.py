@@ -10,7 +10,7 @@ from daemon.errors import Kind, Refused
 from daemon.orchestration.state.images import digests_in_use, shipped_digests, unneeded
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.shipped_files import is_project_files
+from proto.formats.shipped_files import is_project_files
 from raft.features import COMPOSE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder

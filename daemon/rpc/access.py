@@ -1,4 +1,4 @@
-"""Lets those call a gRPC method whom proto/callers.py names, and refuses everybody else."""
+"""Lets those call a gRPC method whom proto/rules/callers.py names, and refuses everybody else."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from daemon.identity.certificates import PeerIdentity, PeerKind
 from daemon.rpc.caller import Caller, caller_of, forwarded_actor
 from daemon.rpc.errors import abort, removal
 from proto import objects_pb2 as objects
-from proto.callers import HOSTS, LOCAL_ROOT, NOBODY, OPERATORS, VOTERS, Who, rule_of
+from proto.rules.callers import HOSTS, LOCAL_ROOT, NOBODY, OPERATORS, VOTERS, Who, rule_of
 
 _FOR = {
     LOCAL_ROOT: "this call is for root on the host itself",

@@ -9,7 +9,7 @@ from urllib.parse import quote
 import grpc
 
 from daemon.errors import Kind, Refused
-from proto.metadata import REFUSAL_CODE
+from proto.rules.metadata import REFUSAL_CODE
 
 DETAILS_BYTES_MAX = 6_000  # as they are sent; peers refuse headers of more than 8 KiB in all
 

@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import grpc
 
-from proto.callers import METHODS
-from proto.grpc_trio import call
 from proto.host_pb2_grpc import HostStub
+from proto.process.grpc_trio import call
+from proto.rules.callers import METHODS
 
 MESSAGE_BYTES_MAX = 64 << 20
 KEEPALIVE_MS = 5_000

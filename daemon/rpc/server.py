@@ -1,7 +1,7 @@
 """The two gRPC servers of a host: the Unix socket for root on it, and the API port for everybody else.
 
 Both serve health and reflection. The port takes only connections with a certificate of the cluster. Who may call what
-is in proto/callers.py.
+is in proto/rules/callers.py.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from grpc_reflection.v1alpha import reflection
 from daemon.errors import Kind, Refused
 from daemon.rpc.access import Gate
 from daemon.rpc.peers import MESSAGE_BYTES_MAX, target
-from proto.grpc_trio import call
+from proto.process.grpc_trio import call
 
 STREAMS_MAX = 4_096  # calls under way at once
 STOP_GRACE_S = 0.5

@@ -28,7 +28,7 @@ from daemon.errors import Refused
 from daemon.rpc.access import admitted_caller
 from daemon.rpc.caller import Caller
 from daemon.rpc.errors import abort, abort_as
-from proto.grpc_trio import Portal, call
+from proto.process.grpc_trio import Portal, call
 
 logger = logging.getLogger(__name__)
 

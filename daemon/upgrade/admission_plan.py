@@ -10,9 +10,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from daemon.errors import Kind, Refused
 from daemon.orchestration.state.images import image_of_digest
-from proto.packages import signed_text
+from proto.formats.packages import signed_text
+from proto.formats.shipped_files import is_digest
 from proto.packages_pb2 import FairwayPackage, Signer
-from proto.shipped_files import is_digest
 from raft.store import Store
 from spec.signers import raw_key
 from spec.words import names_text

@@ -16,8 +16,8 @@ import trio
 
 from daemon.agent.image_agent import ImageAgent
 from daemon.errors import Kind, Refused
+from proto.formats.shipped_files import FILE_BYTES_MAX
 from proto.packages_pb2 import FairwayPackage
-from proto.shipped_files import FILE_BYTES_MAX
 from runtime.images.store import ImageStore
 
 logger = logging.getLogger(__name__)

@@ -13,7 +13,7 @@ from daemon.host.view import HostView
 from daemon.orchestration.state.volumes import check_unused
 from daemon.volumes.serving import VolumeServing
 from proto import volume_data_pb2 as messages
-from proto.copy_rules import CopyRefused
+from proto.rules.copy_rules import CopyRefused
 from storage import volume_import
 from storage.errors import InvalidMount, NoSpace, StorageFailure
 from storage.volumes import LocalVolumes

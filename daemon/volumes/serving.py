@@ -14,8 +14,8 @@ from daemon.rpc.service import Receive, Send
 from daemon.volumes.primary import LOOK_S, visit
 from daemon.volumes.role import Copy, Host
 from proto import storage_pb2 as messages
-from proto.copy_rules import CopyRefused
-from proto.tar_out import Packing
+from proto.formats.tar_out import Packing
+from proto.rules.copy_rules import CopyRefused
 from storage.errors import NoSpace, StorageFailure
 from storage.volumes import LocalVolumes
 

@@ -27,7 +27,7 @@ from net.dns.messages import Query
 from net.dns.resolv_conf import HOST_FILE, nameservers, read_resolv_conf
 from net.dns.responses import Response
 from net.model import Counters
-from proto import beat
+from proto.process import beat
 
 log = logging.getLogger(__name__)
 

@@ -26,7 +26,7 @@ from net.probes.mtu_plan import (
     sections,
 )
 from net.probes.plan import ring
-from proto import beat
+from proto.process import beat
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ import hashlib
 from collections.abc import Collection, Iterable, Mapping
 
 from proto import devices_pb2
-from proto.device_rules import SHARED_ANNOTATION
+from proto.rules.device_rules import SHARED_ANNOTATION
 from runtime.cdi.model import CdiDevice
 
 UNIT_CHARACTERS_MAX = 128

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from proto.device_rules import is_kind, is_name
+from proto.rules.device_rules import is_kind, is_name
 from runtime.cdi.model import (
     ENTRIES_MAX,
     SPEC_DEVICES_MAX,

@@ -20,9 +20,9 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import Message
 from grpc import aio
 
-from proto import beat
 from proto import containerd_pb2 as api
-from proto.grpc_trio import call
+from proto.process import beat
+from proto.process.grpc_trio import call
 from runtime import errors
 
 log = logging.getLogger(__name__)

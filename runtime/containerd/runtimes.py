@@ -14,7 +14,7 @@ from pathlib import Path
 from google.protobuf.any_pb2 import Any as AnyMessage
 
 from proto import containerd_pb2 as api
-from proto.container_rules import RUNC, SHIM_PREFIX
+from proto.rules.container_rules import RUNC, SHIM_PREFIX
 from runtime.cgroups import CGROUP_FOLDER
 from runtime.errors import MissingFeature
 

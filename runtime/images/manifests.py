@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from proto import containerd_pb2 as api
-from proto import objects_pb2, shipped_files
+from proto import objects_pb2
+from proto.formats import shipped_files
 from runtime.errors import InvalidImage, WrongArchitecture
 from runtime.model import ImageConfig
 

@@ -10,8 +10,8 @@ from typing import TypeVar
 
 import trio
 
-from proto.copy_rules import CopyRefused
 from proto.hands_pb2 import CopyFromReply, CopyFromRequest, CopyTarget, CopyToReply
+from proto.rules.copy_rules import CopyRefused
 from runtime.errors import InvalidRequest, NoSpace, NotFound, NotPossible, RuntimeFailure
 from runtime.inside.files import ContainerFiles, files_of
 from runtime.runtime import Runtime

@@ -10,11 +10,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from proto.copy_rules import CopyRefused, Goal, Present, goal_of
+from proto.formats.tar_in import Incoming, Unpacking
+from proto.formats.tar_out import Packing
 from proto.hands_pb2 import CopySource, CopyTarget
-from proto.tar_in import Incoming, Unpacking
-from proto.tar_out import Packing
-from proto.umask import usual_umask
+from proto.process.umask import usual_umask
+from proto.rules.copy_rules import CopyRefused, Goal, Present, goal_of
 from runtime.in_root import open_in_root
 from runtime.inside.file_owner import creating_as
 from runtime.oci.id_map import IdMap

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 
 from proto import otlp_logs_pb2 as otlp
 from proto.host_pb2 import LogLine
-from proto.log_receivers import FACILITIES
+from proto.rules.log_receivers import FACILITIES
 
 _ERROR, _INFORMATION = 3, 6  # RFC 5424 section 6.2.1
 _OTLP_SEVERITY = {True: (17, "ERROR"), False: (9, "INFO")}

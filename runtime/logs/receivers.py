@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from proto import log_receivers
+from proto.rules import log_receivers
 from runtime.logs.reader import Position
 from runtime.model import ContainerRequest
 

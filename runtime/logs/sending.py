@@ -19,8 +19,8 @@ from typing import Protocol
 
 import trio
 
-from proto import log_receivers
 from proto.host_pb2 import LogLine
+from proto.rules import log_receivers
 from runtime.logs import encoders as log_encoders
 from runtime.logs.receivers import Receiver
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from proto import objects_pb2
-from proto.container_rules import UNCONFINED
+from proto.rules.container_rules import UNCONFINED
 from runtime import signals
 from runtime.cgroups import CgroupHost
 from runtime.errors import InvalidRequest

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from proto import objects_pb2
-from proto.container_rules import device_problem
+from proto.rules.container_rules import device_problem
 from runtime.errors import InvalidRequest
 from runtime.model import Device
 

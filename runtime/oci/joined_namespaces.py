@@ -18,7 +18,7 @@ from typing import Any
 
 import trio
 
-from proto.umask import usual_umask
+from proto.process.umask import usual_umask
 from runtime.errors import CannotStart
 from runtime.model import BindMount, ContainerRequest
 from runtime.oci import mount_trees as trees

@@ -6,7 +6,7 @@ Format: https://github.com/opencontainers/runtime-spec/blob/v1.0.2/config-linux.
 from __future__ import annotations
 
 from proto import objects_pb2
-from proto.container_rules import cores_of, cores_problem
+from proto.rules.container_rules import cores_of, cores_problem
 from runtime.cgroups import CgroupHost
 from runtime.errors import InvalidRequest
 

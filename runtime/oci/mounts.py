@@ -6,7 +6,7 @@ import posixpath
 from pathlib import Path
 from typing import Any
 
-from proto.container_rules import PROPAGATIONS, tmpfs_option_problem
+from proto.rules.container_rules import PROPAGATIONS, tmpfs_option_problem
 from runtime.errors import InvalidRequest
 from runtime.model import BindMount, TmpfsMount
 

@@ -10,7 +10,7 @@ import json
 import platform
 from typing import Any
 
-from proto.container_rules import seccomp_problem
+from proto.rules.container_rules import seccomp_problem
 from runtime.errors import InvalidRequest
 from runtime.oci.seccomp import ARCHITECTURES
 

@@ -1,6 +1,6 @@
 """Single settings of a container as the OCI runtime specification has them: limits, kernel settings, devices. Pure.
 
-What they may say is in proto/container_rules.py; it is checked here again, whoever wrote the spec.
+What they may say is in proto/rules/container_rules.py; it is checked here again, whoever wrote the spec.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from proto import objects_pb2
-from proto.container_rules import OOM_SCORE_ADJ_MAX, annotation_problem, sysctl_problem, ulimit_problem
+from proto.rules.container_rules import OOM_SCORE_ADJ_MAX, annotation_problem, sysctl_problem, ulimit_problem
 from runtime.errors import InvalidRequest
 from runtime.model import Device
 

@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 import trio
 
 from proto import containerd_pb2 as api
-from proto.umask import usual_umask
+from proto.process.umask import usual_umask
 from runtime.errors import InvalidRequest, MissingFeature
 from runtime.model import BindMount, ContainerRequest
 from runtime.oci import id_mapped_mounts as mapped

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Any
 
 from proto import objects_pb2 as objects
-from proto.container_rules import PROPAGATIONS, tmpfs_option_problem
-from proto.shipped_files import is_digest
+from proto.formats.shipped_files import is_digest
+from proto.rules.container_rules import PROPAGATIONS, tmpfs_option_problem
 from spec import values, words
 from spec.kinds import Flag, Integer, Own, Schema, Size, elements, entries, one_of, text_of, word_of
 from spec.problems import At

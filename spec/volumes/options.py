@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.container_rules import REMOTE_FILE_SYSTEMS, remote_option_problem
+from proto.rules.container_rules import REMOTE_FILE_SYSTEMS, remote_option_problem
 from spec.kinds import one_of
 from spec.problems import At
 from spec.volumes.mounts import tmpfs_option

@@ -10,8 +10,8 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from proto.container_rules import remote_option_problem
 from proto.objects_pb2 import Mount
+from proto.rules.container_rules import remote_option_problem
 from spec.kinds import one_of
 
 CEPH, GLUSTER = "ceph", "glusterfs"

@@ -13,7 +13,7 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError, Message
 from grpc import StatusCode, aio
 
-from proto.grpc_trio import call
+from proto.process.grpc_trio import call
 from storage.errors import StorageFailure
 
 Reply = TypeVar("Reply", bound=Message)

@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from cli.connection import explain
-from proto.metadata import REFUSAL_CODE
+from proto.rules.metadata import REFUSAL_CODE
 
 REGISTRY = "registry r.example shows a certificate that is not trusted (self-signed): give the cluster its CA"
 HANDSHAKE = "failed to connect to all addresses; last error: UNAVAILABLE: ipv4:192.0.2.1:7443: Handshake read failed"

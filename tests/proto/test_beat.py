@@ -4,7 +4,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from proto import beat
+from proto.process import beat
 
 
 @pytest.mark.parametrize(

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from proto.copy_rules import CopyRefused, Goal, Present, goal_of, takes_contents
-from proto.tar_in import Unpacking
-from proto.tar_out import CHUNK_BYTES, DEPTH_MAX, Packing
+from proto.formats.tar_in import Unpacking
+from proto.formats.tar_out import CHUNK_BYTES, DEPTH_MAX, Packing
+from proto.rules.copy_rules import CopyRefused, Goal, Present, goal_of, takes_contents
 
 NOTHING, FILE, FOLDER = Present.NOTHING, Present.FILE, Present.FOLDER
 

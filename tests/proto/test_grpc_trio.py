@@ -7,7 +7,7 @@ import asyncio
 import pytest
 import trio
 
-from proto import grpc_trio
+from proto.process import grpc_trio
 
 
 def test_a_call_that_has_ended_already_is_an_aborted_connection() -> None:
@@ -29,7 +29,7 @@ def test_the_guest_waits_without_a_thread(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_a_trio_with_other_internals_waits_in_its_own_way(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("proto.trio_guest._Guest", lambda _, tick: tick.unknown)
+    monkeypatch.setattr("proto.process.trio_guest._Guest", lambda _, tick: tick.unknown)
     assert grpc_trio.run(_wait_for_both_sides) == "woken"
 
 

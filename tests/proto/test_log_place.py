@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from proto.host_pb2 import LogLine
-from proto.log_place import STREAMS_APART_MS_MAX, LogPlace
+from proto.rules.log_place import STREAMS_APART_MS_MAX, LogPlace
 
 MS = 1_000_000
 lines_of_logs = st.lists(st.tuples(st.booleans(), st.integers(0, 3)), max_size=40)

@@ -6,7 +6,7 @@ import asyncio
 
 import trio
 
-from proto import grpc_trio
+from proto.process import grpc_trio
 
 WAIT_S_MAX = 10.0
 

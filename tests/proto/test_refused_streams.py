@@ -11,8 +11,9 @@ import trio
 from google.protobuf.message import Message
 
 from daemon.rpc.relay import HOST, host_method, relay
-from proto import grpc_trio, hands_pb2
-from proto.grpc_trio import call
+from proto import hands_pb2
+from proto.process import grpc_trio
+from proto.process.grpc_trio import call
 
 ROUNDS = 60
 WORDS = "there is no room for it"

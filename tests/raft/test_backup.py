@@ -7,10 +7,10 @@ import random
 
 import pytest
 
-from proto import backup_file, passphrase
 from proto import objects_pb2 as objects
-from proto.backup_file import BackupBroken
 from proto.backup_pb2 import BackupHeader
+from proto.formats import backup_file, passphrase
+from proto.formats.backup_file import BackupBroken
 from raft.backup import backup_of, read_backup
 from raft.store import Store
 from raft.transaction import TransactionBuilder

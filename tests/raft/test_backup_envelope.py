@@ -7,9 +7,9 @@ import os
 
 import pytest
 
-from proto.backup_envelope import PIECE_BYTES, Envelope, decrypted, read_seal
-from proto.backup_file import BackupBroken
-from proto.passphrase import new_seal
+from proto.formats.backup_envelope import PIECE_BYTES, Envelope, decrypted, read_seal
+from proto.formats.backup_file import BackupBroken
+from proto.formats.passphrase import new_seal
 
 KEY = b"k" * 32
 

@@ -102,8 +102,8 @@ def test_a_snapshot_or_backup_of_a_later_level_says_so(tmp_path: Path) -> None:
         incoming.finish(piece.sha256)
     assert snapshots.decode(piece.data, NEWER).feature_level == NEWER
 
-    from proto.backup_file import BackupBroken
     from proto.backup_pb2 import BackupHeader
+    from proto.formats.backup_file import BackupBroken
 
     path = tmp_path / "backup"
     path.write_bytes(b"".join(backup_of(store, BackupHeader(fairway_version="9.9"))))

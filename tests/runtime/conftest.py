@@ -18,7 +18,8 @@ import pytest
 import trio
 
 from lab import cgroups
-from proto import grpc_trio, objects_pb2
+from proto import objects_pb2
+from proto.process import grpc_trio
 from runtime.containerd.fifos import FifoKeeper
 from runtime.model import ContainerRequest, LoadedImage, RuntimeSettings
 from runtime.runtime import Runtime

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cli.shipping.packing import pack
-from proto import shipped_files
+from proto.formats import shipped_files
 from proto.objects_pb2 import ContainerSpec, Resources
 from runtime import errors
 from runtime.model import ContainerRequest, RuntimeSettings

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from proto.grpc_trio import run
 from proto.objects_pb2 import Volume
+from proto.process.grpc_trio import run
 from storage.csi import plugins
 from storage.csi.plugins import Endpoint, Plugins
 from storage.drivers.driver import Driver

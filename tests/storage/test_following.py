@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from proto.shipped_files import OWNER_ID, TOP
+from proto.formats.shipped_files import OWNER_ID, TOP
 from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
 from storage import following
 from storage.errors import InvalidMount

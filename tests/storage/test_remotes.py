@@ -8,8 +8,8 @@ import pytest
 
 from daemon.deploying.compose_level import says_storage
 from daemon.orchestration.state.permissions import asks
-from proto.container_rules import REMOTE_FILE_SYSTEMS
 from proto.objects_pb2 import ContainerSpec, Mount, ServiceSpec
+from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from runtime.model import BindMount
 from runtime.oci.mounts import task_mounts
 from spec.volumes.options import mount_of, volume_options_problem

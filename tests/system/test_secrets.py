@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from proto.backup_file import read_stream
+from proto.formats.backup_file import read_stream
 from tests.system.cluster import Cluster, run_in_task
 
 FOLDERS = ("/var/lib/fairway", "/var/log", "/etc/fairway", "/run/fairway", "/run/containerd", "/var/lib/containerd")

@@ -15,7 +15,7 @@ from daemon.upgrade.package import BUILD_IN_PACKAGE
 from daemon.upgrade.versions import FOLDER
 from lab import formation
 from lab.cluster import Lab
-from proto.packages import signed_text
+from proto.formats.packages import signed_text
 from raft.features import FEATURE_LEVEL
 from tests.system.cluster import APP, Cluster, steady_load
 from tests.system.conftest import unique_name

@@ -16,9 +16,9 @@ from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto import control_pb2, hands_pb2
-from proto.copy_rules import CopyRefused, Goal, Present, goal_of, takes_contents
-from proto.tar_in import Unpacking
-from proto.tar_out import CHUNK_BYTES, Packing
+from proto.formats.tar_in import Unpacking
+from proto.formats.tar_out import CHUNK_BYTES, Packing
+from proto.rules.copy_rules import CopyRefused, Goal, Present, goal_of, takes_contents
 
 STREAM = "-"
 

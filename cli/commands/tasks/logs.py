@@ -16,7 +16,7 @@ from cli.printing import log_fields, output, words
 from cli.progress.streams import follow
 from cli.targets import or_app_here
 from proto import control_pb2, control_pb2_grpc, host_pb2
-from proto.log_place import LogPlace
+from proto.rules.log_place import LogPlace
 
 _COLOURS = ("cyan", "green", "yellow", "magenta", "blue")
 ID_LENGTH_MIN = 4  # of the beginning of one

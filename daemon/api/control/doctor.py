@@ -13,7 +13,7 @@ from daemon.doctor.tracing import Tracing
 from daemon.errors import Kind, Refused
 from daemon.rpc.caller import Caller
 from proto import doctor_pb2 as messages
-from proto.grpc_trio import call
+from proto.process.grpc_trio import call
 
 
 class ControlDoctor(ControlPart):

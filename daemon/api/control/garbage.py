@@ -11,8 +11,8 @@ from daemon.rpc.asking import ask_each
 from daemon.rpc.caller import Caller
 from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
 from proto.host_pb2_grpc import HostStub
+from proto.process.grpc_trio import call
 
 SPACE_S_MAX = 20.0
 COLLECT_S_MAX = 300.0

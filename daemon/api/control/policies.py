@@ -16,8 +16,8 @@ from daemon.rpc.asking import ask_each
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
 from proto.host_pb2 import ReadPolicyCountsReply, ReadPolicyCountsRequest
+from proto.process.grpc_trio import call
 
 HOST_S_MAX = 3.0
 

@@ -11,7 +11,7 @@ from daemon.orchestration.state.images import image_of_digest
 from daemon.rpc.caller import Caller
 from proto import objects_pb2 as objects
 from proto import shipped_pb2 as shipped
-from proto.grpc_trio import call
+from proto.process.grpc_trio import call
 from spec.app import DEFAULT_TENANT
 
 COMPARE_S_MAX = 20.0

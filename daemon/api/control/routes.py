@@ -14,7 +14,7 @@ from daemon.rpc.asking import ask_each
 from daemon.rpc.caller import Caller
 from proto import http_pb2 as http
 from proto import objects_pb2 as objects
-from proto.grpc_trio import call
+from proto.process.grpc_trio import call
 
 HOST_S_MAX = 5.0
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from daemon.orchestration.state.tasks import gone
 from proto import objects_pb2 as objects
-from proto.device_rules import parse_property
+from proto.rules.device_rules import parse_property
 
 Requests = Sequence[objects.DeviceRequest]
 RequestsKey = tuple[bytes, ...]

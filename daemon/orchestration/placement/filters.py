@@ -23,8 +23,8 @@ from daemon.orchestration.state.permissions import Ask, Asker, asks, refused
 from daemon.orchestration.state.reasons import DEVICES_HELD, PORT_TAKEN, Hindrances, Refusal, is_words
 from net.features import HOST_NETWORK, SCTP
 from proto import objects_pb2 as objects
-from proto.container_rules import RUNC, UNCONFINED
-from proto.device_rules import request_words
+from proto.rules.container_rules import RUNC, UNCONFINED
+from proto.rules.device_rules import request_words
 from runtime.features import APPARMOR, USER_NAMESPACES
 from spec.words import bytes_text, cpu_text, names_text
 

@@ -7,7 +7,7 @@ neither a change of the leader nor a second plan begins it twice.
 from __future__ import annotations
 
 from proto import objects_pb2 as objects
-from proto.cron import Cron, CronError, parse
+from proto.rules.cron import Cron, CronError, parse
 
 KEEP_DEFAULT = 3  # runs that have ended
 LATE_MS_MAX = 60_000  # a moment that is noticed later than this was missed

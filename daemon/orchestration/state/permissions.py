@@ -12,9 +12,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from daemon.orchestration.state.services import ONCE_SUFFIX
-from proto import log_receivers
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Permission
+from proto.rules import log_receivers
 from raft.store import Store
 from runtime.errors import InvalidRequest
 from runtime.oci.capabilities import DEFAULT, normalise

@@ -11,8 +11,9 @@ from typing import Any
 import grpc
 import pytest
 
-from proto import backup_file, control_pb2, objects_pb2, passphrase
+from proto import control_pb2, objects_pb2
 from proto.backup_pb2 import BackupHeader
+from proto.formats import backup_file, passphrase
 from raft.backup import backup_of
 from raft.store import Store
 from raft.transaction import TransactionBuilder

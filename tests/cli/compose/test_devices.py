@@ -9,7 +9,7 @@ import pytest
 
 from cli.compose import project
 from cli.compose.problems import ComposeRefused
-from proto.device_rules import request_words
+from proto.rules.device_rules import request_words
 from tests.cli.compose.test_compose import service
 
 RESERVED = "deploy: {resources: {reservations: {devices: [%s]}}}"

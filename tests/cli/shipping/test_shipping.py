@@ -17,8 +17,8 @@ from cli.shipping import mounts, packing
 from cli.shipping.mounts import Settled, ShippingRefused
 from cli.shipping.names import volume_name
 from proto import control_pb2
+from proto.formats.shipped_files import OWNER_ID, TOP
 from proto.objects_pb2 import Mount
-from proto.shipped_files import OWNER_ID, TOP
 
 STRANGER = 4711
 

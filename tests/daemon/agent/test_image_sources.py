@@ -15,9 +15,9 @@ from daemon.agent.image_sources import ImageSources
 from daemon.host.view import HostView
 from daemon.pulling.blob_sending import Bandwidth
 from daemon.rpc.peers import Peers
-from proto import grpc_trio
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
+from proto.process import grpc_trio
 from runtime.errors import Unavailable
 from runtime.images.manifests import Blob
 

@@ -14,7 +14,7 @@ from daemon.errors import Kind, Refused
 from daemon.pulling.blob_sending import BlobSending
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
-from proto.shipped_files import image_name
+from proto.formats.shipped_files import image_name
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 

@@ -21,9 +21,9 @@ from daemon.leader.report_plan import plan_reports
 from daemon.orchestration.state.permissions import LOG_RECEIVER, Asker, asks, refused
 from net.firewall.chains import fixed_chains
 from proto import objects_pb2 as objects
-from proto import umask
-from proto.container_rules import annotation_problem
 from proto.host_pb2 import HostReport, HostState
+from proto.process import umask
+from proto.rules.container_rules import annotation_problem
 from storage.mount_plan import VolumeNeed
 from storage.volumes import LocalVolumes
 from tests.daemon.cluster_model import ClusterModel

@@ -21,7 +21,7 @@ from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.backup_pb2 import BackupHeader
-from proto.passphrase import new_seal, sealed, sealing_key
+from proto.formats.passphrase import new_seal, sealed, sealing_key
 from raft.backup import backup_of
 from raft.recovery import StoredMember, read_member
 from raft.settings import Peer

@@ -20,7 +20,7 @@ from daemon.identity.certificates import PeerIdentity, PeerKind, certificate_pem
 from daemon.identity.identity import Identity, IdentityBroken, KnownNode, load_or_create_key
 from daemon.identity.tls import NodeTls
 from daemon.rpc.caller import LOCAL_ROOT, Caller, caller_of, require_node, require_operator
-from proto.grpc_trio import call, run
+from proto.process.grpc_trio import call, run
 from tests.daemon.small_cluster import SmallCluster, now_unix_ms
 
 DEADLINE_S = 60

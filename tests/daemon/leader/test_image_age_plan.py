@@ -5,7 +5,7 @@ from __future__ import annotations
 from daemon.host.disk_space import CONDITION
 from daemon.leader.image_age_plan import DAY_MS, PRESSURE_UNUSED_MS_MIN, SHIPPED_UNUSED_MS, plan_image_ages
 from proto import objects_pb2 as objects
-from proto.shipped_files import image_name
+from proto.formats.shipped_files import image_name
 from raft.transaction import TransactionBuilder
 from tests.daemon.pulling.test_image_plan import Images, digest
 

@@ -30,8 +30,8 @@ from daemon.rpc.errors import is_removal
 from daemon.rpc.server import port_server, unix_server
 from daemon.rpc.service import Method, service_handler
 from proto import objects_pb2 as objects
-from proto.callers import HOSTS, LOCAL_ROOT, METHODS, NOBODY, OPERATORS, VOTERS, Who, rule_of, undeclared
-from proto.grpc_trio import Portal, call, run
+from proto.process.grpc_trio import Portal, call, run
+from proto.rules.callers import HOSTS, LOCAL_ROOT, METHODS, NOBODY, OPERATORS, VOTERS, Who, rule_of, undeclared
 from raft.transaction import TransactionBuilder
 from tests.daemon.small_cluster import SmallCluster, now_unix_ms
 
@@ -64,7 +64,7 @@ def paths() -> Iterator[tuple[str, Who]]:
 def test_every_method_says_who_may_call_it() -> None:
     for service in SERVICES:
         missing = undeclared(service.full_name, (method.name for method in service.methods))
-        assert not missing, f"say in proto/callers.py who may call {missing} of {service.name}"
+        assert not missing, f"say in proto/rules/callers.py who may call {missing} of {service.name}"
     assert rule_of("/fairway.v1.Host/OpenAllDoors").callers == rule_of("/of.nobody/Session").callers == NOBODY
 
 

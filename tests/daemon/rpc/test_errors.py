@@ -11,9 +11,9 @@ from grpc.aio import AioRpcError, Metadata
 
 from daemon.errors import Kind, Refused
 from daemon.rpc.errors import abort, abort_as, is_removal, removal
-from proto import grpc_trio
-from proto.grpc_trio import call
-from proto.metadata import REFUSAL_CODE
+from proto.process import grpc_trio
+from proto.process.grpc_trio import call
+from proto.rules.metadata import REFUSAL_CODE
 
 DENIED, UNKNOWN = grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.NOT_FOUND
 RELEASED = "this host was removed from the cluster"  # what release 0.1 sends, and compares

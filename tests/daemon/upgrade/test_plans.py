@@ -17,9 +17,9 @@ from daemon.upgrade.admission_plan import admit_package
 from daemon.upgrade.health_plan import problem
 from proto import objects_pb2 as objects
 from proto.control_pb2 import LocalStatusReply as Status
+from proto.formats.packages import signed_text
 from proto.maintenance_pb2 import Maintenance, MaintenanceSpec
 from proto.nodes_pb2 import DaemonLife
-from proto.packages import signed_text
 from proto.packages_pb2 import FairwayPackage, Signer
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel

@@ -13,7 +13,8 @@ import pytest
 import trio
 
 from lab import debian_packages
-from proto import log_receivers, objects_pb2
+from proto import objects_pb2
+from proto.rules import log_receivers
 from runtime.logs import shipping as log_shipping
 from runtime.logs.logs import TaskLogs
 from runtime.model import ContainerRequest, RuntimeSettings

@@ -17,8 +17,8 @@ import grpc
 import pytest
 
 from proto import hands_pb2
-from proto.tar_in import Unpacking
-from proto.tar_out import Packing
+from proto.formats.tar_in import Unpacking
+from proto.formats.tar_out import Packing
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer
 

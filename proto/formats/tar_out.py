@@ -12,7 +12,7 @@ import tarfile
 from collections.abc import Callable, Collection, Generator, Iterator
 from dataclasses import dataclass, field
 
-from proto.copy_rules import CopyRefused
+from proto.rules.copy_rules import CopyRefused
 
 CHUNK_BYTES = 128 << 10
 DEPTH_MAX = 200  # one descriptor each

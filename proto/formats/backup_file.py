@@ -22,8 +22,8 @@ from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.message import DecodeError, Message
 
 from proto import objects_pb2 as _objects  # noqa: F401 - its messages must be in the descriptor pool
-from proto import passphrase
 from proto.backup_pb2 import BackupEnd, BackupFiles, BackupHeader, BackupRecord
+from proto.formats import passphrase
 from proto.raft_pb2 import RaftSnapshotHeader, RaftSnapshotRecord
 
 MAGIC = b"fairway backup\n"

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import outcome
 import trio
 
-from proto import trio_guest
+from proto.process import trio_guest
 
 T = TypeVar("T")
 

@@ -1,4 +1,4 @@
-"""A backup file (proto/backup_file.py) encrypted as a whole.
+"""A backup file (proto/formats/backup_file.py) encrypted as a whole.
 
     "fairway encrypted backup 1\\n"
     length (1 byte), BackupSeal        salt and scrypt's numbers
@@ -17,8 +17,8 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from google.protobuf.message import DecodeError
 
-from proto.backup_file import BackupBroken
 from proto.backup_pb2 import BackupSeal
+from proto.formats.backup_file import BackupBroken
 
 MAGIC = b"fairway encrypted backup 1\n"
 PIECE_BYTES = 256 << 10

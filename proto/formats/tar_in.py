@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from proto.copy_rules import CopyRefused, parts_of
+from proto.rules.copy_rules import CopyRefused, parts_of
 
 CHUNK_BYTES = 128 << 10
 SKIPPED_MAX = 20

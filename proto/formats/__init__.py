@@ -1,0 +1,1 @@
+"""Backups, packages and archives, as clients and daemons read and write them."""

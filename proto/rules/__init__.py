@@ -1,0 +1,1 @@
+"""What clients and daemons must agree on, beside the messages."""
