@@ -8,6 +8,7 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 from lab import cgroups, neighbours, switch
@@ -183,13 +184,29 @@ def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
     """A power cut: everything on the host ends at once; what was in memory, /run included, is lost."""
     entry = record.hosts[host]
     if entry.init is not None:
-        kill_and_wait(entry.init)
+        with _open_volumes(entry.init) as volumes:
+            kill_and_wait(entry.init, thaw=volumes)
     if record.switch is not None and alive(record.switch):
         switch.disconnect(record.switch, host)
     left = cgroups.remove(cgroups.cgroup_parent(record.name, host))
     if left:
         raise LabError(f"host {host} is off, but these control groups could not be removed: {', '.join(left)}")
     _wipe(paths.host_run(host))
+
+
+@contextlib.contextmanager
+def _open_volumes(init: ProcessMark) -> Iterator[list[int]]:
+    """The kernel outlives a host's power cut, and with it the freeze of a volume that was being copied."""
+    found = []
+    with contextlib.suppress(OSError):
+        for path in Path(f"/proc/{init.pid}/root/run/fairway-volumes").iterdir() if alive(init) else ():
+            with contextlib.suppress(OSError):
+                found.append(os.open(path, os.O_RDONLY | os.O_DIRECTORY))
+    try:
+        yield found
+    finally:
+        for each in found:
+            os.close(each)
 
 
 def process_ids(paths: LabPaths, host: str, entry: HostRecord) -> dict[str, int]:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import signal
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from lab.layout import LabError
 
+_FITHAW = 0xC0045878  # <linux/fs.h>
 _GONE_POLL_SECONDS = 0.005
 
 
@@ -46,12 +49,17 @@ def alive(process: ProcessMark) -> bool:
     return fields is not None and int(fields[19]) == process.started_ticks and fields[0] not in "ZX"
 
 
-def kill_and_wait(process: ProcessMark, timeout_seconds: float = 20.0) -> None:
-    """SIGKILL, and waits for the end; a process that is gone is fine. Raises LabError at the time limit."""
+def kill_and_wait(process: ProcessMark, timeout_seconds: float = 20.0, thaw: Sequence[int] = ()) -> None:
+    """SIGKILL, and waits for the end; a process that is gone is fine. Raises LabError at the time limit.
+
+    `thaw`: open folders of file systems that may be frozen, which would keep their writers from dying."""
     deadline = time.monotonic() + timeout_seconds
     while alive(process):
         with contextlib.suppress(ProcessLookupError):
             os.kill(process.pid, signal.SIGKILL)
+        for folder in thaw:
+            with contextlib.suppress(OSError):
+                fcntl.ioctl(folder, _FITHAW)
         if time.monotonic() > deadline:
             raise LabError(f"process {process.pid} does not end {timeout_seconds:.0f} s after SIGKILL")
         time.sleep(_GONE_POLL_SECONDS)

@@ -28,6 +28,7 @@ LOOK_S = 0.25
 WATCHDOG_S = 5
 _CGROUPS = Path("/sys/fs/cgroup")
 _WDIOC_SETTIMEOUT = 0xC0045706  # <linux/watchdog.h>
+_FITHAW = 0xC0045878  # <linux/fs.h>
 _MNT_DETACH, _MCL_CURRENT = 2, 1
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -72,7 +73,11 @@ def _kill(parent: str, task_id: str) -> bool:
 
 def _unmount(paths: list[str]) -> None:
     for path in paths:
-        _libc.umount2(os.fsencode(path), _MNT_DETACH)
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            stack.callback(os.close, place := os.open(path, os.O_PATH))
+            if not _libc.umount2(os.fsencode(path), _MNT_DETACH):
+                stack.callback(os.close, top := os.open(".", os.O_RDONLY, dir_fd=place))
+                fcntl.ioctl(top, _FITHAW)  # a task that waits in a frozen file system cannot die
 
 
 def _open_watchdog(path: str) -> int:

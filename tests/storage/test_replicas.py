@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import subprocess
 import uuid
@@ -111,6 +112,18 @@ def test_a_file_in_a_bare_mount_point_neither_blocks_nor_is_deleted(tmp_path):
     (tmp_path / "mount/late").touch()
     trio.run(mounting.unmount, tmp_path / "mount")
     assert [each.parent.name[:6] for each in tmp_path.glob("*/late")] == [".left-"]
+
+
+def test_the_fence_thaws_what_it_unmounts(replica_of):
+    replica = replica_of("a", "xfs")
+    trio.run(replica.activate)
+    trio.run(replica.driver.mount)
+    with (replica.driver.data / "file").open("w") as file:
+        subprocess.run(["fsfreeze", "--freeze", replica.driver.mount_point], check=True)
+        fence._unmount([str(replica.driver.mount_point)])
+        with pytest.raises(OSError, match="Invalid argument"):  # it is not frozen
+            fcntl.ioctl(file, fence._FITHAW)
+    assert not replica.driver.mount_point.is_mount()
 
 
 def test_differences_of_extents():
