@@ -380,7 +380,7 @@ class Lab:
             record = self._record
             for entry in record.hosts.values():
                 if entry.init is not None:
-                    kill_and_wait(entry.init)
+                    hosts_on.end_processes(entry.init)
             for client in record.clients.values():
                 kill_and_wait(client.holder)
             if record.switch is not None:

@@ -8,7 +8,6 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 from lab import cgroups, neighbours, switch
@@ -184,8 +183,7 @@ def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
     """A power cut: everything on the host ends at once; what was in memory, /run included, is lost."""
     entry = record.hosts[host]
     if entry.init is not None:
-        with _open_volumes(entry.init) as volumes:
-            kill_and_wait(entry.init, thaw=volumes)
+        end_processes(entry.init)
     if record.switch is not None and alive(record.switch):
         switch.disconnect(record.switch, host)
     left = cgroups.remove(cgroups.cgroup_parent(record.name, host))
@@ -194,8 +192,7 @@ def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
     _wipe(paths.host_run(host))
 
 
-@contextlib.contextmanager
-def _open_volumes(init: ProcessMark) -> Iterator[list[int]]:
+def end_processes(init: ProcessMark) -> None:
     """The kernel outlives a host's power cut, and with it the freeze of a volume that was being copied."""
     found = []
     with contextlib.suppress(OSError):
@@ -203,7 +200,7 @@ def _open_volumes(init: ProcessMark) -> Iterator[list[int]]:
             with contextlib.suppress(OSError):
                 found.append(os.open(path, os.O_RDONLY | os.O_DIRECTORY))
     try:
-        yield found
+        kill_and_wait(init, thaw=found)
     finally:
         for each in found:
             os.close(each)
