@@ -558,6 +558,7 @@ class Failover(_message.Message):
     TO_NODE_FIELD_NUMBER: _builtins.int
     LOSS_MS_FIELD_NUMBER: _builtins.int
     KEPT_AS_FIELD_NUMBER: _builtins.int
+    UNSEEN_MS_FIELD_NUMBER: _builtins.int
     unix_ms: _builtins.int
     from_node: _builtins.str
     """names"""
@@ -566,6 +567,8 @@ class Failover(_message.Message):
     """from the promoted copy until the old host was last heard"""
     kept_as: _builtins.str
     """the volume with the old host's data"""
+    unseen_ms: _builtins.int
+    """for how much longer its tasks may have written, if it was only cut off"""
     def __init__(
         self,
         *,
@@ -574,10 +577,11 @@ class Failover(_message.Message):
         to_node: _builtins.str = ...,
         loss_ms: _builtins.int = ...,
         kept_as: _builtins.str = ...,
+        unseen_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_node", b"from_node", "kept_as", b"kept_as", "loss_ms", b"loss_ms", "to_node", b"to_node", "unix_ms", b"unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_node", b"from_node", "kept_as", b"kept_as", "loss_ms", b"loss_ms", "to_node", b"to_node", "unix_ms", b"unix_ms", "unseen_ms", b"unseen_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -128,5 +128,7 @@ def why_closed(volume: Volume, nodes: Mapping[str, Node]) -> str:
 
 def failover_words(failover: Failover) -> str:
     loss = f"the last {failover.loss_ms / 1000:.1f} s of changes are lost" if failover.loss_ms else "nothing is lost"
+    if failover.unseen_ms:
+        loss += f", and up to {failover.unseen_ms / 1000:g} s more if that host kept running"
     kept = f"; the old data are kept as {failover.kept_as}" if failover.kept_as else ""
     return f"from {failover.from_node} to {failover.to_node}; {loss}{kept}"

@@ -114,6 +114,7 @@ class Group:
                 pool = copy.pool
                 if self.holders or not copy.current:
                     told.loss_ms = max((each.claim.heard_unix_ms or draft.now_unix_ms) - copy.taken_unix_ms, 0)
+                    told.unseen_ms = each.claim.lease_ms if self.holders else 0
                 told.kept_as = self._set_aside(each) if self.home is not None else ""
             for other in each.copies:
                 other.current = False

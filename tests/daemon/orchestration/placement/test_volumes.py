@@ -120,6 +120,7 @@ def test_nobody_takes_over_before_the_lease_has_run_out(removed):
     model.run(2)
     assert (model.hosts(), model.volume().claim.number) == (["host-2"], 2)
     assert (model.volume().failover.loss_ms, len(model.lost())) == (500, 0 if removed else 2)
+    assert removed or "0.5 s of changes are lost, and up to 10 s more" in " ".join(explain(model.store, "data.1", 0))
     before = model.volume()
     assert model.leases.renew("node-host-1", {before.meta.id: 1}) == {}
     assert model.leases.renew("node-host-3", {before.meta.id: 2}) == {}
