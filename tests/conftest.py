@@ -33,6 +33,8 @@ def group(test: str) -> str:
     """The tests of one group run one after the other in one process."""
     if test.startswith(("tests/ingress/", "tests/volumes/")):  # each has its own lab
         return test.split("/")[1]
+    if test.startswith(("tests/runtime/", "tests/torture/")):  # or one process would run on for minutes alone
+        return test.split("/")[1]
     module = re.match(r"tests/system/[a-z]+_(\w+)\.py", test)
     return GROUPS.get(module[1], "first") if module else "parts"
 
