@@ -155,7 +155,7 @@ def test_a_drain_loses_nothing_and_a_stopped_daemon_is_fenced(site):
     for app in apps:
         lost = f"{app}/{site.volumes()[f'{app}/data.1']['failover']['kept_as']}"
         assert lost.startswith(f"{app}/data.1@lost-")
-        assert f"volume {lost}: set aside" in site.fairway("doctor", ok=False).stdout
+        assert f"volume {lost}: set aside" in site.fairway("doctor", "--all", ok=False).stdout
         acknowledged = site.witnessed(app)
         assert {*acknowledged} <= {*site.stored(app), *records(exported(site, lost, "log"))}
         assert "s of changes are lost" in site.fairway("volume", "why", f"{app}/data.1").stdout
