@@ -67,12 +67,14 @@ class Unpacking:
                 with self._placed(parts) as (folder, temporary):
                     os.symlink(entry.linkname, temporary, dir_fd=folder)
                     self._give(entry, temporary, folder)
+                    os.utime(temporary, (entry.mtime, entry.mtime), dir_fd=folder, follow_symlinks=False)
             elif entry.islnk():
                 self._hard_link(_renamed(parts_of(entry.linkname), first, name), parts)
             elif entry.isfifo():
                 with self._placed(parts) as (folder, temporary):
                     os.mkfifo(temporary, stat.S_IMODE(entry.mode), dir_fd=folder)
                     self._give(entry, temporary, folder)
+                    os.utime(temporary, (entry.mtime, entry.mtime), dir_fd=folder, follow_symlinks=False)
             else:
                 if len(self.skipped) < SKIPPED_MAX:
                     self.skipped.append(entry.name)

@@ -95,7 +95,8 @@ def source(tmp_path: Path) -> Path:
     (made / "to nowhere").symlink_to("/nowhere/at/all")
     (made / os.fsdecode(b"caf\xe9 " + "é".encode() + b"x" * 120)).write_text("name of no encoding, and a long one")
     os.mkfifo(made / "pipe")
-    os.utime(made / "deep" / "empty", (1_000_000_000, 1_000_000_000))
+    for each in made.rglob("*"):
+        os.utime(each, (1_000_000_000, 1_000_000_000), follow_symlinks=False)
     (made / "deep" / "empty").chmod(0o555)
     return made
 
