@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from daemon.errors import Kind, Refused
 from proto import objects_pb2 as objects
 from raft.store import Store
+from spec.volumes.storage import full_name
 
 
 def find_node(store: Store, text: str) -> objects.Node:
@@ -145,7 +146,7 @@ def find_policy(store: Store, text: str) -> objects.Policy:
 
 def find_volume(store: Store, text: str, *, exact: bool = False) -> objects.Volume:
     """By id, APP/NAME, or as files call it; unless `exact`, also by a NAME that only one app has. Raises Refused."""
-    volumes = [(f"{each.app}/{each.meta.name}".removeprefix("/"), each) for each in store.table(objects.Volume)]
+    volumes = [(full_name(each), each) for each in store.table(objects.Volume)]
     for means in (
         lambda name, each: text in (name, each.meta.id),
         lambda _, each: text == (each.shared_name or f"{each.app}_{each.meta.name}"),

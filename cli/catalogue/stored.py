@@ -7,6 +7,7 @@ from cli.catalogue.command import NODE, OUTPUT, QUIET, TIMEOUT, Command, flag, o
 _APP = option("app", metavar="APP", nargs="?", default="", help="limit to this app")
 _NAMES = option("names", metavar="NAME", nargs="+")
 _VOLUME = option("volume", metavar="VOLUME|APP/VOLUME")
+_SNAPSHOT = option("--snapshot", metavar="SNAPSHOT", default="", help="use this snapshot instead of the present state")
 _LABEL = repeated("--label", metavar="NAME=VALUE", help="set a label; may be repeated")
 
 STORED: tuple[Command, ...] = (
@@ -98,7 +99,7 @@ STORED: tuple[Command, ...] = (
         (
             _VOLUME,
             option("name", metavar="NAME"),
-            option("--snapshot", metavar="SNAPSHOT", default="", help="use this snapshot instead of the present state"),
+            _SNAPSHOT,
             TIMEOUT,
             OUTPUT,
         ),
@@ -111,7 +112,7 @@ STORED: tuple[Command, ...] = (
         (
             _VOLUME,
             option("file", metavar="FILE", nargs="?", default="-", help="default: standard output"),
-            option("--snapshot", metavar="SNAPSHOT", default="", help="use this snapshot instead of the present state"),
+            _SNAPSHOT,
             flag("--live", help="export while tasks write; the archive may be inconsistent"),
         ),
     ),

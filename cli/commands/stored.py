@@ -8,12 +8,12 @@ from collections.abc import Iterator, Sequence
 from typing import TypeVar
 
 from cli.commands.inspect import fetch, print_found
-from cli.connection import CALL_SECONDS_MAX, Cluster, connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK
 from cli.printing import output, words
 from cli.targets import list_services
 from proto import control_pb2, objects_pb2
-from spec.volumes.storage import kind_words, state_words
+from spec.volumes.storage import full_name, kind_words, state_words
 from spec.words import bytes_text
 
 Stored = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
@@ -35,7 +35,7 @@ def ls_volumes(options: argparse.Namespace) -> int:
     now = time.time_ns() // 1_000_000
     rows = [
         (
-            _full_name(volume),
+            full_name(volume),
             hosts.get(volume.node_id, volume.node_id) or "-",
             ", ".join(dict.fromkeys(name for key in _user_keys(volume) for name in users.get(key, []))) or "-",
             words.age(volume.meta.created_unix_ms, now),
@@ -67,7 +67,7 @@ def ls_networks(options: argparse.Namespace) -> int:
             users.setdefault((view.service.app, name), []).append(view.service.meta.name)
     rows = [
         (
-            _full_name(network),
+            full_name(network),
             network.shared_name or f"{network.app}_{network.meta.name}",
             ", ".join(users.get((network.app, network.meta.name), [])) or "-",
             ", ".join(_traits(network)) or "-",
@@ -76,11 +76,6 @@ def ls_networks(options: argparse.Namespace) -> int:
     ]
     output.print_table(("NETWORK", "EXTERNAL NAME", "USED BY", "OPTIONS"), rows)
     return EXIT_OK
-
-
-def _full_name(stored: objects_pb2.Volume | objects_pb2.Network) -> str:
-    """APP/NAME; NAME where it belongs to no app."""
-    return f"{stored.app}/{stored.meta.name}".removeprefix("/")
 
 
 def _traits(network: objects_pb2.Network) -> Iterator[str]:
@@ -98,18 +93,14 @@ def _of_app(stored: Sequence[Stored], app: str) -> list[Stored]:
 
 def _print_plain(options: argparse.Namespace, stored: Sequence[objects_pb2.Volume | objects_pb2.Network]) -> int:
     if options.quiet:
-        print("".join(f"{_full_name(each)}\n" for each in stored), end="")
+        print("".join(f"{full_name(each)}\n" for each in stored), end="")
     else:
         output.print_items(stored)
     return EXIT_OK
 
 
 def list_nodes(cluster: Cluster) -> list[objects_pb2.Node]:
-    reply = cluster.call(
-        "list nodes",
-        lambda control: control.ListNodes(control_pb2.ListNodesRequest(), timeout=CALL_SECONDS_MAX),
-        repeatable=True,
-    )
+    reply = cluster.read("list nodes").ListNodes(control_pb2.ListNodesRequest())
     return [view.node for view in reply.nodes]
 
 

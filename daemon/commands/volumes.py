@@ -9,7 +9,6 @@ from daemon.errors import Kind, Refused
 from daemon.lookup import find_node, find_volume
 from daemon.orchestration.placement.volumes import VolumePlacement, why_busy
 from daemon.orchestration.state import claims
-from daemon.orchestration.state.claims import full_name
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.services import has_own_volumes, slots_of
 from daemon.orchestration.state.storage_changes import grow, require
@@ -22,7 +21,16 @@ from raft.features import STORAGE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import part_name_problem
-from spec.volumes.storage import SIZE_BYTES_MAX, Can, capabilities, fails_over, kind_words, lag_ms, state_words
+from spec.volumes.storage import (
+    SIZE_BYTES_MAX,
+    Can,
+    capabilities,
+    fails_over,
+    full_name,
+    kind_words,
+    lag_ms,
+    state_words,
+)
 from spec.words import bytes_text, duration_text
 
 SNAPSHOTS_MAX = 64

@@ -12,7 +12,7 @@ from daemon.doctor.finding_words import error, note, several, warning
 from daemon.host.conditions import BARRING, CPU, FAILING_ROUTES, PROXY, REBOOT_NEEDED, SECURITY_UPDATES
 from daemon.host.disk_space import CONDITION as DISK_USE
 from daemon.leader.conditions_plan import PATH_KINDS
-from daemon.orchestration.state.claims import full_name, is_lost, whole_copies
+from daemon.orchestration.state.claims import is_lost, whole_copies
 from daemon.orchestration.state.misfits import misplaced
 from daemon.orchestration.state.services import is_job, serving_wanted
 from daemon.orchestration.state.tasks import alive
@@ -22,7 +22,7 @@ from proto.doctor_pb2 import ExamineReply, Finding
 from proto.http_pb2 import Certificate
 from proto.webhooks_pb2 import Webhook
 from spec.pages import Page
-from spec.volumes.storage import state_words
+from spec.volumes.storage import full_name, state_words
 from spec.words import names_text
 
 CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000

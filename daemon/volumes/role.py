@@ -16,12 +16,12 @@ import trio
 from daemon.agent.reports import Reports
 from daemon.errors import Refused
 from daemon.host.view import HostView
-from daemon.orchestration.state.claims import copy_on, full_name
+from daemon.orchestration.state.claims import copy_on
 from daemon.rpc.peers import Peers
 from daemon.volumes.disks import Disks
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, VolumeReport
-from spec.volumes.storage import IMAGE, LOCAL, driver_of
+from spec.volumes.storage import IMAGE, LOCAL, driver_of, full_name
 from storage import fence
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure

@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 import grpc
 import trio
 
-from daemon.orchestration.state.claims import full_name
 from daemon.rpc.relay import begun, host_method, relay
 from daemon.volumes.role import Role, words
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, WriteCopyRequest
+from spec.volumes.storage import full_name
 from storage.errors import StorageFailure
 from storage.mounting import running
 from storage.replica import COPY_PREFIX

@@ -6,7 +6,7 @@ import enum
 from collections.abc import Iterator, MutableMapping
 from dataclasses import dataclass
 
-from proto.objects_pb2 import Volume
+from proto.objects_pb2 import Network, Volume
 from proto.storage_pb2 import Claim, Storage, VolumeCopy
 from spec.kinds import Choice, Duration, Integer, Size, Text, Texts, one_of
 from spec.problems import At, Findings, Problem
@@ -84,6 +84,11 @@ STORAGE = Table(
     Field("owner", "owner", Text(r"[0-9]{1,9}:[0-9]{1,9}", '"999:999"', what="UID:GID"), "UID:GID of the top folder"),
     Field("plugin", "plugin", _NAME, "name of the CSI driver"),
 )
+
+
+def full_name(stored: Volume | Network) -> str:
+    """APP/NAME; NAME where it belongs to no app."""
+    return f"{stored.app}/{stored.meta.name}".removeprefix("/")
 
 
 def driver_of(storage: Storage) -> str:

@@ -12,15 +12,11 @@ from collections.abc import Callable, Mapping
 
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Claim, Failover, Storage, VolumeCopy
-from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, fails_over
+from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, fails_over, full_name
 
 GROW, DELETE = "grow ", "delete "  # keys of results in a VolumeReport
 CSI_NODES_MAX = 8
 MESSAGE_CHARACTERS_MAX = 400
-
-
-def full_name(volume: Volume) -> str:
-    return f"{volume.app}/{volume.meta.name}".removeprefix("/")
 
 
 def storage_of(volume: Volume) -> Storage | None:

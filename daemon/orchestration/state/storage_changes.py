@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.claims import claim_folder, full_name, lease_ms_of
+from daemon.orchestration.state.claims import claim_folder, lease_ms_of
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.pools import needs_reflinks
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Pool, Storage
-from spec.volumes.storage import Can, capabilities, driver_of, kind_words, reservations, settled
+from spec.volumes.storage import Can, capabilities, driver_of, full_name, kind_words, reservations, settled
 from spec.words import bytes_text
 
 _ANEW = "export its data and import them into a new volume"

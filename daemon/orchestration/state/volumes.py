@@ -10,13 +10,14 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from daemon.errors import Kind, Refused
 from daemon.orchestration.state import services as external_parts
-from daemon.orchestration.state.claims import full_name, grant, needs_claim, storage_of
+from daemon.orchestration.state.claims import grant, needs_claim, storage_of
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.quota import own_volume_refusal
 from daemon.orchestration.state.services import follows_hosts, has_own_volumes
 from daemon.orchestration.state.tasks import gone, named_volumes
 from proto import objects_pb2 as objects
 from raft.store import Store
+from spec.volumes.storage import full_name
 
 
 def spec_of_slot(spec: objects.ServiceSpec, slot: int) -> objects.ServiceSpec:
