@@ -82,7 +82,7 @@ class Algorithm(SyncObj):  # type: ignore[misc]
 
     def __init__(self, settings: RaftSettings, journal: Journal, applied_index: int, send: Send) -> None:
         self._outbox = _Outbox(send)
-        self._replicate: Callable[[], None] = lambda: None
+        self._replicate: Callable[[], float] = lambda: settings.heartbeat_ms / 1000
         configuration = SyncObjConf(
             autoTick=False,
             raftMinTimeout=settings.election_ms_min / 1000,
@@ -104,9 +104,7 @@ class Algorithm(SyncObj):  # type: ignore[misc]
     # ---- overridden pieces of PySyncObj ---------------------------------------------------------
 
     def _SyncObj__sendAppendEntries(self) -> None:
-        period = self._SyncObj__conf.appendEntriesPeriod
-        self._SyncObj__newAppendEntriesTime = pysyncobj.syncobj.monotonicTime() + period
-        self._replicate()
+        self._SyncObj__newAppendEntriesTime = pysyncobj.syncobj.monotonicTime() + self._replicate()
 
     def _SyncObj__applyLogEntries(self) -> bool:
         return False
@@ -171,8 +169,8 @@ class Algorithm(SyncObj):  # type: ignore[misc]
 
     # ---- changing -------------------------------------------------------------------------------
 
-    def on_replicate(self, replicate: Callable[[], None]) -> None:
-        """`replicate` is called whenever every member is due a message."""
+    def on_replicate(self, replicate: Callable[[], float]) -> None:
+        """`replicate` is called whenever every member is due a message, and returns the seconds until the next."""
         self._replicate = replicate
 
     def receive(self, sender: str, message: PySyncObjMessage) -> None:

@@ -34,6 +34,7 @@ from raft.status import Role
 log = logging.getLogger(__name__)
 
 TIMER_GRAIN_SECONDS = 0.001  # PySyncObj's timers are due when they have passed, not when they are reached
+VOTELESS_LOOK_SECONDS = 10.0
 HUNG_UP_HEARTBEATS = 3  # missed, after which a leader counts as gone if the connection to it has broken too
 
 
@@ -74,6 +75,7 @@ class Consensus:
         self._rehearsal_won = False
         self._campaign_handed_over = False
         self._led_term = 0
+        self._beat_at = now  # of the last heartbeat
         self._round_received = 0
         self._incoming: Incoming | None = None
         self._commit_notice_at: float | None = None
@@ -136,6 +138,8 @@ class Consensus:
             if self._rehearsal_won:
                 return now
             due = self.algorithm.election_at()
+            if not self._has_vote and self.algorithm.leader_id() is None:
+                due += VOTELESS_LOOK_SECONDS  # it has no election to begin and no leader to forget
             if self.quorum(now):
                 due = min(due, self.leader_heard_at + self._settings.election_ms_min / 1000)
             return due + TIMER_GRAIN_SECONDS
@@ -366,11 +370,14 @@ class Consensus:
             case kind:
                 raise MemberFault(f"PySyncObj wanted to send a message of type {kind!r}")
 
-    def _replicate(self) -> None:
+    def _replicate(self) -> float:
         if self._led_term != self.algorithm.term():
             self._led_term = self.algorithm.term()
             self.replication.restart()
+        quiet = self.replication.in_step(self._beat_at)
+        self._beat_at = self._now
         self.replication.send_heartbeats(self._now)
+        return (self._settings.quiet_heartbeat_ms if quiet else self._settings.heartbeat_ms) / 1000
 
     def _notice_commit(self, now: float) -> None:
         if not self.replication.commit_unknown():

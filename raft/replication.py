@@ -133,6 +133,15 @@ class Replication:
             if self._algorithm.is_connected(member)
         )
 
+    def in_step(self, since: float) -> bool:
+        """Whether every connected member has the whole log, and has answered since then."""
+        algorithm, last = self._algorithm, self._journal.last_index
+        return all(
+            algorithm.match_index(member) == last and algorithm.heard_at(member) >= since
+            for member in self._members
+            if algorithm.is_connected(member)
+        )
+
     def commit_unknown(self) -> bool:
         """Whether a connected member was not told the commit index yet."""
         commit = self._algorithm.commit_index()

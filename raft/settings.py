@@ -64,6 +64,13 @@ class RaftSettings:
     newcomers_address_max: int = 8  # connections of one address that have shown no certificate yet
     handover_changes_max: int = 50_000  # shipped to the main thread and not taken yet
 
+    @property
+    def quiet_heartbeat_ms(self) -> float:
+        """While every member has the whole log and answers. Less than the three heartbeats after which a leader whose
+        connection broke counts as gone, and several of them fit into every timeout."""
+        longest_ms = min(2.5 * self.heartbeat_ms, self.election_ms_min / 4, self.leader_silence_ms_max / 4)
+        return max(longest_ms, self.heartbeat_ms)
+
     def __post_init__(self) -> None:
         if not 3 * self.heartbeat_ms < self.election_ms_min < self.election_ms_max:
             raise ValueError("raft: wanted 3 * heartbeat_ms < election_ms_min < election_ms_max")

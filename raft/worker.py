@@ -40,7 +40,7 @@ log = logging.getLogger(__name__)
 RESTART_MS_MIN = 500
 RESTART_MS_MAX = 10_000
 SEEN_MS = 10  # `seen` trails what it tells by so long, except for roles, terms and voters
-BUSY_MS = 3  # after a turn that changed or answered something, more is expected for so long
+BUSY_MS = 3  # after a turn that led, changed or answered something, more is expected for so long
 CALM_MS = 60_000  # a life longer than this makes the next pause short again
 
 
@@ -287,7 +287,7 @@ class Worker:
         if messages_only and self._show_due > now and driver.idle(now) and self._seen_lately(driver, now):
             return  # the answer of the slower half, of which there is one for every change
         turn = driver.turn(now, transport.send_all)
-        if turn.batches or turn.answers:
+        if turn.batches or turn.answers or driver.consensus.leads:
             self._busy_until = now + BUSY_MS / 1000
         members = driver.journal.membership + tuple(driver.consensus.learners.values())
         if members != self._members:
