@@ -21,7 +21,7 @@ from proto.process.grpc_trio import call
 
 logger = logging.getLogger(__name__)
 
-LOOK_INTERVAL_S = 1.0
+LOOK_INTERVAL_S = 1.0  # after a change, during which another one may have been missed
 LOOK_INTERVAL_S_MIN = 0.1
 TELL_TIMEOUT_S = 1.0
 TOLD_AT_ONCE_MAX = 32
@@ -33,10 +33,11 @@ async def follow_own_address(
     moved: Callable[[str], Awaitable[None]],
 ) -> None:
     """Calls `moved` with each new address until cancelled. `wait_touched` returns when one may have changed."""
-    known = address()
+    known, period_s = address(), LOOK_INTERVAL_S
     while True:
-        with trio.move_on_at(beat.due(LOOK_INTERVAL_S)) as untouched:
+        with trio.move_on_at(beat.due(period_s)) as untouched:
             await wait_touched()
+        period_s = beat.CALM_S if untouched.cancelled_caught else LOOK_INTERVAL_S
         now = address()
         if now != known:
             logger.warning("this host has the address %s now, before it had %s", now, known)

@@ -7,30 +7,33 @@ from collections.abc import Callable
 
 from proto.process import beat
 
-TICK_S = 1 / 3
-STEP_S_MAX = 0.5  # what is longer between two ticks this process has slept through
+TICK_S = 1.0
+GAP_TICKS_MAX = 1.2  # between two readings; if it is longer, this process has slept
+SLEPT_TICKS = 0.5  # what such a gap counts for
 
 
 class WakingTime:
     """Seconds, from no particular start. Without a processor for some seconds a leader hears nobody; counted as
     theirs, that silence would take down every host at once, and their tasks with them."""
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, clock: Callable[[], float] = time.monotonic, tick_s: float = TICK_S) -> None:
+        """`tick_s` is at most a third of the shortest silence that is judged."""
         self._clock = clock
-        self._ticked_s = self._passed_s = clock()
+        self._tick_s = tick_s
+        self._read_s = self._passed_s = clock()
 
     def now(self) -> float:
-        return self._passed_s + min(self._clock() - self._ticked_s, STEP_S_MAX)
-
-    def tick(self) -> None:
-        """Takes note that this process runs."""
-        self._passed_s, self._ticked_s = self.now(), self._clock()
+        """Each reading shows that this process runs."""
+        before_s, self._read_s = self._read_s, self._clock()
+        gap_s = self._read_s - before_s
+        self._passed_s += gap_s if gap_s <= GAP_TICKS_MAX * self._tick_s else SLEPT_TICKS * self._tick_s
+        return self._passed_s
 
     async def run(self) -> None:
-        """Ticks until cancelled."""
+        """Reads it until cancelled."""
         while True:
-            self.tick()
-            await beat.sleep(TICK_S)
+            self.now()
+            await beat.sleep(self._tick_s)
 
 
 def now_unix_ms() -> int:

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -26,6 +27,7 @@ from daemon.agent.moved_leader import MovedLeader
 from daemon.agent.network_agent import NetworkAgent
 from daemon.agent.permissions import HostGuard
 from daemon.agent.reports import Reports
+from daemon.agent.session_lines import Line, OwnLine, RemoteLine
 from daemon.agent.shipped_agent import ShippedAgent
 from daemon.agent.task_files import TaskFolders
 from daemon.agent.task_host import ContainerHost
@@ -82,6 +84,7 @@ from net.addresses import tunnel_mac
 from net.network import Network
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ReadTaskFilesReply, RenewCertificateReply, RenewCertificateRequest
+from proto.process import beat
 from proto.process.grpc_trio import call
 from proto.store_pb2 import Transaction
 from raft.member import Member
@@ -92,6 +95,7 @@ from storage.volumes import LocalVolumes
 logger = logging.getLogger(__name__)
 
 REMEMBER_INTERVAL_S = 30.0
+REMEMBER_SOON_S, REMEMBER_LEARNER_S = 1.0, 5.0  # while consensus has no leader here, which is usual for a learner
 FIRST_LEADERSHIP_S_MAX = 30.0
 SILENCE_HEARTBEATS_MAX = 3
 
@@ -299,9 +303,19 @@ class ClusterHost:
             if connection.leader is not None and connection.leader.node_id == place.node_id:
                 self._moved_leader.note(place)
 
+        def open_line(to: Leader) -> Line:
+            if voter is not None and to.node_id == identity.node_id:
+                return OwnLine(voter.serve_own_session, voter.leadership.answer_pulse)
+            stub: Any = peers.host(to.node_id, to.address, to.api_port)
+            return RemoteLine(stub.Session(), network.probes, to.address)
+
+        if voter is not None:
+            network.probes.on_note = voter.leadership.answer_pulse
         connection = LeaderConnection(
             agent,
+            identity.node_id,
             peers,
+            open_line,
             known_leader,
             lambda: self._candidates(view),
             leader_changed,
@@ -475,7 +489,11 @@ class ClusterHost:
                     remembered = nodes
                 except OSError as error:
                     logger.warning("the places of the other hosts cannot be saved: %s", error)
-            await trio.sleep(REMEMBER_INTERVAL_S if remembered and (member is None or member.status().quorum) else 1.0)
+            status = member.status() if member is not None else None
+            if not remembered or (status is not None and not status.quorum and status.role != "learner"):
+                await beat.sleep(REMEMBER_SOON_S)
+            else:
+                await beat.sleep(REMEMBER_INTERVAL_S if status is None or status.quorum else REMEMBER_LEARNER_S)
 
 
 def task_folders(config: Config) -> TaskFolders:

@@ -18,7 +18,7 @@ from daemon.leader.leadership import Leadership, Leading
 from daemon.rpc.errors import NO_LEADER
 from daemon.rpc.peers import Peers
 from daemon.rpc.relay import host_method, relay
-from daemon.rpc.service import Send
+from daemon.rpc.service import Receive, Send
 from proto import objects_pb2 as objects
 from proto.host_pb2 import RaftMember, ReadRaftRequest
 from proto.host_pb2_grpc import HostStub
@@ -55,6 +55,10 @@ class VoterContext:
         if current is None:
             raise Refused(NO_LEADER, Kind.UNAVAILABLE)
         return current
+
+    async def serve_own_session(self, receive: Receive, send: Send) -> None:
+        """The leader's end of the session with its own host. Raises Refused."""
+        await self.leading().sessions.serve(self.identity.node_id, receive, send)
 
     async def current_store(self) -> Store:
         """The store with all that was committed before this call. Raises Refused without a majority."""

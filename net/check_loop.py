@@ -13,10 +13,11 @@ from net.model import Counters
 from net.nftables.table import table_name
 from net.outside_changes import OutsideChanges
 from net.table_changes import TableChanges
+from proto.process import beat
 
 log = logging.getLogger(__name__)
 
-CHECK_EVERY_SECONDS = 3.0
+CHECK_EVERY_SECONDS = 3.0  # unless the last one found nothing and the kernel reports changes
 CHECK_CPU_SHARE_MAX = 0.02
 CHECK_AFTER_CHANGE_CPU_SHARE_MAX = 0.05  # as far as the longest rest allows
 CHECK_AFTER_CHANGE_REST_SECONDS = 0.2
@@ -26,9 +27,14 @@ CHECK_SECONDS_MAX = 60.0  # between two, however long they take or often they fa
 
 
 class CheckLoop:
-    """`prefix` begins the names of what is ours; `check` raises where it could not compare or repair."""
+    """`prefix` begins the names of what is ours; `check` returns what it repaired, and raises where it could not
+    compare or repair. `encrypted`: whether there is WireGuard, whose changes the kernel does not report."""
 
-    def __init__(self, prefix: str, check: Callable[[], Awaitable[object]], counters: Counters) -> None:
+    def __init__(
+        self, prefix: str, check: Callable[[], Awaitable[object]], counters: Counters, encrypted: Callable[[], bool]
+    ) -> None:
+        self._encrypted = encrypted
+        self._hears_changes = True
         self._prefix = prefix
         self._check = check
         self._counters = counters
@@ -49,14 +55,16 @@ class CheckLoop:
     async def _check_forever(self) -> None:
         wait_seconds, rest_seconds = CHECK_EVERY_SECONDS, CHECK_AFTER_CHANGE_REST_SECONDS
         again_seconds = CHECK_AGAIN_SECONDS_FIRST
+        calm = False
         while True:
-            await trio.sleep(rest_seconds)
-            with trio.move_on_after(wait_seconds - rest_seconds):
+            now = trio.current_time()
+            with trio.move_on_at(max(now + wait_seconds, beat.due(beat.CALM_S) if calm else now)):
                 await self._changed_outside.wait()
+                await trio.sleep_until(now + rest_seconds)
             self._changed_outside = trio.Event()
             started = trio.current_time()
             try:
-                await self._check()
+                calm = not await self._check() and self._hears_changes and not self._encrypted()
                 # Where a check takes long, there are fewer of them.
                 took_seconds = trio.current_time() - started
                 wait_seconds = max(CHECK_EVERY_SECONDS, min(took_seconds / CHECK_CPU_SHARE_MAX, CHECK_SECONDS_MAX))
@@ -65,6 +73,7 @@ class CheckLoop:
                 again_seconds = CHECK_AGAIN_SECONDS_FIRST
             except Exception as error:
                 self._counters.check_failure_count += 1
+                calm = False
                 wait_seconds, again_seconds = again_seconds, min(2 * again_seconds, CHECK_SECONDS_MAX)
                 rest_seconds = min(wait_seconds, CHECK_EVERY_SECONDS)
                 expected = isinstance(error, (NetworkError, OSError))
@@ -80,4 +89,5 @@ class CheckLoop:
             with closing(make()) as changes:
                 await changes.listen(lambda: self._changed_outside.set())
         except NetworkError as error:
+            self._hears_changes = False
             log.warning("%s; changes by others are found within %.0f s", error, CHECK_EVERY_SECONDS)

@@ -37,7 +37,7 @@ from net.probes.observer import PathObserver, payload_bytes
 from net.probes.socket import ProbeSocket
 from net.slow_checks import SlowChecks
 from net.tasks.interfaces import Surroundings, TaskInterfaces
-from net.tasks.listeners import Listener
+from net.tasks.listeners import Listener, socket_counts
 from net.tasks.networks import TaskNetworks
 from proto.doctor_pb2 import ObservePathRequest, PathObservation
 from proto.host_pb2 import ReadPolicyCountsReply
@@ -91,7 +91,7 @@ class Network:
         self._pending: Change | None = None  # applied to the index, not yet to the kernel
         self._lingering = Lingering()
         self._applied = trio.Event()
-        self._check_loop = CheckLoop(interface_prefix, self.check, self.counters)
+        self._check_loop = CheckLoop(interface_prefix, self.check, self.counters, lambda: any(self.encryption()))
         self.wait_touched = self._check_loop.wait_touched
         self._hosts_known: DesiredNetwork | None = None
         self._host_addresses: set[str] = set()
@@ -352,18 +352,28 @@ class Network:
         """The kernel does not tell when a program begins to listen."""
         await self._applied.wait()
         while True:
+            counts, due = socket_counts(), beat.due(beat.CALM_S)
+            settled = await self._look_at_listeners()
+            await beat.sleep(_LISTENERS_EVERY_SECONDS)
+            while settled and counts and trio.current_time() < due and socket_counts() == counts:
+                await beat.sleep(_LISTENERS_EVERY_SECONDS)
+
+    async def _look_at_listeners(self) -> bool:
+        """False where another look is needed soon."""
+        async with self._kernel_lock:
+            if self._index.desired is None:
+                return False
             try:
-                async with self._kernel_lock:
-                    if self._index.desired is not None:
-                        kernel = self._open_kernel()
-                        await trio.to_thread.run_sync(kernel.look_at_listeners)
-                        if kernel.host_ports.listeners != self.listeners:
-                            self.listeners = kernel.host_ports.listeners
-                            self._listeners_changed.set()
-                            self._listeners_changed = trio.Event()
+                kernel = self._open_kernel()
+                await trio.to_thread.run_sync(kernel.look_at_listeners)
             except NetworkError as error:
                 log.warning("leave ports to the host's own programs: %s; the next check tries again", error)
-            await beat.sleep(_LISTENERS_EVERY_SECONDS)
+                return False
+            if kernel.host_ports.listeners != self.listeners:
+                self.listeners = kernel.host_ports.listeners
+                self._listeners_changed.set()
+                self._listeners_changed = trio.Event()
+            return kernel.host_ports.settled
 
     async def _end_lingering(self) -> None:
         while True:

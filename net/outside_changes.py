@@ -28,6 +28,8 @@ _GROUPS = (
     | rtnl.RTMGRP_IPV6_IFADDR
     | rtnl.RTMGRP_IPV6_ROUTE
     | rtnl.RTMGRP_IPV6_RULE
+    | 1 << 24 - 1  # RTNLGRP_IPV4_NETCONF: forwarding
+    | 1 << 25 - 1  # RTNLGRP_IPV6_NETCONF
 )
 
 

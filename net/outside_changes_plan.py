@@ -19,6 +19,8 @@ _ROUTES = (rtnl.RTM_NEWROUTE, rtnl.RTM_DELROUTE)
 _RULES = (rtnl.RTM_NEWRULE, rtnl.RTM_DELRULE)
 _ADDRESSES = (rtnl.RTM_NEWADDR, rtnl.RTM_DELADDR)
 _UP = 1
+_NEW_NETCONF, _DELETE_NETCONF = 80, 81
+_NETCONF_DEVICE, _NETCONF_FORWARDING, _ALL_DEVICES = 1, 2, struct.pack("=i", -1)  # uapi/linux/netconf.h
 _HEADER = struct.Struct("=IHHII")
 _TABLE_NAME = 1  # the first attribute of every object of nftables (uapi/linux/netfilter/nf_tables.h)
 _NEW_CHAIN, _CHAIN_HOOK = 3, 4
@@ -52,6 +54,12 @@ def may_concern(kind: int, data: bytes, offset: int, ours: Ours) -> bool:
     if kind == rtnl.RTM_NEWLINK:  # each start of a task brings some: only a tunnel that went down is news
         number, flags = struct.unpack_from("=iI", data, offset + 20)
         return ours.has(number) and not flags & _UP
+    if kind == _NEW_NETCONF:
+        (length,) = struct.unpack_from("=I", data, offset)
+        found = attribute_map(data[offset + 20 : offset + length])
+        return found.get(_NETCONF_DEVICE) == _ALL_DEVICES and found.get(_NETCONF_FORWARDING) == bytes(4)
+    if kind == _DELETE_NETCONF:
+        return False
     if kind in _LINKS or kind in _RULES:
         return True
     if kind in _ROUTES:

@@ -12,10 +12,12 @@ from net.errors import NetworkError
 from net.model import DesiredNetwork
 from net.probes.dns_self_check import CHECK_EVERY_SECONDS, DnsSelfCheck
 from net.probes.observer import connection_count
+from proto.process import beat
 
 log = logging.getLogger(__name__)
 
 CPU_SHARE_MAX = 0.005  # of a sweep
+SWEEP_UNCHANGED_SECONDS = 300.0  # between sweeps while no task comes or goes
 
 
 class SlowChecks:
@@ -41,7 +43,7 @@ class SlowChecks:
 
     async def _check_names(self) -> None:
         while True:
-            await trio.sleep(CHECK_EVERY_SECONDS)
+            await beat.sleep(CHECK_EVERY_SECONDS)
             desired = self._desired()
             if desired is not None:
                 found, restart = await self._dns.check(desired.config.dns_domain)
@@ -50,13 +52,16 @@ class SlowChecks:
                     self._serve_anew()
 
     async def _sweep_connections(self) -> None:
-        wait_seconds = SWEEP_EVERY_SECONDS
+        """The kernel walks through its whole hash table, however empty: 10 ms and more."""
+        wait_seconds, due = SWEEP_EVERY_SECONDS, 0.0
+        swept: DesiredNetwork | None = None
         while True:
-            await trio.sleep(wait_seconds)
+            await beat.sleep(wait_seconds)
             desired = self._desired()
-            if desired is None:
-                continue
             began = trio.current_time()
+            if desired is None or (desired is swept and not self._sweep.has_suspects and began < due):
+                continue
+            swept, due = desired, began + SWEEP_UNCHANGED_SECONDS
             try:
                 self._note(await trio.to_thread.run_sync(self._sweep.sweep, desired, connection_count()[0]))
             except (NetworkError, OSError) as error:

@@ -326,12 +326,15 @@ class HostInstruction(_message.Message):
     CLUSTER_NETWORK_REVISION_FIELD_NUMBER: _builtins.int
     STATE_FIELD_NUMBER: _builtins.int
     LEADER_UNIX_MS_FIELD_NUMBER: _builtins.int
+    PULSE_KEY_FIELD_NUMBER: _builtins.int
     acknowledged_sequence: _builtins.int
     """reports up to this one are durable"""
     cluster_network_revision: _builtins.int
     """every host that is up stands at least here"""
     leader_unix_ms: _builtins.int
     """the leader's clock as it was sent; 0: an older leader, which does not tell"""
+    pulse_key: _builtins.bytes
+    """in the first one: signs heartbeats by UDP; empty: an older leader, which takes none"""
     @_builtins.property
     def state(self) -> Global___HostState:
         """absent in a plain heartbeat answer"""
@@ -343,10 +346,11 @@ class HostInstruction(_message.Message):
         cluster_network_revision: _builtins.int = ...,
         state: Global___HostState | None = ...,
         leader_unix_ms: _builtins.int = ...,
+        pulse_key: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged_sequence", b"acknowledged_sequence", "cluster_network_revision", b"cluster_network_revision", "leader_unix_ms", b"leader_unix_ms", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged_sequence", b"acknowledged_sequence", "cluster_network_revision", b"cluster_network_revision", "leader_unix_ms", b"leader_unix_ms", "pulse_key", b"pulse_key", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -33,6 +33,7 @@ from daemon.host.view import HostView
 from daemon.watchdog import watched
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport, HostState
+from proto.process import beat
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.logs import ids as log_ids
 from runtime.model import EventKind, ObservedContainer
@@ -46,7 +47,7 @@ RETRY_S = 1.0
 EXIT_LOOK_S_MAX = 5.0
 GONE_REMEMBERED_MAX = 1_000  # tasks; a list of containers is on its way for less time than so many take to end
 OLDER_REFUSED_S = 20.0  # a leader that hears no majority leaves its office far sooner
-ALL_KINDS = frozenset({"image", "volume", "floating", "log"})
+ALL_KINDS = frozenset({"image", "volume", "floating", "log", "frontend"})
 
 
 class Agent:
@@ -85,6 +86,7 @@ class Agent:
         self._host: TaskHost | None = None
         self._runners: dict[str, TaskRunner] = {}
         self._logs = LogAgent(runtime, view, self._runners.__contains__)
+        self._loads = LoadAgent(view, reports)
         self._containers: dict[str, ObservedContainer] = {}
         self._containers_known = False
         self._gone: deque[str] = deque(maxlen=GONE_REMEMBERED_MAX)  # ids, which are never used again
@@ -203,7 +205,7 @@ class Agent:
             nursery.start_soon(self._images.run)
             nursery.start_soon(self._volumes.run)
             nursery.start_soon(self._floating.run)
-            nursery.start_soon(LoadAgent(self.view, self._reports).run)
+            nursery.start_soon(self._loads.run)
             nursery.start_soon(self._logs.run)
             nursery.start_soon(self._save)
             nursery.start_soon(self._follow_events)
@@ -236,6 +238,8 @@ class Agent:
             self._floating.changed()
         if "log" in kinds:
             self._logs.changed()
+        if "frontend" in kinds:
+            self._loads.changed()
         self._note_withdrawals()
         self._reconcile()
 
@@ -308,7 +312,7 @@ class Agent:
         while True:
             with watched("containers"):
                 await self._list()
-            await trio.sleep(LOOK_INTERVAL_S if self._containers_known else RETRY_S)
+            await beat.sleep(LOOK_INTERVAL_S if self._containers_known else RETRY_S)
 
     async def _list(self) -> None:
         try:

@@ -21,6 +21,7 @@ from daemon.host.facts import memory_bytes
 from daemon.host.view import HostView
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ExecStart
+from proto.process import beat
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.model import BindMount, ContainerRequest, Joins
 from runtime.oci import apparmor
@@ -57,7 +58,7 @@ class DebugContainers:
                         await self.runtime.delete(container.id)
             except RuntimeFailure as error:
                 logger.warning("containers for debugging are not looked at: %s", error)
-            await trio.sleep(CLEAN_INTERVAL_S)
+            await beat.sleep(CLEAN_INTERVAL_S)
 
     async def make(self, start: ExecStart, progress: Callable[[str], None]) -> str:
         """The id of a container that waits to be started; to be given to `remove`. Raises Refused, RuntimeFailure."""

@@ -14,6 +14,7 @@ from net.firewall.host_ports import HostPorts
 from net.network import Network
 from net.tasks.listeners import Listener
 from proto import objects_pb2 as objects
+from proto.process import beat
 from runtime import features as runtime_features
 from runtime.runtime import Runtime
 
@@ -38,7 +39,7 @@ class DescriptionAgent:
             await self._runtime.wait_healthy()
         while True:
             missing = await self._look()
-            with trio.move_on_after(LACKING_INTERVAL_S if missing else INTERVAL_S):
+            with trio.move_on_at(beat.due(LACKING_INTERVAL_S if missing else INTERVAL_S)):
                 await self._wait_changed()
 
     async def _wait_changed(self) -> None:

@@ -28,12 +28,13 @@ class DeviceAgent:
         self._shared = frozenset(shared)
         self._reports = reports
         self._said: list[str] = []
+        self._has_any = False  # specifications, sound or not
 
     async def run(self) -> None:
         """Until cancelled."""
         while True:
             await self.look()
-            await beat.sleep(LOOK_INTERVAL_S)
+            await beat.sleep(LOOK_INTERVAL_S if self._has_any else beat.CALM_S)
 
     async def look(self) -> None:
         """Once; devices whose files the host does not have are left out. Where it fails, what was told stays."""
@@ -42,6 +43,7 @@ class DeviceAgent:
         except Exception:  # whatever is in a file must not end the daemon
             logger.exception("the host's devices cannot be looked at")
             return
+        self._has_any = bool(devices or problems)
         if problems != self._said:
             self._said = problems
             for problem in problems:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import trio
+
 from daemon.agent.reports import Reports
 from net.model import Encryption
 from net.network import Network
@@ -35,14 +37,18 @@ class EncryptionAgent:
         self._network = network
         self._reports = reports
         self._encryption: Encryption | None = None
+        self._wanted = trio.Event()
 
     def note(self, encryption: Encryption) -> None:
         """After `encryption` was applied: the leader hears of the keys before it hears that the host follows."""
         self._encryption = encryption
+        if encryption.sending or any(encryption.receiving):
+            self._wanted.set()
         self._look()
 
     async def run(self) -> None:
-        """Looks at the devices until cancelled."""
+        """Looks at the devices until cancelled, once the cluster has asked for any."""
+        await self._wanted.wait()
         while True:
             await beat.sleep(LOOK_INTERVAL_S)
             self._look()

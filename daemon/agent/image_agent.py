@@ -23,6 +23,7 @@ from daemon.orchestration.state.images import further_digests
 from daemon.rpc.peers import Peers
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
+from proto.process import beat
 from runtime.errors import RuntimeFailure, Unavailable
 from runtime.images.space import ImageSpaces
 from runtime.images.store import ImageStore
@@ -82,7 +83,7 @@ class ImageAgent:
                 logger.warning("images: %s", error)
                 complete = False
             retry_s = RETRY_S_MIN if complete else min(2 * retry_s, RETRY_S_MAX)
-            with trio.move_on_after(LOOK_INTERVAL_S if complete else retry_s):
+            with trio.move_on_at(beat.due(LOOK_INTERVAL_S) if complete else trio.current_time() + retry_s):
                 await self._wake.wait()
 
     async def _reconcile(self) -> bool:

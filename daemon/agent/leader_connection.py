@@ -9,12 +9,15 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from typing import Any, Protocol
+from dataclasses import dataclass, field
+from typing import Protocol
 
 import grpc
 import trio
 
+from daemon.agent.session_lines import BROKEN, Line
+from daemon.errors import Refused
+from daemon.rpc import pulses
 from daemon.rpc.errors import is_removal
 from daemon.rpc.peers import Peers
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest, HostInstruction, HostReport
@@ -28,6 +31,8 @@ RETRY_S_MIN = 0.05
 RETRY_S_MAX = 1.0
 SENT_TIMES_MAX = 1_000
 REPORT_INTERVAL_S_MIN = 0.02  # changes that come closer together share a report
+PULSE_WAIT_HEARTBEATS = 0.25  # for the answer
+PULSE_PAUSE_S_MIN, PULSE_PAUSE_S_MAX = 4.0, 120.0  # after one without an answer: a firewall may drop them all
 
 
 @dataclass(frozen=True)
@@ -65,13 +70,28 @@ class SessionHost(Protocol):
         """The cluster does not know this host any more."""
 
 
+@dataclass
+class _Session:
+    line: Line
+    silence: trio.CancelScope  # ends it
+    sequence: int = 0  # of the last report
+    sent_s: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=SENT_TIMES_MAX))  # not acknowledged
+    instruction_count: int = 0
+    pulse_key: bytes = field(default=b"", repr=False)
+    pulse_number: int = 0
+    pulses_from_s: float = float("-inf")
+    pulse_pause_s: float = PULSE_PAUSE_S_MIN
+
+
 class LeaderConnection:
     """Keeps a session open; `connected` says whether one is."""
 
     def __init__(
         self,
         host: SessionHost,
+        node_id: str,
         peers: Peers,
+        open_line: Callable[[Leader], Line],
         known_leader: Callable[[], Leader | None],
         candidates: Callable[[], list[Leader]],
         leader_changed: Callable[[], Awaitable[None]],
@@ -83,13 +103,14 @@ class LeaderConnection:
         self.leader: Leader | None = None
         self.error = "not connected yet"
         self._host = host
+        self._node_id = node_id
         self._peers = peers
+        self._open_line = open_line
         self._known_leader = known_leader
         self._candidates = candidates
         self._leader_changed = leader_changed
         self._heartbeat_s = heartbeat_ms / 1000
         self._silence_s_max = silence_ms_max / 1000
-        self._sent_s: deque[tuple[int, float]] = deque(maxlen=SENT_TIMES_MAX)  # (sequence, when) not acknowledged yet
 
     async def run(self) -> None:
         """Holds sessions, one after the other, until cancelled."""
@@ -132,30 +153,27 @@ class LeaderConnection:
     async def _session(self, leader: Leader) -> bool:
         """One session; whether the leader answered at all."""
         self.leader = leader
-        stub = self._peers.host(leader.node_id, leader.address, leader.api_port)
-        stream: Any = stub.Session()  # type: ignore[call-arg]
+        session = _Session(self._open_line(leader), trio.move_on_after(self._silence_s_max))
         try:
             async with trio.open_nursery() as nursery:
+                nursery.start_soon(session.line.run)
                 nursery.start_soon(self._end_with_leadership, leader, nursery.cancel_scope)
-                nursery.start_soon(self._send, stream, nursery.cancel_scope)
-                await self._receive(stream)
+                nursery.start_soon(self._send, session, nursery.cancel_scope)
+                await self._receive(session)
                 nursery.cancel_scope.cancel()
-        except* (grpc.aio.AioRpcError, grpc.aio.UsageError, ConnectionAbortedError) as group:
+        except* BROKEN as group:
             self._note(group.exceptions[0])
         finally:
-            stream.cancel()
             opened, self.connected = self.connected, False
         return opened
 
     def _note(self, error: BaseException) -> None:
-        if isinstance(error, grpc.aio.AioRpcError):
-            self.error = error.details() or error.code().name
+        self.error = (error.details() or error.code().name) if isinstance(error, grpc.aio.AioRpcError) else str(error)
+        if isinstance(error, grpc.aio.AioRpcError | Refused):
             self._heed_removal(error)
-        else:
-            self.error = str(error)
         logger.info("session with the leader ended: %s", self.error)
 
-    def _heed_removal(self, error: grpc.aio.AioRpcError) -> None:
+    def _heed_removal(self, error: grpc.aio.AioRpcError | Refused) -> None:
         if is_removal(error):
             self._host.removed()
 
@@ -168,49 +186,73 @@ class LeaderConnection:
                 self.error = "the leader has another address now" if moved else "another host leads now"
                 scope.cancel()
 
-    async def _receive(self, stream: Any) -> None:
-        while True:
-            with trio.move_on_after(self._silence_s_max) as scope:
-                instruction = await call(stream.read())
-            if scope.cancelled_caught:
-                self.error = "the leader is silent"
-                logger.info("session with the leader ended: it is silent")
-                return
-            if instruction is grpc.aio.EOF:
-                self.error = "the leader ended the session"
-                return
-            self.connected, self.error = True, ""
-            self._note_acknowledged(instruction)
-            await self._host.instructed(instruction)
+    async def _receive(self, session: _Session) -> None:
+        with session.silence:
+            while (instruction := await session.line.read()) is not None:
+                session.silence.deadline = trio.current_time() + self._silence_s_max
+                session.instruction_count += 1
+                session.pulse_key = instruction.pulse_key or session.pulse_key
+                self.connected, self.error = True, ""
+                self._note_acknowledged(session, instruction)
+                await self._host.instructed(instruction)
+            self.error = "the leader ended the session"
+        if session.silence.cancelled_caught:
+            self.error = "the leader is silent"
+            logger.info("session with the leader ended: it is silent")
 
-    def _note_acknowledged(self, instruction: HostInstruction) -> None:
+    def _note_acknowledged(self, session: _Session, instruction: HostInstruction) -> None:
         sent_s = None
-        while self._sent_s and self._sent_s[0][0] <= instruction.acknowledged_sequence:
-            sent_s = self._sent_s.popleft()[1]
+        while session.sent_s and session.sent_s[0][0] <= instruction.acknowledged_sequence:
+            sent_s = session.sent_s.popleft()[1]
         if sent_s is not None:
             self._host.acknowledged(sent_s, instruction.leader_unix_ms)
 
-    async def _send(self, stream: Any, scope: trio.CancelScope) -> None:
-        sequence = 0
-        self._sent_s.clear()
+    async def _send(self, session: _Session, scope: trio.CancelScope) -> None:
         report = self._host.first_report()
         address = report.address
         while True:
-            sequence += 1
-            report.sequence = sequence
-            self._sent_s.append((sequence, trio.current_time()))
+            heartbeat = HostReport(network_revision=report.network_revision)
+            report.sequence = session.sequence = session.sequence + 1
+            session.sent_s.append((session.sequence, trio.current_time()))
             try:
-                await call(stream.write(report))
-            except (grpc.aio.UsageError, ConnectionAbortedError, grpc.aio.AioRpcError):
+                await session.line.write(report)
+            except BROKEN:
                 return  # the stream has ended; the reader learns why
-            rested_s = trio.current_time() + REPORT_INTERVAL_S_MIN
-            with trio.move_on_at(beat.due(self._heartbeat_s)):
-                await self._host.wait_report()
-                await trio.sleep_until(rested_s)
+            report = await self._next_report()
+            while report == heartbeat and await self._pulse(session):
+                report = await self._next_report()
             if self._host.address() != address:
                 # The session before hangs on the old one.
                 self.error = "this host has another address now"
                 await self._peers.forget(self.leader.node_id if self.leader else "")
                 scope.cancel()
                 return
-            report = self._host.next_report()
+
+    async def _next_report(self) -> HostReport:
+        """When there is news, or at the next heartbeat."""
+        rested_s = trio.current_time() + REPORT_INTERVAL_S_MIN
+        with trio.move_on_at(beat.due(self._heartbeat_s)):
+            await self._host.wait_report()
+            await trio.sleep_until(rested_s)
+        return self._host.next_report()
+
+    async def _pulse(self, session: _Session) -> bool:
+        """Whether the leader has taken a datagram in place of a heartbeat on the stream."""
+        sent_s = trio.current_time()
+        if not session.pulse_key or session.sent_s or sent_s < session.pulses_from_s:
+            return False
+        session.pulse_number += 1
+        pulse = pulses.Pulse(session.pulse_number, session.sequence, session.instruction_count)
+        data = pulses.write_pulse(session.pulse_key, self._node_id, pulse)
+        answered = await session.line.pulse(data, self._heartbeat_s * PULSE_WAIT_HEARTBEATS)
+        answer = pulses.read_answer(session.pulse_key, answered or b"")
+        if answer is None or answer.number != pulse.number:
+            session.pulses_from_s = sent_s + session.pulse_pause_s
+            session.pulse_pause_s = min(2 * session.pulse_pause_s, PULSE_PAUSE_S_MAX)
+            return False
+        session.pulse_pause_s = PULSE_PAUSE_S_MIN
+        session.silence.deadline = trio.current_time() + self._silence_s_max
+        self._host.acknowledged(sent_s, answer.leader_unix_ms)
+        if session.instruction_count == pulse.instruction_count:  # else the stream has said something newer
+            await self._host.instructed(HostInstruction(cluster_network_revision=answer.cluster_network_revision))
+        return True

@@ -40,9 +40,18 @@ class LoadAgent:
         self._reports = reports
         self._cpu: dict[str, tuple[float, float]] = {}  # task id -> (when, CPU seconds until then)
         self._scraping = Scraping()
+        self._wanted = trio.Event()  # set while a service is measured
+
+    def changed(self) -> None:
+        """The services of the view have changed."""
+        if self._services():
+            self._wanted.set()
+        elif self._wanted.is_set():
+            self._wanted = trio.Event()
 
     async def run(self) -> None:
         """Until cancelled."""
+        self.changed()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._scrape)
             while True:
@@ -56,6 +65,7 @@ class LoadAgent:
                 for load in loads:
                     self._scraping.tell(load)
                 self._reports.loads(loads)
+                await self._wanted.wait()
                 sleep = trio.sleep if tasks else beat.sleep  # a rate is measured over a whole interval
                 await sleep(min(max(INTERVAL_S_MIN, took_s / SHARE_MAX), INTERVAL_S_MAX))
 
@@ -66,17 +76,21 @@ class LoadAgent:
                 for task, frontend in self._tasks()
                 if frontend.scraped
             )
+            await self._wanted.wait()
             await (trio.sleep if self._tasks() else beat.sleep)(INTERVAL_S_MIN)
 
-    def _tasks(self) -> list[tuple[objects.Task, objects.Frontend]]:
-        """The tasks to measure, with their service as this host knows it."""
-        services = {
+    def _services(self) -> dict[str, objects.Frontend]:
+        return {
             item.frontend.service_id: item.frontend
             for _, item in self._view.items_of("frontend")
             if item.frontend.HasField("autoscale")
             or item.frontend.scraped
             or item.frontend.balance.policy == objects.BALANCE_POLICY_LEAST_LOADED
         }
+
+    def _tasks(self) -> list[tuple[objects.Task, objects.Frontend]]:
+        """The tasks to measure, with their service as this host knows it."""
+        services = self._services()
         if not services:
             return []
         running = [

@@ -5,10 +5,9 @@ from __future__ import annotations
 
 import logging
 
-import trio
-
 from daemon.agent.reports import Reports
 from daemon.host.view import HostView
+from proto.process import beat
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
 
@@ -24,8 +23,8 @@ async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Report
             own = sorted(
                 volume.meta.id for volume in view.volumes if not volume.discard and not volume.HasField("claim")
             )
-            reports.volumes_unchanged(list(await volumes.unchanged(own)))
+            reports.volumes_unchanged(list(await volumes.unchanged(own)) if own else [])
         except (StorageFailure, OSError) as error:
             logger.warning("whether volumes here have changed is not known: %s", error)
             reports.volumes_unchanged([])
-        await trio.sleep(LOOK_S)
+        await beat.sleep(LOOK_S)

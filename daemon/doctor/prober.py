@@ -12,13 +12,15 @@ from daemon.agent.reports import Reports
 from daemon.doctor.metrics import Registry
 from net.model import DesiredNetwork, Host
 from net.network import Network
-from net.probes.plan import PERIOD_SECONDS, PathState, ring, sample
+from net.probes.plan import PEERS_PER_PERIOD_MAX, PERIOD_SECONDS, PathState, ring, sample
 from proto import objects_pb2 as objects
+from proto.process import beat
 
 logger = logging.getLogger(__name__)
 
 UNDERLAY, OVERLAY, LARGE = "underlay path", "overlay path", "overlay MTU"
 ATTEMPTS_A_ROUND_MAX = 3
+CALM_PERIODS = 2
 SMALL_PACKET_BYTES = 96  # the least is 72 where hosts reach each other by IPv6
 REPEAT_CONDITIONS_SECONDS = 300.0  # the leader leaves out paths to hosts that are down: it hears of them again
 SOURCE = "probes"
@@ -64,7 +66,10 @@ class Prober:
                 ):
                     repeat_at = trio.current_time() + REPEAT_CONDITIONS_SECONDS
                     self._reports.repeat_conditions()
-            await trio.sleep(max(0.1, (period + 1) * self._period_s - time.time()))
+            # A cluster so small that each round has all hosts needs fewer rounds while no probe is lost.
+            small = desired is not None and len(desired.hosts) - 1 <= PEERS_PER_PERIOD_MAX
+            calm = small and not any(state.suspicious for state in self._states.values())
+            await beat.sleep(self._period_s * (CALM_PERIODS if calm else 1))
 
     def failing(self) -> list[objects.NodeCondition]:
         """What fails now, in words."""

@@ -29,7 +29,7 @@ from storage.volumes import LocalVolumes
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 2.0  # at how full the file systems are
+LOOK_S = 2.0  # at how full the file systems are, while one may soon be
 FIRST_ROUND_S = 60.0
 ROUND_S = 3600.0  # at what is old
 FRUITLESS_S = 10.0  # before a file system that stays full is looked through again; doubled each time
@@ -91,11 +91,13 @@ class Collector:
         next_full_s = saved_s = trio.current_time()
         next_round_s, fruitless_s = next_full_s + FIRST_ROUND_S, FRUITLESS_S
         while True:
+            calm = False
             try:
                 self._room.folders = await self._observer.image_folders()
                 self._note_needed()
                 systems = await self._observer.file_systems()
                 full = any(each.used_percent >= self._settings.high_percent for each in systems)
+                calm = garbage_plan.stay_below(systems, self._settings.high_percent, beat.CALM_S)
                 now_s = trio.current_time()
                 if full and not self._settled() and now_s >= next_full_s:  # nobody can say what is needed
                     next_full_s = now_s + fruitless_s
@@ -112,7 +114,7 @@ class Collector:
             except Failures as error:
                 logger.warning("garbage is not collected: %s", error)
                 next_full_s = trio.current_time() + FRUITLESS_S
-            await beat.sleep(LOOK_S)
+            await beat.sleep(beat.CALM_S if calm else LOOK_S)
 
     def may_go(self) -> Mapping[int, str]:
         """Of each file system what frees room there, in words, as it was at the last look."""

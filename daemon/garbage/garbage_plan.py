@@ -17,6 +17,7 @@ PRESSURE_UNUSED_MS_MIN = 5_000
 # What costs less to have again goes first, of things that were unused for equally long.
 ORDER = ("partial", "upload", "unpacked", "image", "log", "volume")
 WORDS_MAX = 3
+FILL_BYTES_PER_SECOND_MAX = 1 << 30
 
 
 @dataclass(frozen=True)
@@ -181,3 +182,12 @@ def what_holds(items: Iterable[Item], file_system: int) -> str:
         if item.file_system == file_system and item.needed_by:
             kept[f"{item.kind}s: {item.needed_by}"] += item.size_bytes
     return "; ".join(sorted(words for words, _ in kept.most_common(WORDS_MAX)))
+
+
+def stay_below(systems: Iterable[FileSystem], percent: float, seconds: float) -> bool:
+    """Whether none can reach `percent` within so many seconds, however fast it is written to."""
+    return all(
+        each.used_percent < percent
+        and each.size_bytes * percent / 100 - each.used_bytes > FILL_BYTES_PER_SECOND_MAX * seconds
+        for each in systems
+    )

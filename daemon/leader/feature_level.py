@@ -9,15 +9,20 @@ from daemon.leader.writer import Writer
 from raft.cluster_level import level_of
 from raft.features import FEATURE_LEVEL
 from raft.member import Member
+from raft.store import Store
 
 logger = logging.getLogger(__name__)
 
 
+def may_rise(store: Store) -> bool:
+    return level_of(store) < FEATURE_LEVEL
+
+
 async def raise_feature_level(member: Member, writer: Writer) -> None:
     """One look."""
-    before = level_of(writer.store)
-    if before >= FEATURE_LEVEL:
+    if not may_rise(writer.store):
         return
+    before = level_of(writer.store)
     wanted, _ = await writer.commit(
         lambda store, _now, _id: plan_level(store, member.status().voters, FEATURE_LEVEL), "leader"
     )

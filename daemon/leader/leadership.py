@@ -13,19 +13,19 @@ from functools import partial
 
 import trio
 
-from daemon.clock import WakingTime, now_unix_ms
+from daemon.clock import TICK_S, WakingTime, now_unix_ms
 from daemon.config import TimingConfig
 from daemon.ids import new_id
-from daemon.leader.autoscaler import Autoscaler
+from daemon.leader.autoscaler import Autoscaler, scaled
 from daemon.leader.canary import RolloutChecks
 from daemon.leader.encryption_plan import is_settled, plan_encryption
-from daemon.leader.feature_level import raise_feature_level
+from daemon.leader.feature_level import may_rise, raise_feature_level
 from daemon.leader.host_probe import Knocking
 from daemon.leader.image_age import keep_image_ages
 from daemon.leader.liveness_plan import Limits, Signs, calm_s, falling_silent, plan_liveness
-from daemon.leader.load_weights_plan import plan_weights
-from daemon.leader.loops import Failure, Loop, Loops, changes_to
-from daemon.leader.rebalancer import Rebalancer
+from daemon.leader.load_weights_plan import is_weighed, plan_weights
+from daemon.leader.loops import Failure, Loop, Loops, any_of, changes_to
+from daemon.leader.rebalancer import Rebalancer, in_trouble
 from daemon.leader.sessions import Sessions
 from daemon.leader.shutdown_plan import plan_shutdowns
 from daemon.leader.volume_leases import VolumeLeases
@@ -33,7 +33,8 @@ from daemon.leader.voters import Voters
 from daemon.leader.voters_plan import wanted_count
 from daemon.leader.writer import Writer
 from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, relevant
-from proto.objects_pb2 import NODE_ROLE_VOTER, Node
+from daemon.orchestration.state.services import is_checked
+from proto.objects_pb2 import NODE_ROLE_VOTER, Node, Service
 from raft.errors import NotServed
 from raft.member import Member
 
@@ -74,6 +75,10 @@ class Leadership:
     async def wait_changed(self) -> None:
         """Returns at the next change of who leads, as far as this host knows."""
         await self._changed.wait()
+
+    def answer_pulse(self, data: bytes) -> bytes | None:
+        """See Sessions."""
+        return self.current.sessions.answer_pulse(data) if self.current is not None else None
 
     async def hand_over(self, to: str = "") -> str:
         """Lets that voter lead; or else the one that is nearest to this leader's log, or the next. Returns who does,
@@ -135,7 +140,7 @@ class Leadership:
 
     async def _hold_office(self, former: tuple[str, float] | None) -> None:
         writer = Writer(self._member, now_unix_ms, new_id)
-        waking = WakingTime()
+        waking = WakingTime(tick_s=min(TICK_S, self._limits.down_s / 3))
         sessions = Sessions(writer, waking.now, now_unix_ms)
         if former is not None:
             sessions.last_heard_s[former[0]] = waking.now() - (time.monotonic() - former[1])
@@ -167,9 +172,15 @@ class Leadership:
         knocking = Knocking(clock)
         signs = Signs(sessions.last_heard_s, clock(), knocking.answered_s, sessions.too_old, first)
 
+        judged = -1  # the store's revision at the last plan
+
         async def judge_hosts() -> float:
-            knocking.knock(nursery, falling_silent(writer.store, signs, self._limits, clock()))
-            await commit(lambda store, now: plan_liveness(store, signs, self._limits, clock(), now))
+            nonlocal judged
+            if judged != writer.store.revision or not calm_s(writer.store, signs, self._limits, clock()):
+                revision = writer.store.revision
+                knocking.knock(nursery, falling_silent(writer.store, signs, self._limits, clock()))
+                await commit(lambda store, now: plan_liveness(store, signs, self._limits, clock(), now))
+                judged = revision
             return max(calm_s(writer.store, signs, self._limits, clock()), CLOSE_LOOK_S)
 
         async def encrypt() -> float | None:
@@ -189,15 +200,15 @@ class Leadership:
             Loop("host liveness", 0, judge_hosts, wakes=changes_to("nodes"), settle_s=0.1, vital=True),
             Loop("orchestrator", 30, orchestrator.work, wakes=relevant, share_max=SHARE_MAX, vital=True),
             Loop("volume leases", 30, leading.leases.work, wakes=changes_to("volumes"), share_max=SHARE_MAX),
-            Loop("voters", 1, voters.work, wakes=lambda _: True, settle_s=0.25),
+            Loop("voters", 1, voters.work, wakes=changes_to("nodes", "clusters"), settle_s=0.25),
             Loop("shutdowns", 10, drain_for_shutdowns, wakes=changes_to("nodes"), settle_s=0.25),
             Loop("encryption", 10, encrypt, wakes=changes_to("clusters")),
-            Loop("feature level", 1, partial(raise_feature_level, self._member, writer)),
-            Loop("load balancing", 3, weigh),
-            Loop("autoscaling", 2, Autoscaler(writer, loads, clock).work),
-            Loop("canaries", 2, RolloutChecks(writer, loads, clock).work),
+            Loop("feature level", 1, partial(raise_feature_level, self._member, writer), needed=may_rise),
+            Loop("load balancing", 3, weigh, needed=any_of(Service, is_weighed)),
+            Loop("autoscaling", 2, Autoscaler(writer, loads, clock).work, needed=any_of(Service, scaled)),
+            Loop("canaries", 2, RolloutChecks(writer, loads, clock).work, needed=any_of(Service, is_checked)),
             Loop("rebalancing", 10, rebalancer.work, wakes=changes_to("clusters"), settle_s=0.25),
-            Loop("hosts in trouble", 5, rebalancer.relieve),
+            Loop("hosts in trouble", 5, rebalancer.relieve, needed=any_of(Node, in_trouble)),
             Loop("unused images", 0, partial(keep_image_ages, writer, self._image_keep_days)),
             # A deploy by the command line has pulled already; what else comes may be loaded in the next moment.
             Loop("image pulls", 2, self._pull_images, wakes=changes_to("services", "images", "registries"), settle_s=2),

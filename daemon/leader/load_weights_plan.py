@@ -21,11 +21,15 @@ CONNECTIONS_BASE = 2.0  # below so many more or less, tasks count as equally loa
 CPU_MILLIS_BASE = 50.0
 
 
+def is_weighed(service: objects.Service) -> bool:
+    return service.spec.balance.policy == objects.BALANCE_POLICY_LEAST_LOADED
+
+
 def plan_weights(store: Store, loads: Mapping[str, TaskLoad]) -> TransactionBuilder:
     """`loads` by task, those that are fresh. No operations where nothing changes."""
     builder = TransactionBuilder()
     for service in store.table(objects.Service):
-        if service.spec.balance.policy != objects.BALANCE_POLICY_LEAST_LOADED:
+        if not is_weighed(service):
             continue
         tasks = [
             task

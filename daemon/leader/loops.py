@@ -8,8 +8,10 @@ import traceback
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 import trio
+from google.protobuf.message import Message
 
 from daemon.errors import Refused
 from daemon.watchdog import watched
@@ -19,6 +21,8 @@ from raft.store import Store
 from raft.watch import ChangeBatch
 
 logger = logging.getLogger(__name__)
+
+M = TypeVar("M", bound=Message)
 
 BACK_OFF_S_MIN = 0.1
 BACK_OFF_S_MAX = 5.0
@@ -37,11 +41,17 @@ class Loop:
     settle_s: float = 0.0  # from such a change to the round
     share_max: float = 1.0  # of the time, while much changes
     vital: bool = False  # a round that does not end has the daemon restarted (daemon/watchdog.py)
+    needed: Callable[[Store], bool] | None = None  # while this is false, rounds follow only changes of the store
 
 
 def changes_to(*tables: str) -> Callable[[ChangeBatch], bool]:
     """For `Loop.wakes`."""
     return lambda batch: any(change.table in tables for change in batch.changes)
+
+
+def any_of(kind: type[M], matches: Callable[[M], bool]) -> Callable[[Store], bool]:
+    """For `Loop.needed`."""
+    return lambda store: any(map(matches, store.table(kind)))
 
 
 @dataclass(frozen=True)
@@ -67,7 +77,7 @@ class Loops:
         async def watch(wakes: Callable[[ChangeBatch], bool]) -> None:
             async with self._store.watch() as batches:
                 async for batch in batches:
-                    if batch.resync or wakes(batch):
+                    if not changed.is_set() and (batch.resync or wakes(batch)):
                         changed.set()
 
         async with trio.open_nursery() as nursery:
@@ -79,6 +89,7 @@ class Loops:
                 try:
                     with watched(loop.name) if loop.vital else contextlib.nullcontext():
                         wait_s = await loop.work()
+                    rests = loop.needed is not None and not loop.needed(self._store)
                 except Exception as error:
                     self._failed(loop.name, error)
                     await trio.sleep(back_off_s)
@@ -87,6 +98,10 @@ class Loops:
                 if self.failing.pop(loop.name, None) is not None:
                     logger.info("%s: works again", loop.name)
                 back_off_s = BACK_OFF_S_MIN
+                if rests:
+                    await self._store.changed(self._store.revision)
+                    await beat.sleep(loop.every_s)
+                    continue
                 rest_s = (trio.current_time() - began_s) / loop.share_max
                 with trio.move_on_at(beat.due(loop.every_s) if wait_s is None else trio.current_time() + wait_s):
                     await changed.wait()

@@ -25,6 +25,10 @@ AT_ONCE_S_MAX = 0.1  # of one look at services; it goes on where it stopped
 SHARE_MAX = 0.05  # of the time, spent on looking for moves
 
 
+def in_trouble(node: objects.Node) -> bool:
+    return left_since_unix_ms(node) is not None
+
+
 class Rebalancer:
     """Of one time in office."""
 
@@ -35,7 +39,7 @@ class Rebalancer:
 
     async def relieve(self) -> None:
         """Moves a few tasks away from hosts in trouble."""
-        if all(left_since_unix_ms(node) is None for node in self._writer.store.table(objects.Node)):
+        if not any(map(in_trouble, self._writer.store.table(objects.Node))):
             return
         from daemon.orchestration.balancing.relief import plan_relief
 

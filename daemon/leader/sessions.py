@@ -8,6 +8,7 @@ up gets the complete state instead of ever more changes.
 from __future__ import annotations
 
 import logging
+import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -21,6 +22,7 @@ from daemon.leader.liveness_plan import host_is_up
 from daemon.leader.load_weights import Loads
 from daemon.leader.report_plan import plan_some
 from daemon.leader.writer import Writer
+from daemon.rpc import pulses
 from daemon.rpc.errors import removal
 from daemon.rpc.service import Receive, Send
 from proto import objects_pb2 as objects
@@ -30,6 +32,7 @@ from raft.store import Store
 logger = logging.getLogger(__name__)
 
 BATCH_WAIT_S = 0.004
+REVISION_KEPT_S = 0.5
 REPORTS_WAITING_MAX = 4_096
 CHANGES_AT_ONCE_MAX = 1_024
 CHANGES_PENDING_MAX = 256  # of one session, before it gets the complete state instead
@@ -45,6 +48,9 @@ class Session:
     acknowledged_sequence: int = 0
     sent_revision: int = 0  # of the last state or change that was sent
     wake: trio.Event = field(default_factory=trio.Event)
+    instruction_count: int = 0  # sent
+    pulse_key: bytes = field(default_factory=lambda: secrets.token_bytes(pulses.KEY_BYTES), repr=False)
+    pulse_number: int = 0  # of the last one that counted
 
     def notify(self) -> None:
         self.wake.set()
@@ -74,6 +80,7 @@ class Sessions:
         self.loads = Loads(clock)
         self.too_old: dict[str, str] = {}  # node id -> why its build is kept out, in words
         self._over = False
+        self._all_stand_at = (float("-inf"), 0)  # when `cluster_network_revision` was last worked out, and to what
         self._reports_in, self._reports_out = trio.open_memory_channel[Reported](REPORTS_WAITING_MAX)
 
     @property
@@ -114,6 +121,26 @@ class Sessions:
                 if self._sessions.get(node_id) is session:
                     del self._sessions[node_id]
 
+    def answer_pulse(self, data: bytes) -> bytes | None:
+        """None, and it counts for nothing, unless host and leader have each taken in all that the other has sent."""
+        session = self._sessions.get(pulses.sender_of(data))
+        pulse = pulses.read_pulse(session.pulse_key, data) if session is not None else None
+        if session is None or pulse is None or pulse.number <= session.pulse_number:
+            return None
+        in_step = (session.acknowledged_sequence, session.instruction_count)
+        if (
+            (pulse.report_sequence, pulse.instruction_count) != in_step
+            or session.pending
+            or session.scope.cancel_called
+        ):
+            return None
+        session.pulse_number = pulse.number
+        now_s = self.last_heard_s[session.node_id] = self._clock()
+        if now_s - self._all_stand_at[0] > REVISION_KEPT_S:  # it takes a walk through all hosts
+            self.cluster_network_revision()
+        answer = pulses.Answer(pulse.number, self._all_stand_at[1], self._now_unix_ms())
+        return pulses.write_answer(session.pulse_key, answer)
+
     def require_member(self, node_id: str) -> None:
         """Raises Refused where the cluster does not know the node any more."""
         if self._store.get(objects.Node, node_id) is None:
@@ -136,7 +163,8 @@ class Sessions:
     def cluster_network_revision(self) -> int:
         """The revision at which the balancers of every host that is up stand at least."""
         up = (node.meta.id for node in self._store.table(objects.Node) if host_is_up(node))
-        return min((self._network_revision(node_id) for node_id in up), default=0)
+        self._all_stand_at = self._clock(), min((self._network_revision(node_id) for node_id in up), default=0)
+        return self._all_stand_at[1]
 
     def network_revisions(self) -> dict[str, int]:
         """Where each host in session stands, by node id."""
@@ -195,6 +223,9 @@ class Sessions:
             # After that: what this host is only now sent it does not stand at.
             instruction.cluster_network_revision = self.cluster_network_revision()
             instruction.leader_unix_ms = self._now_unix_ms()
+            if not session.instruction_count:
+                instruction.pulse_key = session.pulse_key
+            session.instruction_count += 1
             await send(instruction)
 
     async def distribute(self) -> None:

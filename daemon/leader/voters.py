@@ -17,6 +17,7 @@ from daemon.known_peers import may_vote, peer_of
 from daemon.leader.voters_plan import VoterStep, plan_voters, record_voters
 from daemon.leader.writer import Writer
 from proto import objects_pb2 as objects
+from proto.process import beat
 from raft.cluster_level import level_of
 from raft.member import Member
 from raft.settings import Peer
@@ -40,21 +41,24 @@ class Voters:
         self._telling: dict[str, Peer] = {}
         self._told: dict[str, tuple[str, ...]] = {}  # node id -> the membership that it has seen
 
-    async def work(self) -> None:
-        """The next step, if one is due. Raises NotServed, Refused, trio.TooSlowError."""
+    async def work(self) -> float | None:
+        """The next step, if one is due; see `Loop`. Raises NotServed, Refused, trio.TooSlowError."""
         nodes = list(self._writer.store.table(objects.Node))
         status = self._member.status()
         await self._tell(status)
         await self._place(nodes, status)
         if status.lost_logs:
             await self._take_vote_of_lost_disk(status.lost_logs[0])
-            return
+            return None
         level = level_of(self._writer.store)
         step = plan_voters(nodes, status.voters, status.leader_id or "", self._now_unix_ms(), self._replace_ms, level)
         if step is not None:
             await self._change(step)
         voters = self._member.status().voters
         await self._writer.carry_out(lambda store, _: record_voters(store, voters))
+        in_touch = all(peer.connected and peer.lag_entries == 0 for peer in status.peers)
+        ready = all(node.state == objects.NODE_STATE_READY for node in nodes if node.meta.id in voters)
+        return beat.until_calm_s() if step is None and in_touch and ready and not self._telling else None
 
     async def _take_vote_of_lost_disk(self, node_id: str) -> None:
         """Its new log is that of a newcomer; it gets a vote again as any host of its role does."""

@@ -19,6 +19,7 @@ from daemon.rpc.asking import ask_each
 from daemon.upgrade.fetching import PackageFetcher
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
+from proto.process import beat
 from spec.words import names_text
 
 logger = logging.getLogger(__name__)
@@ -53,7 +54,7 @@ class HostMaintenance:
                     self._report(SECURITY_UPDATES, f"for {names_text(packages, 'packages')}" if packages else "")
             except (OSError, subprocess.SubprocessError) as error:
                 logger.warning("cannot tell which updates this host needs: %s", error)
-            await trio.sleep(LOOK_S)
+            await beat.sleep(LOOK_S)
 
     async def run_program(self, request: maintenance.RunProgramRequest) -> maintenance.ProgramStatus:
         if request.HasField("package") and not await trio.to_thread.run_sync(self._programs.was_started, request):

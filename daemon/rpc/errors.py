@@ -82,8 +82,10 @@ def removal() -> Refused:
     return Refused(_REMOVED_TEXT, Kind.DENIED, _REMOVED_CODE)
 
 
-def is_removal(error: grpc.aio.AioRpcError) -> bool:
+def is_removal(error: grpc.aio.AioRpcError | Refused) -> bool:
     """Whether the answer is that of `removal`."""
+    if isinstance(error, Refused):
+        return error.code == _REMOVED_CODE
     code = next((value for key, value in error.trailing_metadata() or () if key == REFUSAL_CODE), "")
     told = code == _REMOVED_CODE or error.details() == _REMOVED_TEXT
     return told and error.code() is grpc.StatusCode.PERMISSION_DENIED

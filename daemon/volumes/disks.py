@@ -15,6 +15,7 @@ from daemon.host.conditions import pool_conditions
 from daemon.ids import new_id
 from daemon.systemd import detaching
 from proto.objects_pb2 import Volume
+from proto.process import beat
 from proto.storage_pb2 import HostStorage, Pool
 from spec.volumes.storage import BLOCK, BTRFS, CSI, DEFAULT_POOL, IMAGE, MEMORY
 from storage import pools
@@ -99,7 +100,7 @@ class Disks:
             )
             self._reports.conditions("storage", pool_conditions(found[1:], problems))  # the first has its own
             quiet = len(found) == 1 and not self._config.csi and found[0].free_bytes and not found[0].problem
-            await trio.sleep(LOOK_DEFAULT_S if quiet else LOOK_S)
+            await beat.sleep(LOOK_DEFAULT_S if quiet else LOOK_S)
 
     async def _look(self, place: pools.PoolPlace, changed: Callable[[], None]) -> None:
         pool = Pool(name=place.name, classes=place.classes, problem=f"{place.path} does not answer")

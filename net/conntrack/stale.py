@@ -33,16 +33,18 @@ class ConnectionsSweep:
     def __init__(self) -> None:
         self._suspects: set[str] = set()
 
+    @property
+    def has_suspects(self) -> bool:
+        return bool(self._suspects)
+
     def sweep(self, desired: DesiredNetwork, entry_count: int) -> list[str]:
         """Blocking; forgets what belongs to nobody and says so, in words. `entry_count`: of the kernel's table."""
         if entry_count > ENTRIES_MAX:
             return []
         try:
             with Netlink(PROTOCOL_NETFILTER) as netlink:
-                answerers = set()
-                for family in (socket.AF_INET, socket.AF_INET6):
-                    request = Request(_GET, 0, _HEADER.pack(family, 0, 0), "list connections")
-                    answerers |= answering(netlink.dump(request))
+                request = Request(_GET, 0, _HEADER.pack(socket.AF_UNSPEC, 0, 0), "list connections")
+                answerers = answering(netlink.dump(request))
         except KernelRefused:
             return []
         orphans = nobodys(answerers, desired)

@@ -66,6 +66,7 @@ class Upstream:
         self._fixed = servers is not None
         self._servers = tuple(servers) if servers is not None else nameservers(read_resolv_conf(file))
         self._file = file
+        self._in_use = False  # since the last look at the file
         self._clock = clock
         self._cache = ResponseCache()
         self._health = ServerHealth()
@@ -106,7 +107,7 @@ class Upstream:
         """The answer to the asker, with its identifier; SERVFAIL when nobody knows in time."""
         if (kept := self.kept(passed)) is not None:
             return kept
-        key = self._key(passed)
+        key, self._in_use = self._key(passed), True
         question = self._questions.get(key) or self._begin(key, asker)
         if question is None or self._waiting >= WAITING_MAX:
             self._counters.dns_refused_count += 1
@@ -195,7 +196,8 @@ class Upstream:
 
     async def _follow_host(self) -> None:
         while not self._fixed:
-            await beat.sleep(_RESOLV_CONF_CHECK_SECONDS)
+            await beat.sleep(_RESOLV_CONF_CHECK_SECONDS if self._in_use else beat.CALM_S)
+            self._in_use = False
             text = await trio.to_thread.run_sync(read_resolv_conf, self._file)
             self._servers = nameservers(text)
         await trio.sleep_forever()

@@ -27,6 +27,11 @@ class HostPorts:
         self.listeners: frozenset[Listener] = frozenset()
         self._seen: frozenset[Listener] = frozenset()
 
+    @property
+    def settled(self) -> bool:
+        """Whether no socket waits for its second look."""
+        return self._seen == self.listeners
+
     def look(self) -> bool:
         """Whether it is another set of listeners than before. Where the kernel does not tell, the last one stays."""
         try:

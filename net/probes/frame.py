@@ -5,9 +5,11 @@ header alone with another kind. So an answer is never longer than what asked for
 only whether that size gets through: each host tries its own direction.
 
     0   4   magic "FWP1"
-    4   1   kind: 1 request, 2 answer
+    4   1   kind: 1 request, 2 answer, 3 note
     5   3   zero
     8  16   nonce, random: whoever cannot see the request cannot make its answer
+
+A note, and the answer to it, have a few bytes of the daemon's own after the header.
 """
 
 from __future__ import annotations
@@ -15,10 +17,11 @@ from __future__ import annotations
 import struct
 from typing import NamedTuple
 
-REQUEST, ANSWER = 1, 2
+REQUEST, ANSWER, NOTE = 1, 2, 3
 FRAME_BYTES_MIN = 24
 FRAME_BYTES_MAX = 65_507  # RFC 768: what a datagram over IPv4 holds
 NONCE_BYTES = 16
+NOTE_BYTES_MAX = 256  # with the header
 
 _MAGIC = b"FWP1"
 _HEADER = struct.Struct(f">4sB3x{NONCE_BYTES}s")
@@ -36,8 +39,12 @@ def request(nonce: bytes, size_bytes: int) -> bytes:
     return _HEADER.pack(_MAGIC, REQUEST, nonce).ljust(size_bytes, b"\0")
 
 
-def answer(nonce: bytes) -> bytes:
-    return _HEADER.pack(_MAGIC, ANSWER, nonce)
+def note(nonce: bytes, content: bytes) -> bytes:
+    return _HEADER.pack(_MAGIC, NOTE, nonce) + content
+
+
+def answer(nonce: bytes, content: bytes = b"") -> bytes:
+    return _HEADER.pack(_MAGIC, ANSWER, nonce) + content
 
 
 def read(data: bytes) -> Frame | None:
@@ -45,4 +52,4 @@ def read(data: bytes) -> Frame | None:
     if len(data) < FRAME_BYTES_MIN:
         return None
     magic, kind, nonce = _HEADER.unpack_from(data)
-    return Frame(kind, nonce) if magic == _MAGIC and kind in (REQUEST, ANSWER) else None
+    return Frame(kind, nonce) if magic == _MAGIC and kind in (REQUEST, ANSWER, NOTE) else None

@@ -13,6 +13,7 @@ import trio
 from net.model import DesiredNetwork, Host
 from net.probes.mtu_plan import (
     COPIES,
+    HOSTS_A_ROUND_MAX,
     PROBE_SECONDS_MAX,
     ROUND_SECONDS,
     SEARCH_AGAIN_SECONDS,
@@ -45,14 +46,21 @@ class PathMtu:
         self._sizes = sizes
         self._apply = apply
         self._applied: dict[str, int] = {}
+        self._unanswered = False  # a path of the last round
 
     async def run(self) -> None:
         """Looks until cancelled."""
-        number = 0
+        number, due = 0, 0.0
+        seen: object = None
         while True:
             await beat.sleep(ROUND_SECONDS)
-            sizes = self._sizes()
-            if sizes is not None:
+            if (sizes := self._sizes()) is None:
+                continue
+            desired = sizes[0]
+            paths = (desired.config, desired.hosts, *sizes[1:])
+            all_in_one = len(desired.hosts) - 1 <= HOSTS_A_ROUND_MAX
+            if paths != seen or self.reduced or self._unanswered or not all_in_one or trio.current_time() >= due:
+                seen, due, self._unanswered = paths, beat.due(beat.CALM_S), False
                 await self.round(number, *sizes)
                 number += 1
 
@@ -76,6 +84,7 @@ class PathMtu:
         if await self._answers(host, largest, copies=1) is not None:
             self._note(host, None)
             return
+        self._unanswered = True
         now = trio.current_time()
         if before is not None and before.packet_bytes < largest:
             rested = now - before.searched_at_seconds < SEARCH_AGAIN_SECONDS

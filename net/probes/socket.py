@@ -32,7 +32,6 @@ PROBES_OPEN_MAX = 256
 ANSWERS_PER_SECOND_MAX = 2_000
 _ADDRESSES_KEPT_MAX = 256
 _DATAGRAMS_A_WAKE_MAX = 64
-_RECEIVE_BYTES = 1 << 16
 _RECEIVE_BUFFER_BYTES = 1 << 20
 _RETRY_SECONDS_FIRST, _RETRY_SECONDS_MAX = 0.5, 30.0
 
@@ -69,18 +68,22 @@ class _Open:
     sent_s: float
     answered: trio.Event = field(default_factory=trio.Event)
     rtt_seconds: float | None = None
+    content: bytes | None = None
 
 
 class ProbeSocket:
-    """One per host. `may_ask` names the addresses that are answered: those of the cluster's hosts."""
+    """One per host. `may_ask` names the addresses that are answered: those of the cluster's hosts.
+
+    `on_note` gets what another host says by `tell`, and returns the answer, if there is one."""
 
     def __init__(self, may_ask: Callable[[], Collection[str]], port: int = PROBE_PORT) -> None:
         self.answered_count = 0
         self.refused_count = 0  # strangers' requests, and those over the limit
+        self.on_note: Callable[[bytes], bytes | None] = lambda _: None
         self._may_ask = may_ask
         self._port = port
         self._open: dict[bytes, _Open] = {}
-        self._askers: dict[tuple[int, bool], trio.socket.SocketType] = {}
+        self._askers: dict[tuple[int, bool], plain_socket.socket] = {}
         self._room = trio.Semaphore(PROBES_OPEN_MAX)
         self._allowed = float(ANSWERS_PER_SECOND_MAX)
         self._allowed_at_s = time.monotonic()
@@ -108,35 +111,50 @@ class ProbeSocket:
         `size_bytes`: of the UDP payload, 24 at least; the packet has 28 more over IPv4 and 48 over IPv6. With
         `dont_fragment` a packet larger than the interface's MTU is not sent at all, and no router cuts it.
         """
-        version = ipaddress.ip_address(address).version
-        asker = self._askers.get((plain_socket.AF_INET if version == 4 else plain_socket.AF_INET6, dont_fragment))
-        if asker is None:
-            return None
+        nonce = os.urandom(frames.NONCE_BYTES)
         async with self._room:
-            nonce = os.urandom(frames.NONCE_BYTES)
-            self._open[nonce] = waiting = _Open(address, time.monotonic())
-            try:
-                await asker.sendto(frames.request(nonce, size_bytes), (address, self._port))
-                with trio.move_on_after(timeout_seconds):
-                    await waiting.answered.wait()
-            except OSError as error:
-                if error.errno not in _UNREACHABLE:
-                    raise
-            finally:
-                del self._open[nonce]
-            return waiting.rtt_seconds
+            asked = await self._ask(address, nonce, frames.request(nonce, size_bytes), dont_fragment, timeout_seconds)
+        return asked.rtt_seconds
 
-    async def _hear(self, asker: trio.socket.SocketType) -> None:
+    async def tell(self, address: str, content: bytes, timeout_seconds: float) -> bytes | None:
+        """The answer of that host's `on_note`, or None. Nothing here proves who wrote either."""
+        nonce = os.urandom(frames.NONCE_BYTES)
+        try:
+            return (await self._ask(address, nonce, frames.note(nonce, content), False, timeout_seconds)).content
+        except (OSError, ValueError):
+            return None
+
+    async def _ask(self, address: str, nonce: bytes, data: bytes, dont_fragment: bool, timeout_seconds: float) -> _Open:
+        waiting = _Open(_plain(address), time.monotonic())
+        asker = self._askers.get((plain_socket.AF_INET6 if ":" in address else plain_socket.AF_INET, dont_fragment))
+        if asker is None:
+            return waiting
+        self._open[nonce] = waiting
+        try:
+            asker.sendto(data, (address, self._port))
+            with trio.move_on_after(timeout_seconds):
+                await waiting.answered.wait()
+        except OSError as error:
+            if error.errno not in _UNREACHABLE:
+                raise
+        finally:
+            del self._open[nonce]
+        return waiting
+
+    async def _hear(self, asker: plain_socket.socket) -> None:
         while True:
-            try:
-                data, source = await asker.recvfrom(_RECEIVE_BYTES)
-            except OSError:
-                continue  # an ICMP error of an earlier probe, which will be found missing
-            frame = frames.read(data)
-            waiting = self._open.get(frame.nonce) if frame is not None and frame.kind == frames.ANSWER else None
-            if waiting is not None and source[1] == self._port and _plain(source[0]) == _plain(waiting.address):
-                waiting.rtt_seconds = time.monotonic() - waiting.sent_s
-                waiting.answered.set()
+            await trio.lowlevel.wait_readable(asker)
+            for _ in range(_DATAGRAMS_A_WAKE_MAX):
+                try:
+                    data, source = asker.recvfrom(frames.NOTE_BYTES_MAX)
+                except OSError:
+                    break  # none is left, or an ICMP error of an earlier probe, which will be found missing
+                frame = frames.read(data)
+                waiting = self._open.get(frame.nonce) if frame is not None and frame.kind == frames.ANSWER else None
+                if waiting is not None and source[1] == self._port and _plain(source[0]) == waiting.address:
+                    waiting.rtt_seconds = time.monotonic() - waiting.sent_s
+                    waiting.content = data[frames.FRAME_BYTES_MIN :]
+                    waiting.answered.set()
 
     async def _respond(self, family: int, task_status: trio.TaskStatus[None]) -> None:
         wait_seconds = _RETRY_SECONDS_FIRST
@@ -164,18 +182,21 @@ class ProbeSocket:
         known = self._may_ask()
         for _ in range(_DATAGRAMS_A_WAKE_MAX):
             try:
-                data, ancillary, _, source = responder.recvmsg(frames.FRAME_BYTES_MIN, plain_socket.CMSG_SPACE(20))
+                data, ancillary, _, source = responder.recvmsg(frames.NOTE_BYTES_MAX, plain_socket.CMSG_SPACE(20))
             except BlockingIOError:
                 return
             frame = frames.read(data)
-            if frame is None or frame.kind != frames.REQUEST:
+            if frame is None or frame.kind == frames.ANSWER:
                 continue
             if _plain(source[0]) not in known or not self._allow():
                 self.refused_count += 1
                 continue
+            content = self.on_note(data[frames.FRAME_BYTES_MIN :]) if frame.kind == frames.NOTE else b""
+            if content is None:
+                continue
             from_address = _answer_from(ancillary)
             with contextlib.suppress(OSError):  # the asker's way back is down: it will find the answer missing
-                responder.sendmsg([frames.answer(frame.nonce)], from_address, 0, source)
+                responder.sendmsg([frames.answer(frame.nonce, content)], from_address, 0, source)
                 self.answered_count += 1
 
     def _allow(self) -> bool:
@@ -196,8 +217,8 @@ def _families() -> list[int]:
     return [plain_socket.AF_INET]
 
 
-def _asker(family: int, dont_fragment: bool) -> trio.socket.SocketType:
-    asker = trio.socket.socket(family, trio.socket.SOCK_DGRAM)
+def _asker(family: int, dont_fragment: bool) -> plain_socket.socket:
+    asker = plain_socket.socket(family, plain_socket.SOCK_DGRAM | plain_socket.SOCK_NONBLOCK)
     asker.setsockopt(plain_socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)
     discover = _DISCOVER_PROBE if dont_fragment else _DISCOVER_DONT
     if family == plain_socket.AF_INET:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import re
 import socket
 import struct
 from typing import NamedTuple
@@ -17,6 +19,9 @@ _PROTOCOLS = {"tcp": (socket.IPPROTO_TCP, 1 << _LISTEN), "udp": (socket.IPPROTO_
 _PORT_OFFSET, _ADDRESS_OFFSET, _INODE_OFFSET, _MESSAGE_BYTES = 4, 8, 68, 72  # of struct inet_diag_msg
 _IPV6_ONLY = 11  # INET_DIAG_SKV6ONLY
 LISTENERS_MAX = 256
+_COUNTS = ("/proc/thread-self/net/sockstat", "/proc/thread-self/net/sockstat6")
+_COUNTS_BYTES_MAX = 4096
+_IN_USE = re.compile(rb"(?:TCP|UDP)6?: inuse (\d+)")
 
 
 class Listener(NamedTuple):
@@ -46,6 +51,16 @@ def listening(protocol: str) -> set[Listener]:
             for answer in answers:
                 found.add(_read(protocol, family, answer))
     return found
+
+
+def socket_counts() -> list[bytes]:
+    """How many TCP and UDP sockets the calling thread's namespace has in use, by family; empty where the kernel does
+    not tell. Much cheaper than `listening`, whose answer seldom changes without this one."""
+    counts: list[bytes] = []
+    for path in _COUNTS:
+        with contextlib.suppress(OSError), open(path, "rb", buffering=0) as file:  # noqa: PTH123 - once a second
+            counts += _IN_USE.findall(file.read(_COUNTS_BYTES_MAX))
+    return counts
 
 
 def listeners(protocol: str) -> list[str]:

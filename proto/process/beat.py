@@ -7,11 +7,18 @@ from __future__ import annotations
 
 import trio
 
+CALM_S = 10.0  # the period of a look whose last round found nothing to watch closely
+
 
 def due(period_s: float) -> float:
     """The next multiple of the period on trio's clock; the one after it where that is less than a tenth away."""
     now = trio.current_time()
     return ((now + period_s / 10) // period_s + 1) * period_s if period_s > 0 else now
+
+
+def until_calm_s() -> float:
+    """Seconds until the next beat of CALM_S."""
+    return due(CALM_S) - trio.current_time()
 
 
 async def sleep(period_s: float) -> None:

@@ -34,7 +34,7 @@ CONNECT_WAIT_MS = 5_000  # how long a call waits for a connection that is being 
 MESSAGE_SIZE_BYTES_MAX = 16 * 1024 * 1024
 RECONNECT_WAIT_MS_MIN = 50
 RECONNECT_WAIT_MS_MAX = 2_000
-WATCH_INTERVAL_MS = 1_000
+SLOW_CALL_MS = 1_000  # then containerd is asked whether it hangs
 ANSWER_MS_MAX = 2_000  # of a call that does no work
 UNANSWERED_MAX = 2  # such calls in a row, until containerd counts as one that hangs
 STREAM_WAIT_MS_MAX = 120_000  # for one message; the last of what is written waits for the disk
@@ -62,6 +62,8 @@ class Connection:
         self._methods: dict[tuple[str, str], Any] = {}
         self._ready = trio.Event()
         self._changed = trio.Event()
+        self._under_way: set[object] = set()  # one for each call
+        self._calling = trio.lowlevel.ParkingLot()
         self.leases: set[str] = set()  # whose blocks run
         self.healthy = False
         self.error = "not connected yet"
@@ -106,8 +108,13 @@ class Connection:
         metadata = self._metadata + ((("containerd-lease", lease),) if lease else ())
         seconds = None if timeout_ms is None else timeout_ms / 1000
         invoke = self._method("unary_unary", method, reply_type)
-        with _failures(method):
-            reply: Reply = await call(invoke(request, metadata=metadata, timeout=seconds))
+        self._under_way.add(this := object())
+        self._calling.unpark_all()
+        try:
+            with _failures(method):
+                reply: Reply = await call(invoke(request, metadata=metadata, timeout=seconds))
+        finally:
+            self._under_way.discard(this)
         return reply
 
     async def do(self, method: str, request: Message, *, lease: str = "") -> None:
@@ -282,7 +289,18 @@ class Connection:
                 self._note(healthy=True)
                 on_answer()
             if not unanswered:
-                await beat.sleep(WATCH_INTERVAL_MS / 1000)
+                await self._until_doubt()
+
+    async def _until_doubt(self) -> None:
+        """Until the next calm beat, or until a call is slow."""
+        with trio.move_on_at(beat.due(beat.CALM_S)):
+            while True:
+                if not self._under_way:
+                    await self._calling.park()
+                before = set(self._under_way)
+                await trio.sleep(SLOW_CALL_MS / 1000)
+                if not before.isdisjoint(self._under_way):
+                    return
 
     async def _answers(self) -> bool | None:
         """None: its connection is over, which the stream of events tells."""

@@ -12,6 +12,7 @@ from net import check_loop
 from net.check_loop import CHECK_EVERY_SECONDS, CHECK_SECONDS_MAX, CheckLoop
 from net.errors import NetworkError
 from net.model import Counters
+from proto.process.beat import CALM_S
 
 
 def refuse(*_: object) -> None:
@@ -36,7 +37,7 @@ def test_a_check_that_fails_is_repeated_soon_and_less_and_less_often(monkeypatch
                 raise NetworkError("it changed meanwhile")
 
         with trio.CancelScope() as scope:
-            await CheckLoop("fw", check, counters).run()
+            await CheckLoop("fw", check, counters, lambda: False).run()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
     gaps = [later - earlier for earlier, later in pairwise(times)]
@@ -48,3 +49,24 @@ def test_a_check_that_fails_is_repeated_soon_and_less_and_less_often(monkeypatch
     assert sum(failed[:6]) > 30, "a check that goes on failing costs little"
     assert gaps[14:] == pytest.approx([CHECK_EVERY_SECONDS] * len(gaps[14:]))
     assert counters.check_failure_count == 13
+
+
+@pytest.mark.parametrize(
+    ("repaired", "encrypted", "seconds"),
+    [([], False, CALM_S), (["a route"], False, CHECK_EVERY_SECONDS), ([], True, CHECK_EVERY_SECONDS)],
+)
+def test_checks_are_rare_only_while_the_kernel_reports_all_changes(
+    repaired: list[str], encrypted: bool, seconds: float
+) -> None:
+    times: list[float] = []
+
+    async def check() -> list[str]:
+        times.append(trio.current_time())
+        return repaired
+
+    async def main() -> None:
+        with trio.move_on_after(60):
+            await CheckLoop("unused", check, Counters(), lambda: encrypted)._check_forever()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert times[-1] - times[-2] == pytest.approx(seconds)

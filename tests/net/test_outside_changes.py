@@ -129,6 +129,8 @@ def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HostProcess]:
         ("ip -6 rule del pref 9000", "ip -6 rule show pref 9000 | grep goto"),
         ("ip -6 route del fd00:f00d::a70:10b", "ip -6 route show fd00:f00d::a70:10b | grep fwt"),
         ("sysctl -qw net.ipv6.conf.fwx0.disable_ipv6=1", "ip addr show fwx0 | grep fd00:f00d::a70:101/128"),
+        ("sysctl -qw net.ipv4.ip_forward=0", "grep 1 /proc/sys/net/ipv4/ip_forward"),
+        ("sysctl -qw net.ipv6.conf.all.forwarding=0", "grep 1 /proc/sys/net/ipv6/conf/all/forwarding"),
         ("ip link del $(ip -o link | grep -o 'fwt[0-9a-f]*' | head -1)", "ip route show 10.112.1.11 | grep fwt"),
     ],
 )

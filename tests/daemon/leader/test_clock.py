@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.clock import STEP_S_MAX, WakingTime
+from daemon.clock import WakingTime
 from daemon.leader.liveness_plan import Limits, Signs, plan_liveness
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel
@@ -26,20 +26,16 @@ def test_a_leader_that_slept_takes_nobody_down_and_one_that_ran_does() -> None:
     signs = Signs(heard, started_s)
     clock.now_s += 60  # reports have come meanwhile, and are read after this
     assert not len(plan_liveness(model.store, signs, LIMITS, time.now(), 0))
-    time.tick()
-    assert not len(plan_liveness(model.store, signs, LIMITS, time.now(), 0))
-    for _ in range(40):
-        clock.now_s += 0.1
-        time.tick()
+    for _ in range(3):
+        clock.now_s += 1
+        time.now()
     assert len(plan_liveness(model.store, signs, LIMITS, time.now(), 0)) == 3
 
 
-def test_what_passes_between_ticks_counts_up_to_a_step() -> None:
+def test_a_gap_longer_than_a_tick_counts_for_half_of_one() -> None:
     clock = Clock()
     time = WakingTime(clock)
-    clock.now_s += 0.3
-    assert time.now() == 1000.3
-    clock.now_s += 10
-    assert time.now() == 1000.0 + STEP_S_MAX
-    time.tick()
-    assert time.now() == 1000.0 + STEP_S_MAX
+    clock.now_s += 1
+    assert time.now() == 1001
+    clock.now_s += 1.5
+    assert time.now() == time.now() == 1001.5

@@ -10,8 +10,11 @@ import trio
 import trio.testing
 
 from daemon.errors import Kind, Refused
-from daemon.leader.loops import BACK_OFF_S_MAX, Failure, Loop, Loops
+from daemon.leader.loops import BACK_OFF_S_MAX, Failure, Loop, Loops, any_of
+from proto.objects_pb2 import Meta, Policy
 from raft.store import Store
+from raft.transaction import TransactionBuilder
+from tests.daemon.cluster_model import ClusterModel
 
 
 def test_a_loop_that_fails_backs_off_is_known_and_recovers(caplog: pytest.LogCaptureFixture) -> None:
@@ -62,3 +65,23 @@ def test_a_loop_that_fails_backs_off_is_known_and_recovers(caplog: pytest.LogCap
         "broken: no majority",
         "broken: works again",
     ]
+
+
+def test_a_loop_that_is_not_needed_rests_until_the_store_changes() -> None:
+    model, rounds = ClusterModel(1), []
+
+    async def work() -> None:
+        rounds.append(trio.current_time())
+
+    async def main() -> None:
+        loop = Loop("policies", 2, work, needed=any_of(Policy, lambda _: True))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Loops(model.store, lambda: 0).run, loop)
+            await trio.sleep(101)
+            assert rounds == [0]
+            model.apply(TransactionBuilder().put(Policy(meta=Meta(id="one"))))
+            await trio.sleep(6)
+            assert rounds == [0, 102, 104, 106]
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

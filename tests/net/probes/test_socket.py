@@ -26,6 +26,7 @@ def pair() -> Iterator[Pair]:
 
         async def respond() -> None:
             responder = ProbeSocket(lambda: {ADDRESSES[0], ADDRESSES_V6[0]})
+            responder.on_note = lambda content: content.upper() if content != b"wrong" else None
             async with trio.open_nursery() as nursery:
                 await nursery.start(responder.run)
                 ready.set()
@@ -121,3 +122,13 @@ def test_what_is_no_request_gets_no_answer(pair: Pair, data: bytes) -> None:
 def test_a_size_that_no_datagram_has_is_refused(size_bytes: int) -> None:
     with pytest.raises(ValueError, match="24 to 65507"):
         frames.request(bytes(16), size_bytes)
+
+
+@pytest.mark.parametrize("address", [ADDRESSES[1], ADDRESSES_V6[1]])
+def test_a_note_gets_the_answer_of_the_other_daemon_or_none(pair: Pair, address: str) -> None:
+    async def work(probes: ProbeSocket) -> None:
+        assert await probes.tell(address, b"here", LONG_SECONDS) == b"HERE"
+        assert await probes.tell(address, b"wrong", SHORT_SECONDS) is None
+        assert await probes.tell("no address", b"here", SHORT_SECONDS) is None
+
+    probing(pair, work)

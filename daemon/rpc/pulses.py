@@ -1,0 +1,64 @@
+"""Heartbeats of an idle session as datagrams, which cost a fraction of a gRPC message. Pure.
+
+A pulse says "I am here, and this is where our stream stands". The leader answers only if it sees the stream at the same
+place, so a pulse never hides a stream that is stuck. Without an answer, the host sends its heartbeat on the stream.
+Both datagrams are signed with a key that the leader draws for each session and sends on its stream.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import struct
+from typing import NamedTuple
+
+KEY_BYTES = 32
+_SIGNATURE_BYTES = 16
+_PULSE = struct.Struct(">QQQ")  # followed by the node id
+_ANSWER = struct.Struct(">QQq")
+
+
+class Pulse(NamedTuple):
+    number: int  # rises within a session, so none counts twice
+    report_sequence: int  # of the last report that the host has sent
+    instruction_count: int  # that the host has received
+
+
+class Answer(NamedTuple):
+    """The rest is as in HostInstruction."""
+
+    number: int  # of the pulse
+    cluster_network_revision: int
+    leader_unix_ms: int
+
+
+def write_pulse(key: bytes, node_id: str, pulse: Pulse) -> bytes:
+    return _signed(key, b"pulse", _PULSE.pack(*pulse) + node_id.encode())
+
+
+def sender_of(data: bytes) -> str:
+    """Whose key `read_pulse` needs; not to be believed before that."""
+    return data[_PULSE.size : -_SIGNATURE_BYTES].decode(errors="replace")
+
+
+def read_pulse(key: bytes, data: bytes) -> Pulse | None:
+    """None unless it was written with this key."""
+    return Pulse(*_PULSE.unpack_from(data)) if _is_signed(key, b"pulse", data) else None
+
+
+def write_answer(key: bytes, answer: Answer) -> bytes:
+    return _signed(key, b"answer", _ANSWER.pack(*answer))
+
+
+def read_answer(key: bytes, data: bytes) -> Answer | None:
+    """None unless it was written with this key."""
+    return Answer(*_ANSWER.unpack_from(data)) if _is_signed(key, b"answer", data) else None
+
+
+def _signed(key: bytes, kind: bytes, content: bytes) -> bytes:
+    return content + hashlib.blake2s(content, key=key, person=kind, digest_size=_SIGNATURE_BYTES).digest()
+
+
+def _is_signed(key: bytes, kind: bytes, data: bytes) -> bool:
+    content = data[:-_SIGNATURE_BYTES]
+    return len(content) >= _PULSE.size and hmac.compare_digest(data, _signed(key, kind, content))

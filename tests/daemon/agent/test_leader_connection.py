@@ -1,0 +1,184 @@
+"""Both ends of a session: when heartbeats go as datagrams, and that these never hide a stream that is stuck."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
+
+import pytest
+import trio
+import trio.testing
+
+from daemon.agent.leader_connection import Leader, LeaderConnection
+from daemon.agent.reports import Reports
+from daemon.agent.session_lines import OwnLine
+from daemon.leader.loops import Loop, Loops
+from daemon.leader.sessions import Sessions
+from daemon.rpc import pulses
+from proto import objects_pb2 as objects
+from proto.host_pb2 import HostInstruction, HostReport
+from raft.transaction import TransactionBuilder
+from tests.daemon.cluster_model import ClusterModel
+
+NODE = "node-host-1"
+
+
+class Path(OwnLine):
+    """A line whose stream and datagrams can be cut, each by itself."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__(lambda receive, send: world.sessions.serve(NODE, receive, send), world.sessions.answer_pulse)
+        self._world = world
+
+    async def read(self) -> HostInstruction | None:
+        instruction = await super().read()
+        if self._world.stream_stuck:
+            await trio.sleep_forever()
+        return instruction
+
+    async def write(self, report: HostReport) -> None:
+        self._world.written += 1
+        if not self._world.stream_stuck:
+            await super().write(report)
+
+    async def pulse(self, data: bytes, seconds_max: float) -> bytes | None:
+        self._world.pulses.append(data)
+        answer = await super().pulse(data, seconds_max) if self._world.datagrams_pass else None
+        if answer is None:
+            await trio.sleep(seconds_max)
+        return answer
+
+
+class World:
+    """A leader, and the host in session with it."""
+
+    def __init__(self) -> None:
+        self.model, self.reports = ClusterModel(1), Reports()
+        self.sessions = Sessions(SimpleNamespace(store=self.model.store), trio.current_time, lambda: 1)
+        self.stream_stuck, self.datagrams_pass, self.was_removed = False, True, False
+        self.written = self.all_stand_at = 0
+        self.acknowledged_s = 0.0
+        self.pulses: list[bytes] = []
+        self.next_report, self.wait_report = self.reports.next, self.reports.wait
+        leader = Leader(NODE, "192.0.2.1", 7443)
+        self.connection = LeaderConnection(
+            self, NODE, None, lambda _: Path(self), lambda: leader, list, trio.sleep_forever, 1000, 3000
+        )
+
+    def first_report(self) -> HostReport:
+        return HostReport(address=self.address(), feature_level=99)
+
+    def address(self) -> str:
+        return "192.0.2.2"
+
+    async def instructed(self, instruction: HostInstruction) -> None:
+        self.all_stand_at = instruction.cluster_network_revision
+        if instruction.HasField("state"):
+            self.reports.network(instruction.state.revision)
+
+    def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:
+        assert self.sessions.last_heard_s[NODE] >= sent_s, "a floating address would outlive its lease"
+        self.acknowledged_s = sent_s
+
+    def removed(self) -> None:
+        self.was_removed = True
+
+    async def longest_silence_s(self, seconds: float) -> float:
+        longest_ms = 0
+        with trio.move_on_after(seconds):
+            while True:
+                await trio.sleep(0.01)
+                longest_ms = max(longest_ms, self.sessions.silent_ms(NODE))
+        return longest_ms / 1000
+
+
+def in_session(body: Callable[[World], Awaitable[None]]) -> None:
+    async def main() -> None:
+        world = World()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Loops(world.model.store, lambda: 0).run, Loop("send", 0, world.sessions.distribute))
+            nursery.start_soon(world.connection.run)
+            await trio.sleep(2.5)
+            await body(world)
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def test_an_idle_session_lives_on_datagrams_alone() -> None:
+    async def body(world: World) -> None:
+        written = world.written
+        world.model.apply(TransactionBuilder().put(objects.JoinToken(meta=objects.Meta(id="not for hosts"))))
+        assert await world.longest_silence_s(60) <= 1
+        assert world.written == written
+        assert world.connection.connected
+        assert trio.current_time() - world.acknowledged_s <= 1
+        assert world.all_stand_at == world.model.store.revision
+
+    in_session(body)
+
+
+def test_where_datagrams_are_dropped_the_stream_carries_the_heartbeats() -> None:
+    async def body(world: World) -> None:
+        world.datagrams_pass = False
+        assert await world.longest_silence_s(120) <= 1.25
+        assert world.connection.connected
+        assert len(world.pulses) < 10
+        world.datagrams_pass = True
+        await trio.sleep(130)
+        written = world.written
+        await trio.sleep(10)
+        assert world.written == written
+
+    in_session(body)
+
+
+@pytest.mark.parametrize("sender", ["leader", "host"])
+def test_a_stream_that_loses_a_message_is_silence_at_both_ends(sender: str) -> None:
+    async def body(world: World) -> None:
+        world.stream_stuck = True
+        if sender == "leader":
+            world.model.apply(TransactionBuilder().put(objects.Policy(meta=objects.Meta(id="policy"))))
+        else:
+            world.reports.images(["sha256:new"])
+        await trio.sleep(3)
+        assert not world.connection.connected
+        assert world.sessions.silent_ms(NODE) >= 3000
+
+    in_session(body)
+
+
+def test_a_pulse_counts_once_and_only_with_the_key_of_its_session() -> None:
+    async def body(world: World) -> None:
+        world.datagrams_pass = False
+        await trio.sleep(0.6)
+        held = world.pulses[-1]
+        forged = pulses.write_pulse(bytes(pulses.KEY_BYTES), NODE, pulses.Pulse(99, 2, 2))
+        damaged = [held[:at] + bytes([held[at] ^ 1]) + held[at + 1 :] for at in range(len(held))]
+        for wrong in (forged, world.pulses[-2], *damaged, *(held[:length] for length in range(len(held)))):
+            assert world.sessions.answer_pulse(wrong) is None
+        assert world.sessions.answer_pulse(held) is not None
+        assert world.sessions.answer_pulse(held) is None
+
+    in_session(body)
+
+
+def test_a_leader_out_of_office_answers_no_pulse() -> None:
+    async def body(world: World) -> None:
+        acknowledged_s = world.acknowledged_s
+        world.sessions.close()
+        await trio.sleep(5)
+        assert world.acknowledged_s == acknowledged_s
+        assert not world.connection.connected
+
+    in_session(body)
+
+
+def test_a_leader_that_was_removed_learns_it_from_its_own_session() -> None:
+    async def body(world: World) -> None:
+        world.model.apply(TransactionBuilder().delete(world.model.store.get(objects.Node, NODE)))
+        world.sessions.end(NODE)
+        await trio.sleep(1)
+        assert world.was_removed
+
+    in_session(body)
