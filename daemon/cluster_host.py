@@ -22,12 +22,12 @@ from daemon.agent.device_agent import DeviceAgent
 from daemon.agent.file_agent import FileAgent
 from daemon.agent.floating_agent import FloatingAgent
 from daemon.agent.image_agent import ImageAgent
-from daemon.agent.leader_connection import Leader, LeaderConnection
-from daemon.agent.moved_leader import MovedLeader
 from daemon.agent.network_agent import NetworkAgent
 from daemon.agent.permissions import HostGuard
 from daemon.agent.reports import Reports
-from daemon.agent.session_lines import Line, OwnLine, RemoteLine
+from daemon.agent.session.connection import Leader, LeaderConnection
+from daemon.agent.session.lines import Line, OwnLine, RemoteLine
+from daemon.agent.session.moved_leader import MovedLeader
 from daemon.agent.shipped_agent import ShippedAgent
 from daemon.agent.task_files import TaskFolders
 from daemon.agent.task_host import ContainerHost

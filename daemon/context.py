@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 import trio
 
-from daemon.agent.leader_connection import Leader
+from daemon.agent.session.connection import Leader
 from daemon.config import Config
 from daemon.errors import Kind, Refused
 from daemon.identity.identity import Identity

@@ -51,7 +51,7 @@ ALL_KINDS = frozenset({"image", "volume", "floating", "log", "frontend"})
 
 
 class Agent:
-    """The `SessionHost` of this host (leader_connection.py)."""
+    """The `SessionHost` of this host (session/connection.py)."""
 
     def __init__(
         self,

@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc
 import trio
 
-from daemon.agent.leader_connection import Leader
+from daemon.agent.session.connection import Leader
 from daemon.agent.task_runner import TaskFailure
 from daemon.errors import Kind, Refused
 from daemon.host.view import HostView

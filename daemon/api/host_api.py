@@ -10,7 +10,7 @@ import trio
 
 from daemon.agent.attachments import Attachments
 from daemon.agent.debug_containers import DebugContainers
-from daemon.agent.leader_connection import Leader
+from daemon.agent.session.connection import Leader
 from daemon.api.attaching import serve_attach, serve_visit
 from daemon.api.control.cluster import remove_node
 from daemon.api.debugging import serve_debug

@@ -16,7 +16,7 @@ from typing import Any
 import grpc
 import trio
 
-from daemon.agent.leader_connection import Leader
+from daemon.agent.session.connection import Leader
 from daemon.errors import Kind, Refused
 from daemon.rpc.caller import CALLER_KEY, Caller, forwarded_actor
 from daemon.rpc.errors import NO_LEADER

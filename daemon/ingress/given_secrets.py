@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 
 from daemon import clock
-from daemon.agent.leader_connection import Leader
+from daemon.agent.session.connection import Leader
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of, open_authority

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import grpc
 import trio
 
-from daemon.agent.leader_connection import Leader
+from daemon.agent.session.connection import Leader
 from daemon.agent.task_volumes import TaskVolume
 from daemon.errors import Refused
 from daemon.orchestration.state.claims import copy_on, is_leased

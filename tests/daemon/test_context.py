@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from daemon import context
-from daemon.agent.leader_connection import Leader
+from daemon.agent.session.connection import Leader
 from daemon.context import CATCH_UP_S_MAX, VoterContext
 from proto import objects_pb2 as objects
 from proto.host_pb2 import RaftMember

@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.agent.leader_connection import Leader
+from daemon.agent.session.connection import Leader
 from daemon.api.leader_proxy import CALLER_KEY, ELECTION_S_MAX, Forwarder
 from daemon.errors import Kind, Refused
 

@@ -15,7 +15,7 @@ from typing import Protocol
 import grpc
 import trio
 
-from daemon.agent.session_lines import BROKEN, Line
+from daemon.agent.session.lines import BROKEN, Line
 from daemon.errors import Refused
 from daemon.rpc import pulses
 from daemon.rpc.errors import is_removal

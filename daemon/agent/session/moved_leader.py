@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from daemon.agent.leader_connection import Leader
+from daemon.agent.session.connection import Leader
 
 BELIEVED_S_MAX = 5.0  # until then its new address has come with the state
 

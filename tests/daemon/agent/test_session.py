@@ -9,9 +9,9 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.agent.leader_connection import Leader, LeaderConnection
 from daemon.agent.reports import Reports
-from daemon.agent.session_lines import OwnLine
+from daemon.agent.session.connection import Leader, LeaderConnection
+from daemon.agent.session.lines import OwnLine
 from daemon.leader.loops import Loop, Loops
 from daemon.leader.sessions import Sessions
 from daemon.rpc import pulses

@@ -1,0 +1,1 @@
+"""A host's session with the leader."""
