@@ -78,7 +78,7 @@ class Consensus:
         self._beat_at = now  # of the last heartbeat
         self._round_received = 0
         self._incoming: Incoming | None = None
-        self._commit_notice_at: float | None = None
+        self._notice_at: float | None = None
         self.snapshots_refused = 0
         self._refresh_members()
         if self._alone:
@@ -146,7 +146,7 @@ class Consensus:
         if self._voters == {self._me} and not self.learners:
             return float("inf")
         due = self.algorithm.heartbeat_at() + TIMER_GRAIN_SECONDS
-        return min(due, self._commit_notice_at) if self._commit_notice_at is not None else due
+        return min(due, self._notice_at) if self._notice_at is not None else due
 
     # ---- input --------------------------------------------------------------------------------
 
@@ -208,14 +208,24 @@ class Consensus:
                 self.algorithm.doTick(0)
         self._refresh_members()
         if self.leads:
-            self.replication.send_new(now)
-            self._notice_commit(now)
+            self.send_new(now)
         else:
-            self._commit_notice_at = None
+            self._notice_at = None
             if self.learners:
                 self.learners.clear()
                 self._membership = None
                 self._refresh_members()
+
+    def send_new(self, now: float) -> None:
+        """Sends what this leader has appended: at once to a majority, and soon to the others."""
+        self.replication.send_new(now)
+        if not self.replication.notice_needed():
+            self._notice_at = None
+        elif self._notice_at is None:
+            self._notice_at = now + self._settings.notice_ms / 1000
+        elif self._notice_at <= now:
+            self.replication.send_heartbeats(now, news_only=True)
+            self._notice_at = None
 
     def append(self, command: bytes) -> int:
         """Adds a command to this leader's log; returns its index."""
@@ -379,15 +389,6 @@ class Consensus:
         self.replication.send_heartbeats(self._now)
         return (self._settings.quiet_heartbeat_ms if quiet else self._settings.heartbeat_ms) / 1000
 
-    def _notice_commit(self, now: float) -> None:
-        if not self.replication.commit_unknown():
-            self._commit_notice_at = None
-        elif self._commit_notice_at is None:
-            self._commit_notice_at = now + self._settings.commit_notice_ms / 1000
-        elif self._commit_notice_at <= now:
-            self.replication.send_heartbeats(now, commit_only=True)
-            self._commit_notice_at = None
-
     # ---- members and view ---------------------------------------------------------------------
 
     def _refresh_members(self) -> None:
@@ -402,7 +403,7 @@ class Consensus:
         for member in self._voters & self.learners.keys():
             del self.learners[member]
         self.algorithm.set_members(self._voters, self.learners, self._now)
-        self.replication.set_members((self._voters | self.learners.keys()) - {self._me})
+        self.replication.set_members((self._voters | self.learners.keys()) - {self._me}, self._voters)
 
     def _view(self, now: float, candidate: bool) -> View:
         """`candidate`: a candidate speaks, and only then it matters whether a leader is alive."""

@@ -243,7 +243,7 @@ class Driver:
         if not self.consensus.leads and (self._waiting or self._barriers):
             turn.answers.extend(self._drop_waiting("leadership was lost before it was committed"))
         if self.consensus.leads and self.journal.last_index > last_index:
-            self.consensus.replication.send_new(now)  # what was appended since the tick
+            self.consensus.send_new(now)  # what was appended since the tick
 
     def _take_early(self) -> Outbox:
         """Takes out of the outbox what a leader may send before its own disk has it: its entries.

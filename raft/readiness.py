@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import trio
 
-STAY_SECONDS_MAX = 0.005  # until trio's other tasks run again
+STAY_SECONDS_MAX = 0.02  # until trio's other tasks run again
 
 
 class Readiness:

@@ -1,12 +1,15 @@
 """Sending the log to the other members: batches within a window, or a snapshot to who is too far behind.
 
 Takes the place of PySyncObj's own sending (raft/algorithm.py says why). Only a leader uses it.
+
+A commit needs only a majority. So new entries go at once to the voters that answer first, and to the others with the
+next notice or heartbeat, a few milliseconds later and together. One that falls behind loses its place to another.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field
 
 from raft.algorithm import Algorithm
@@ -48,11 +51,14 @@ class Replication:
         self._take_snapshot = take_snapshot
         self._progress: dict[str, _Progress] = {}
         self._members: tuple[str, ...] = ()
+        self._voters: list[str] = []  # the other ones; who has acknowledged most comes first
+        self._for_all = 0  # entries up to this index go to every member
         self.round = 1  # stamped on every message; the answer to a newer one proves leadership since then
 
-    def set_members(self, members: Iterable[str]) -> None:
+    def set_members(self, members: Iterable[str], voters: Container[str]) -> None:
         """All other members, with a vote or without."""
         self._members = tuple(sorted(members))
+        self._voters = [member for member in self._members if member in voters]
         for gone in set(self._progress) - set(self._members):
             del self._progress[gone]
 
@@ -80,6 +86,7 @@ class Replication:
             self._clear_sent(progress)
             self._algorithm.lower_match_index(member, next_index - 1)
         matched = self._algorithm.match_index(member)
+        self._voters.sort(key=self._algorithm.match_index, reverse=True)
         while progress.sent and progress.sent[0][0] <= matched:
             _, size = progress.sent.popleft()
             progress.sent_bytes -= size
@@ -106,32 +113,27 @@ class Replication:
 
     def send_new(self, now: float) -> None:
         """Sends what members lack, as far as their windows allow."""
-        for member in self._members:
-            if self._algorithm.is_connected(member):
-                self._send_entries(member, now)
+        for member in self._due():
+            self._send_entries(member, now)
 
-    def send_heartbeats(self, now: float, commit_only: bool = False) -> None:
-        """Every member gets a message; with `commit_only` those that do not know the commit index."""
+    def send_heartbeats(self, now: float, news_only: bool = False) -> None:
+        """Every member gets a message; with `news_only` those that lack entries or the commit index."""
         for member in self._members:
             if not self._algorithm.is_connected(member):
                 continue
             progress = self._of(member)
-            if commit_only and progress.commit_sent >= self._algorithm.commit_index():
+            if news_only and not self._has_news(member):
                 continue
             if not self._send_entries(member, now) and progress.snapshot is None:
                 self._send_append(member, progress, self._algorithm.next_index(member) - 1, ())
-            elif progress.snapshot is not None and not commit_only:
+            elif progress.snapshot is not None and not news_only:
                 # Keeps the receiver from campaigning while a long piece is under way.
                 self._heartbeat_beside_snapshot(member, progress, now)
+        self._for_all = self._journal.last_index
 
     def unsent(self) -> bool:
-        """Whether a connected member was not sent all there is."""
-        last = self._journal.last_index
-        return any(
-            self._algorithm.next_index(member) <= last
-            for member in self._members
-            if self._algorithm.is_connected(member)
-        )
+        """Whether `send_new` has anything left to send."""
+        return bool(self._due())
 
     def in_step(self, since: float) -> bool:
         """Whether every connected member has the whole log, and has answered since then."""
@@ -142,14 +144,28 @@ class Replication:
             if algorithm.is_connected(member)
         )
 
-    def commit_unknown(self) -> bool:
-        """Whether a connected member was not told the commit index yet."""
-        commit = self._algorithm.commit_index()
-        return any(
-            self._of(member).commit_sent < commit for member in self._members if self._algorithm.is_connected(member)
-        )
+    def notice_needed(self) -> bool:
+        """Whether a connected member was not offered the newest entries, or not told the commit index."""
+        return any(map(self._has_news, filter(self._algorithm.is_connected, self._members)))
+
+    def _due(self) -> list[str]:
+        """Who is to be sent entries now."""
+        algorithm, last = self._algorithm, self._journal.last_index
+        lacking = [member for member in self._members if algorithm.next_index(member) <= last]
+        if not lacking:
+            return lacking
+        spare = list(filter(algorithm.is_connected, self._voters))[(len(self._voters) + 1) // 2 :]
+        return [
+            member
+            for member in filter(algorithm.is_connected, lacking)
+            if member not in spare or algorithm.next_index(member) <= self._for_all
+        ]
 
     # ---- one member ---------------------------------------------------------------------------
+
+    def _has_news(self, member: str) -> bool:
+        held_back = self._for_all < self._algorithm.next_index(member) <= self._journal.last_index
+        return held_back or self._of(member).commit_sent < self._algorithm.commit_index()
 
     def _of(self, member: str) -> _Progress:
         return self._progress.get(member) or self._progress.setdefault(member, _Progress())

@@ -34,11 +34,11 @@ class RaftSettings:
     election_ms_min: int = 1000
     election_ms_max: int = 2000
     leader_silence_ms_max: int = 1500  # a leader that hears no majority for so long steps down
-    commit_notice_ms: int = 10  # followers hear of a commit no later than this after the leader
+    notice_ms: int = 20  # every follower is sent an entry, and its commit, no later than this after the leader
 
     transaction_bytes_max: int = 2 * 1024 * 1024
     proposals_waiting_max: int = 4096
-    gather_ms_max: int = 2  # requests wait for others no longer, and only while earlier ones are under way
+    gather_ms_max: int = 10  # requests wait for others no longer, and only while earlier ones are under way
     proposals_turn_max: int = 512  # appended and made durable together
     applied_turn_max: int = 1024  # entries applied in one turn
     append_bytes_max: int = 256 * 1024  # of entries in one message, unless one entry alone is larger
@@ -47,7 +47,7 @@ class RaftSettings:
     log_entries_kept_max: int = 4096  # after compaction; who is further behind gets a snapshot
     log_bytes_kept_max: int = 8 * 1024 * 1024
     state_flush_ms: int = 1000  # applied state reaches the tables of the file no later than this
-    state_flush_objects: int = 512
+    state_flush_objects: int = 2048
     snapshot_chunk_bytes: int = 512 * 1024
     snapshot_bytes_max: int = 512 * 1024 * 1024
     snapshot_resend_ms: int = 10_000  # without an answer to a chunk the snapshot begins again

@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 
 RESTART_MS_MIN = 500
 RESTART_MS_MAX = 10_000
-SEEN_MS = 10  # `seen` trails what it tells by so long, except for roles, terms and voters
+SEEN_MS = 20  # `seen` trails what it tells by so long, except for roles, terms and voters
 BUSY_MS = 3  # after a turn that led, changed or answered something, more is expected for so long
 CALM_MS = 60_000  # a life longer than this makes the next pause short again
 

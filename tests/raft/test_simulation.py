@@ -34,15 +34,16 @@ GUARD_SEEDS_MAX = 400
 
 # Where the search for a violation begins: near one that is known, so that it is short. Any seed would do.
 FIRST_SEEDS = {
-    "commit-only-verified": 11,
-    "pieces-in-order": 134,
+    "commit-only-verified": 20,
+    "pieces-in-order": 177,
     "fence-acks-by-term": 2,
     "count-votes-once": 20,
     "members-only": 78,
     "answer-old-terms": 22,
     "commit-within-log": 35,
     "confirm-reads": 55,
-    "count-own-disk": 75,
+    "count-own-disk": 76,
+    "repeat-votes": 7,
     "persist-before-send": 17,
 }
 
@@ -127,15 +128,15 @@ def test_the_same_seed_gives_the_same_run() -> None:
 
 def test_state_in_real_files_survives_torn_writes() -> None:
     every = range(REAL_FILE_EVERY, REAL_FILE_EVERY * 40, REAL_FILE_EVERY)
-    seeds = [seed for seed in every if "cut-in-write" in plan_of(seed).classes][:8]
-    torn = 0
+    seeds = [seed for seed in every if "cut-in-write" in plan_of(seed).classes]
     for seed in seeds:
         plan = plan_of(seed)
         assert plan.real_files
         result = run(plan)
         assert not result.violation, f"./run sim --seeds {seed}"
-        torn += result.counts["power cuts that tore files"]
-    assert torn
+        if result.counts["power cuts that tore files"]:
+            return
+    pytest.fail("no power cut tore a file")
 
 
 @pytest.mark.parametrize("false_commit", [False, True])

@@ -26,20 +26,21 @@ Sent = list[tuple[str, Message]]
 
 
 class Leader:
-    """A driver that leads itself and b, without any connection: b's answers are made up."""
+    """A driver that leads itself and others, without any connection: their answers are made up."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, others: str = "b") -> None:
         settings = RaftSettings(folder, "a", "127.0.0.1", 1, bootstrap=True, advertise_address="127.0.0.1")
         self.database = open_database(folder / "state.sqlite")
         self.now = 0.0
         self.driver = Driver(settings, self.database, 0.0, lambda: 0.5)
         self.turn()
-        self.driver.connected("b", True)
-        self.driver.request(AddVoter("join", Peer("b", "127.0.0.1", 2)))
-        for _ in range(20):
-            self.turn()
-            self.acknowledge()
-        assert self.driver.consensus.voters == {"a", "b"}
+        for count, other in enumerate(others, 1):
+            self.driver.connected(other, True)
+            self.driver.request(AddVoter("join", Peer(other, "127.0.0.1", 2)))
+            for _ in range(20):
+                self.turn()
+                self.acknowledge(others[:count])
+        assert self.driver.consensus.voters == {"a", *others}
 
     def turn(self) -> tuple[Sent, bool]:
         """What was sent at first, and whether the disk lacked something at that moment."""
@@ -53,10 +54,18 @@ class Leader:
         assert self.driver.turn(self.now, send).outbox == []
         return first[0] if first else ([], False)
 
-    def acknowledge(self) -> None:
+    def acknowledge(self, members: str = "b") -> None:
         journal, consensus = self.driver.journal, self.driver.consensus
         term, round_ = consensus.algorithm.term(), consensus.replication.round
-        self.driver.deliver("b", AppendReply(term, journal.last_index + 1, True, False, round_), self.now)
+        for member in members:
+            self.driver.deliver(member, AppendReply(term, journal.last_index + 1, True, False, round_), self.now)
+
+    def next_sent(self) -> tuple[float, str]:
+        """After how many seconds it sends something by itself, and to whom."""
+        began = self.now
+        while not (sent := self.driver.turn(self.now).outbox):
+            self.now = self.driver.wake_at(self.now)
+        return round(self.now - began, 2), "".join(sorted({member for member, _ in sent}))
 
     def propose(self, name: str) -> None:
         tenant = objects.Tenant(meta=objects.Meta(id=name, name=name))
@@ -108,9 +117,37 @@ def test_requests_gather_while_earlier_ones_are_under_way_but_not_for_long(tmp_p
     driver.turn(leader.now + 0.001)
     assert driver.journal.last_index == index
     due = driver.wake_at(leader.now + 0.001)
-    assert leader.now + 0.001 < due <= leader.now + 0.002
+    assert leader.now + 0.001 < due <= leader.now + 0.01
     driver.turn(due)
     assert driver.journal.last_index == index + 1
+
+
+@pytest.mark.parametrize(("others", "first", "spare"), [("bc", "b", "c"), ("bcde", "bc", "de")])
+def test_entries_go_to_a_majority_at_once_and_a_voter_that_stalls_loses_its_place(
+    tmp_path: Path, others: str, first: str, spare: str
+) -> None:
+    leader = Leader(tmp_path, others)
+    leader.next_sent()
+    leader.propose("x")
+    assert leader.next_sent() == (0, first)
+    assert leader.next_sent() == (0.02, spare)
+    leader.acknowledge(spare)
+    leader.driver.turn(leader.now)
+    assert leader.driver.store.get(objects.Tenant, "x") is not None
+    leader.propose("y")
+    assert leader.next_sent() == (0, spare)
+
+
+def test_heartbeats_are_rare_only_while_every_voter_answers(tmp_path: Path) -> None:
+    leader = Leader(tmp_path, "bc")
+
+    def pause_after_answers_of(members: str) -> float:
+        for _ in range(3):
+            pause, _ = leader.next_sent()
+            leader.acknowledge(members)
+        return pause
+
+    assert [pause_after_answers_of(members) for members in ("bc", "b", "bc")] == [0.25, 0.1, 0.25]
 
 
 def test_turns_are_taken_at_once_and_never_within_another() -> None:
