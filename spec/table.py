@@ -123,7 +123,14 @@ class Table:
 
     def changes(self, before: Any, after: Any, *, restarts: bool = True) -> list[str]:
         """What differs, in words: of the fields that replace tasks, or of the others."""
-        return [] if before == after else _changes(self._targets, before, after, restarts)
+        return self.all_changes(before, after)[restarts]
+
+    def all_changes(self, before: Any, after: Any) -> dict[bool, list[str]]:
+        """Both answers of `changes`, by `restarts`."""
+        reasons: dict[bool, list[str]] = {True: [], False: []}
+        if before != after:
+            _add_changes(self._targets, before, after, reasons)
+        return reasons
 
     def without_restarts(self) -> Iterator[str]:
         """The targets of the fields whose changes leave tasks alone."""
@@ -242,19 +249,18 @@ def _place(tree: dict[str, Any], path: Sequence[str], field: Field) -> bool:
     return tree.setdefault(last, field) is field
 
 
-def _changes(known: Mapping[str, Any], left: Any, right: Any, restarts: bool) -> list[str]:
+def _add_changes(known: Mapping[str, Any], left: Any, right: Any, reasons: dict[bool, list[str]]) -> None:
     """In the order of the table. Looks only at what is set: most of a table is not."""
     old = {descriptor.name: value for descriptor, value in left.ListFields()}
     new = {descriptor.name: value for descriptor, value in right.ListFields()}
-    reasons: list[str] = []
     for name in filter((old | new).__contains__, known):
+        if old.get(name) == new.get(name):
+            continue
         found = known[name]
         if isinstance(found, dict):
-            if old.get(name) != new.get(name):
-                reasons += _changes(found, getattr(left, name), getattr(right, name), restarts)
-        elif found.restarts is restarts and old.get(name) != new.get(name):
-            reasons += found.kind.changes(found.name, old.get(name), new.get(name))
-    return reasons
+            _add_changes(found, getattr(left, name), getattr(right, name), reasons)
+        else:
+            reasons[found.restarts] += found.kind.changes(found.name, old.get(name), new.get(name))
 
 
 def _below(value: Any, path: Sequence[str]) -> Any:

@@ -6,6 +6,7 @@ Bounded and in memory only: it begins when the daemon starts.
 from __future__ import annotations
 
 from collections import deque
+from itertools import islice
 
 import trio
 
@@ -42,5 +43,5 @@ class EventLog:
     def after(self, position: int) -> tuple[list[objects.Event], int]:
         """(events that came after `position`, the position after them); 0 is before all."""
         new = min(self._count - position, len(self._events))
-        events = list(self._events)[len(self._events) - new :] if new else []
+        events = list(islice(reversed(self._events), max(new, 0)))[::-1]
         return events, self._count

@@ -23,7 +23,7 @@ from daemon.commands.services import (
 )
 from daemon.deploying.checks import check_app
 from daemon.deploying.compose_level import says_compose, says_storage
-from daemon.deploying.diff import quiet_changes, spec_changes
+from daemon.deploying.diff import spec_changes
 from daemon.deploying.external import check_shared_name, names_external, settle_external
 from daemon.deploying.origin import remembered, same_project
 from daemon.deploying.outside_addresses import check_fixed_addresses, check_floating
@@ -329,11 +329,11 @@ class _Deploy:
         after.CopyFrom(before)
         after.spec.CopyFrom(spec)
         after.removing = False
-        quiet_reasons = quiet_changes(before.spec, spec)
+        reasons, quiet_reasons = spec_changes(before.spec, spec)
         if (labels := self._labels(name)) or before.meta.labels:
             _set_labels(after.meta, labels)
             quiet_reasons[:0] = Pairs().changes("label", before.meta.labels, labels)
-        reasons = spec_changes(before.spec, spec) + completion_changes(before.spec, spec)
+        reasons += completion_changes(before.spec, spec)
         settle_runs(before, after)
         after.image_digest = self._digest(spec, before)
         same_image = before.spec.container.image == spec.container.image
@@ -372,7 +372,7 @@ class _Deploy:
             change.action = Change.UPDATE
         elif before.spec.replicas != spec.replicas:
             change.action = Change.SCALE
-        if after != before:
+        if reasons or after != before:
             after.deployed = self.stored_app.generation
             self.builder.update(after)
 

@@ -7,11 +7,12 @@ from proto import objects_pb2 as objects
 from spec.service import SERVICE
 
 
-def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:
-    """Reasons why tasks must be replaced; empty where only what tasks do not see differs."""
+def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> tuple[list[str], list[str]]:
+    """Reasons why tasks must be replaced, and reasons why the cluster treats the service differently without that."""
     if before == after:
-        return []
-    reasons = SERVICE.changes(before, after)
+        return [], []
+    by_restarts = SERVICE.all_changes(before, after)
+    reasons, quiet = by_restarts[True], by_restarts[False]
     if before.http.port != after.http.port:
         reasons.append(f"serves HTTP on port {after.http.port}" if after.http.port else "serves no HTTP")
     for what in ("networks", "volumes"):
@@ -21,10 +22,5 @@ def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> lis
         moved = sorted(name for name in was.keys() | now.keys() if was.get(name) != now.get(name))
         reasons += [f"{what[:-1]} {name} now belongs to another app" for name in moved]
     if reasons or as_tasks_see(before) == as_tasks_see(after):  # a copy of each: it is asked last
-        return reasons
-    return ["its settings changed"]
-
-
-def quiet_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:
-    """Reasons why the cluster treats the service differently, for which no task is replaced."""
-    return SERVICE.changes(before, after, restarts=False)
+        return reasons, quiet
+    return ["its settings changed"], quiet

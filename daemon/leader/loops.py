@@ -41,7 +41,7 @@ class Loop:
     settle_s: float = 0.0  # from such a change to the round
     share_max: float = 1.0  # of the time, while much changes
     vital: bool = False  # a round that does not end has the daemon restarted (daemon/watchdog.py)
-    needed: Callable[[Store], bool] | None = None  # while this is false, rounds follow only changes of the store
+    needed: Callable[[Store], bool] | None = None  # while this is false, there is no further round
 
 
 def changes_to(*tables: str) -> Callable[[ChangeBatch], bool]:
@@ -99,8 +99,7 @@ class Loops:
                     logger.info("%s: works again", loop.name)
                 back_off_s = BACK_OFF_S_MIN
                 if rests:
-                    await self._store.changed(self._store.revision)
-                    await beat.sleep(loop.every_s)
+                    await self._until_needed(loop)
                     continue
                 rest_s = (trio.current_time() - began_s) / loop.share_max
                 with trio.move_on_at(beat.due(loop.every_s) if wait_s is None else trio.current_time() + wait_s):
@@ -109,6 +108,15 @@ class Loops:
                 rested_s = began_s + min(max(rest_s, PAUSE_S_MIN), PAUSE_S_MAX)
                 if rested_s > trio.current_time():
                     await trio.sleep_until(rested_s)
+
+    async def _until_needed(self, loop: Loop) -> None:
+        assert loop.needed is not None
+        with contextlib.suppress(Exception):  # the round meets it again, and reports it
+            while True:
+                await self._store.changed(self._store.revision)
+                await beat.sleep(loop.every_s)
+                if loop.needed(self._store):
+                    return
 
     def _failed(self, name: str, error: Exception) -> None:
         words, expected = _described(error)

@@ -102,10 +102,10 @@ def keep_revision(before: objects.Service, after: objects.Service, bytes_max: in
     )
     if before.spec.http.routes:
         after.revisions[-1].spec.http.ClearField("routes")  # a rollback keeps those of the present
-    while len(after.revisions) > 1 and (
-        len(after.revisions) > REVISIONS_MAX or sum(each.ByteSize() for each in after.revisions) > bytes_max
-    ):
-        del after.revisions[0]
+    del after.revisions[:-REVISIONS_MAX]
+    if after.ByteSize() > bytes_max:  # one call, and seldom true
+        while len(after.revisions) > 1 and sum(each.ByteSize() for each in after.revisions) > bytes_max:
+            del after.revisions[0]
 
 
 def find_revision(service: objects.Service, number: int = 0) -> objects.Revision:

@@ -62,6 +62,6 @@ def test_every_field_that_tasks_see_has_words(part: str) -> None:
         before, after = objects.ServiceSpec(), objects.ServiceSpec()
         fill(message(after), field)
         seen = as_tasks_see(before) != as_tasks_see(after)
-        if seen and field.name not in _NEVER_COMPARED and spec_changes(before, after) == ["its settings changed"]:
+        if seen and field.name not in _NEVER_COMPARED and spec_changes(before, after)[0] == ["its settings changed"]:
             silent.append(field.name)
     assert not silent
