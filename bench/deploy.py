@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from bench import runc_limit
+from bench.calm import wait_quiet
 from bench.fairway_side import FairwaySide
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
@@ -36,6 +37,7 @@ class Orchestrator(Protocol):
 
 def time_one(side: Orchestrator, name: str, count: int) -> tuple[float, float]:
     """Seconds to `count` running tasks: since the command returned, and since it was started."""
+    wait_quiet()
     started = time.monotonic()
     side.create(name, count, COMMAND)
     returned = time.monotonic()
@@ -69,6 +71,7 @@ def measure(sides: Sequence[str], counts: Sequence[int] = COUNTS) -> Report:
                     since_start.setdefault((side_name, count), []).append(started)
                     _progress(f"run {run + 1} of {RUNS}: {side_name}, {count} tasks: {returned:.2f} s")
                 if "runc" in sides:
+                    wait_quiet()
                     seconds = runc_limit.start_seconds(root, count, COMMAND)
                     since_return.setdefault(("runc", count), []).append(seconds)
                     _progress(f"run {run + 1} of {RUNS}: runc, {count} containers: {seconds:.2f} s")

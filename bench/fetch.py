@@ -18,6 +18,7 @@ from pathlib import Path
 
 import grpc
 
+from bench.calm import wait_quiet
 from bench.programs import ROOT, output_of
 from bench.pull import LAYER_BYTES, LAYERS, Registry, fill, registry, require_skopeo
 from bench.table import Report, Row, quotient
@@ -52,6 +53,7 @@ def measure(_sides: Sequence[str]) -> Report:
             cluster = _Cluster(lab, image, source)
             for run in range(RUNS):
                 for name, side in (("fairway", cluster.fairway), ("ctr", cluster.ctr)):
+                    wait_quiet()
                     before = source.blob_bytes()
                     seconds[name].append(side())
                     read[name].append((source.blob_bytes() - before) / 1e6)

@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from bench import runc_limit
 from bench.bare_containerd import BareContainerd
+from bench.calm import wait_quiet
 from bench.fairway_side import FairwaySide
 from bench.process_cost import kernel_mb, pss_mb
 from bench.swarm import IMAGE as DOCKER_IMAGE
@@ -70,8 +71,9 @@ def measure(sides: Sequence[str], widths: Sequence[int] = AT_A_TIME) -> Report:
             for at_a_time in widths:
                 if fairway is not None and (run == 0 or len(widths) > 1):
                     fairway.allow_starts(at_a_time)
-                time.sleep(SETTLE_SECONDS)
+                    time.sleep(SETTLE_SECONDS)
                 for name, start in starters.items():
+                    wait_quiet()
                     rate = COUNT / start(at_a_time)
                     rates.setdefault((name, at_a_time), []).append(rate)
                     _progress(f"run {run + 1} of {RUNS}: {name}, {at_a_time} at a time: {rate:.1f} a second")

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from bench.calm import ROUNDS_FACTOR_MAX, calmest
 from bench.process_cost import cpu_percent, pss_mb
-from bench.raft.calm import ROUNDS_FACTOR_MAX, calmest
 from bench.raft.etcd import EtcdMembers
 from bench.raft.fairway_members import NAMES, FairwayMembers
 from bench.raft.grpc_side import SERVICES, GrpcSide

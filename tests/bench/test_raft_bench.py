@@ -9,7 +9,7 @@ from typing import TypeVar
 
 import pytest
 
-from bench.raft import calm, measure
+from bench import calm, measure
 from bench.raft.etcd_client import field, fields
 from bench.raft.fairway_members import LEADER_SECONDS_MAX, FairwayMembers
 from bench.raft.load import Load, Measurement
@@ -40,7 +40,7 @@ def test_rounds_that_others_disturbed_are_run_again_and_the_calmest_kept(monkeyp
     foreign = iter([0.0, 5.0, 5.0, 5.0, 5.0, 9.0, 9.0, 9.0])
     moments = iter(range(100))
     monkeypatch.setattr(calm, "_foreign_seconds", lambda _pids: next(foreign))
-    monkeypatch.setattr("bench.raft.calm.time.monotonic", lambda: float(next(moments)))
+    monkeypatch.setattr("bench.calm.time.monotonic", lambda: float(next(moments)))
     names = iter("abcdefgh")
     kept, share = calm.calmest(2, list, lambda: next(names))
     assert sorted(kept) == ["b", "d"]

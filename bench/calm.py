@@ -13,7 +13,22 @@ from bench.process_cost import cpu_seconds
 FOREIGN_SHARE_CALM = 0.05  # of all processors; below it a round counts as undisturbed
 ROUNDS_FACTOR_MAX = 3  # rounds tried at most, per round wanted
 
+QUIET_SHARE_MAX = 0.1  # of all processors
+QUIET_WINDOW_SECONDS = 0.5
+QUIET_WAIT_SECONDS_MAX = 15.0
+
 T = TypeVar("T")
+
+
+def wait_quiet() -> None:
+    """Before a side's turn, until the other has finished cleaning up. On a machine that stays busy it gives up."""
+    os.sync()
+    deadline = time.monotonic() + QUIET_WAIT_SECONDS_MAX
+    while time.monotonic() < deadline:
+        before = _busy_seconds()
+        time.sleep(QUIET_WINDOW_SECONDS)
+        if _busy_seconds() - before < QUIET_SHARE_MAX * QUIET_WINDOW_SECONDS * (os.cpu_count() or 1):
+            return
 
 
 def calmest(rounds: int, pids: Callable[[], Sequence[int]], run: Callable[[], T]) -> tuple[list[T], float]:
@@ -32,7 +47,11 @@ def calmest(rounds: int, pids: Callable[[], Sequence[int]], run: Callable[[], T]
 
 
 def _foreign_seconds(pids: Sequence[int]) -> float:
-    """Processor time of everything else until now (proc(5): user, nice, system, idle, iowait, irq, softirq, steal)."""
+    """Processor time of everything else until now."""
+    return _busy_seconds() - cpu_seconds([*pids, os.getpid()])
+
+
+def _busy_seconds() -> float:
+    """Of all processors (proc(5): user, nice, system, idle, iowait, irq, softirq, steal)."""
     ticks = [int(field) for field in Path("/proc/stat").read_text().splitlines()[0].split()[1:9]]
-    busy = (sum(ticks) - ticks[3] - ticks[4]) / os.sysconf("SC_CLK_TCK")
-    return busy - cpu_seconds([*pids, os.getpid()])
+    return (sum(ticks) - ticks[3] - ticks[4]) / os.sysconf("SC_CLK_TCK")
