@@ -204,6 +204,7 @@ class ClusterHost:
                 assert parts.backups is not None
                 nursery.start_soon(parts.backups.run)
                 assert parts.pulls is not None
+                await nursery.start(parts.pulls.offers.run)
                 voter.leadership.pull_images = WantedPulls(voter.store, parts.pulls).work
                 await nursery.start(self._serve_joins, voter)
             task_status.started(parts)
@@ -414,6 +415,7 @@ class ClusterHost:
                 volumes=volumes,
                 maintenance=HostMaintenance(config, subject, reports, packages),
                 traffic=proxy.traffic,
+                images=images,
             ),
             backups=backups,
             file_archives=archives,

@@ -79,6 +79,11 @@ class HostStub:
                 request_serializer=proto_dot_host__pb2.FindBlobsRequest.SerializeToString,
                 response_deserializer=proto_dot_host__pb2.FindBlobsReply.FromString,
                 _registered_method=True)
+        self.TakeLayers = channel.stream_unary(
+                '/fairway.v1.Host/TakeLayers',
+                request_serializer=proto_dot_host__pb2.OfferedLayer.SerializeToString,
+                response_deserializer=proto_dot_host__pb2.TakeLayersReply.FromString,
+                _registered_method=True)
         self.ReadLog = channel.unary_stream(
                 '/fairway.v1.Host/ReadLog',
                 request_serializer=proto_dot_host__pb2.ReadLogRequest.SerializeToString,
@@ -274,6 +279,14 @@ class HostServicer:
 
     def FindBlobs(self, request, context):
         """Which of these blobs the callee holds, and how busy it is with sending some.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def TakeLayers(self, request_iterator, context):
+        """Layers of an image that the caller is still pulling, for the callee to read. It keeps them while the call is open,
+        and answers when it has the whole image or wants none of it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -507,6 +520,11 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.FindBlobs,
                     request_deserializer=proto_dot_host__pb2.FindBlobsRequest.FromString,
                     response_serializer=proto_dot_host__pb2.FindBlobsReply.SerializeToString,
+            ),
+            'TakeLayers': grpc.stream_unary_rpc_method_handler(
+                    servicer.TakeLayers,
+                    request_deserializer=proto_dot_host__pb2.OfferedLayer.FromString,
+                    response_serializer=proto_dot_host__pb2.TakeLayersReply.SerializeToString,
             ),
             'ReadLog': grpc.unary_stream_rpc_method_handler(
                     servicer.ReadLog,
@@ -843,6 +861,33 @@ class Host:
             '/fairway.v1.Host/FindBlobs',
             proto_dot_host__pb2.FindBlobsRequest.SerializeToString,
             proto_dot_host__pb2.FindBlobsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TakeLayers(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_unary(
+            request_iterator,
+            target,
+            '/fairway.v1.Host/TakeLayers',
+            proto_dot_host__pb2.OfferedLayer.SerializeToString,
+            proto_dot_host__pb2.TakeLayersReply.FromString,
             options,
             channel_credentials,
             insecure,

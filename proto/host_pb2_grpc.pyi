@@ -98,6 +98,10 @@ class HostStub:
     """A blob of an image that the callee holds."""
     FindBlobs: _grpc.UnaryUnaryMultiCallable[_host_pb2.FindBlobsRequest, _host_pb2.FindBlobsReply]
     """Which of these blobs the callee holds, and how busy it is with sending some."""
+    TakeLayers: _grpc.StreamUnaryMultiCallable[_host_pb2.OfferedLayer, _host_pb2.TakeLayersReply]
+    """Layers of an image that the caller is still pulling, for the callee to read. It keeps them while the call is open,
+    and answers when it has the whole image or wants none of it.
+    """
     ReadLog: _grpc.UnaryStreamMultiCallable[_host_pb2.ReadLogRequest, _host_pb2.LogChunk]
     """Lines of a task's log on the callee."""
     Exec: _grpc.StreamStreamMultiCallable[_host_pb2.ExecInput, _host_pb2.ExecOutput]
@@ -164,6 +168,10 @@ class HostAsyncStub(HostStub):
     """A blob of an image that the callee holds."""
     FindBlobs: _aio.UnaryUnaryMultiCallable[_host_pb2.FindBlobsRequest, _host_pb2.FindBlobsReply]  # type: ignore[assignment]
     """Which of these blobs the callee holds, and how busy it is with sending some."""
+    TakeLayers: _aio.StreamUnaryMultiCallable[_host_pb2.OfferedLayer, _host_pb2.TakeLayersReply]  # type: ignore[assignment]
+    """Layers of an image that the caller is still pulling, for the callee to read. It keeps them while the call is open,
+    and answers when it has the whole image or wants none of it.
+    """
     ReadLog: _aio.UnaryStreamMultiCallable[_host_pb2.ReadLogRequest, _host_pb2.LogChunk]  # type: ignore[assignment]
     """Lines of a task's log on the callee."""
     Exec: _aio.StreamStreamMultiCallable[_host_pb2.ExecInput, _host_pb2.ExecOutput]  # type: ignore[assignment]
@@ -269,6 +277,16 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_host_pb2.FindBlobsReply, _abc.Awaitable[_host_pb2.FindBlobsReply]]:
         """Which of these blobs the callee holds, and how busy it is with sending some."""
+
+    @_abc_1.abstractmethod
+    def TakeLayers(
+        self,
+        request_iterator: _MaybeAsyncIterator[_host_pb2.OfferedLayer],
+        context: _ServicerContext,
+    ) -> _typing.Union[_host_pb2.TakeLayersReply, _abc.Awaitable[_host_pb2.TakeLayersReply]]:
+        """Layers of an image that the caller is still pulling, for the callee to read. It keeps them while the call is open,
+        and answers when it has the whole image or wants none of it.
+        """
 
     @_abc_1.abstractmethod
     def ReadLog(

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
+from functools import partial
 
 import trio
 
 from daemon.agent import project_file_access
-from daemon.agent.image_sources import ImageSources, holds
+from daemon.agent.image_sources import ImageSources, blob_from, holds
 from daemon.agent.reports import Reports
 from daemon.agent.sources_plan import images_in_turn
 from daemon.agent.task_runner import TaskFailure
@@ -21,10 +22,14 @@ from daemon.host.disk_space import Room
 from daemon.host.view import HostView
 from daemon.orchestration.state.images import further_digests
 from daemon.rpc.peers import Peers
+from daemon.rpc.service import Receive
+from daemon.runtime_failures import refused
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
+from proto.host_pb2 import OfferedLayer
 from proto.process import beat
 from runtime.errors import RuntimeFailure, Unavailable
+from runtime.images.manifests import Blob
 from runtime.images.space import ImageSpaces
 from runtime.images.store import ImageStore
 from runtime.model import LoadedImage
@@ -35,6 +40,8 @@ RETRY_S_MIN = 0.5
 RETRY_S_MAX = 30.0
 ENSURE_TRIES_MAX = 3
 LAYERS_AT_ONCE_MAX = 4
+OFFERED_AT_ONCE_MAX = 2  # layers
+OFFERED_KEPT_S = 120.0  # after the last one, for the rest of the image
 NEEDED_AT_ONCE_MAX = 2  # images
 UNKNOWN_KEPT_S = 60.0  # before an image that the cluster does not have is removed
 LOOK_INTERVAL_S = 30.0
@@ -63,6 +70,8 @@ class ImageAgent:
         self._ensuring: dict[str, trio.Lock] = {}  # one for each image that was ever needed here
         self._ready: set[str] = set()  # unpacked here, as far as is known
         self._unknown_since_s: dict[str, float] = {}
+        self._held: list[str] = []  # at the last report
+        self._reported = trio.lowlevel.ParkingLot()
         self._wake = trio.Event()
         self._fetching: dict[str, trio.Lock] = {}  # by digest
         self._in_advance = trio.Lock()  # one image at a time: they share the link and the disk
@@ -110,6 +119,39 @@ class ImageAgent:
     async def _report(self) -> None:
         held = sorted({image.manifest_digest for image in await self._images.list()})
         self._reports.images(held)
+        self._held = held
+        self._reported.unpark_all()
+
+    async def take_offered(self, sender_id: str, receive: Receive) -> None:
+        """Reads the layers that the leader offers during a pull (daemon/pulling/offers.py), as far as there is room,
+        and keeps them until the image is here. Raises Refused."""
+        first: OfferedLayer | None = await receive()
+        sender = self._view.node(sender_id)
+        if first is None or sender is None or not self.room.has(first.manifest_digest, first.image_size_bytes):
+            return
+        seats = trio.Semaphore(OFFERED_AT_ONCE_MAX)
+
+        async def take(layer: Blob) -> None:
+            try:
+                await store(layer)
+            except RuntimeFailure as error:
+                logger.info("layer %s is not taken in advance: %s", layer.digest, error)
+            finally:
+                seats.release()
+
+        try:
+            async with self._images.layers_ahead(partial(blob_from, self._peers, sender)) as store:
+                async with trio.open_nursery() as nursery:
+                    offered: OfferedLayer | None = first
+                    while offered is not None:
+                        await seats.acquire()
+                        nursery.start_soon(take, Blob(offered.digest, offered.size_bytes, ""))
+                        offered = await receive()
+                with trio.move_on_after(OFFERED_KEPT_S):
+                    while first.manifest_digest not in self._held:
+                        await self._reported.park()
+        except RuntimeFailure as error:
+            raise refused(error) from error
 
     async def _remove_unknown(self) -> None:
         nodes, own = self._view.nodes, self._node_id

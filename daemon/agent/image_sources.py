@@ -26,7 +26,7 @@ BUSY_S_MAX = 1800.0  # while all that have a blob are busy with sending
 BUSY_WAIT_S = 0.5
 
 
-class _Busy(Exception):
+class _Busy(Unavailable):
     pass
 
 
@@ -81,8 +81,9 @@ class ImageSources:
                 continue
             if source is None:
                 raise Unavailable(_words(failures, busy))
+            self._reading[source.meta.id] += 1
             try:
-                async with contextlib.aclosing(self._stream(source, digest, offset)) as chunks:
+                async with contextlib.aclosing(blob_from(self._peers, source, digest, offset)) as chunks:
                     async for data in chunks:
                         offset += len(data)
                         yield data
@@ -93,6 +94,8 @@ class ImageSources:
             else:
                 self._read_from.setdefault(digest, set()).add(source.meta.id)
                 return
+            finally:
+                self._reading[source.meta.id] -= 1
 
     async def _source(self, digest: str, without: set[str]) -> objects.Node | None:
         await self._ask()
@@ -138,28 +141,28 @@ class ImageSources:
             self._held[node.meta.id] = set(reply.held)
             self._sending[node.meta.id] = reply.sending
 
-    async def _stream(self, node: objects.Node, digest: str, offset: int) -> AsyncGenerator[bytes, None]:
-        stub: Any = self._peers.host(node.meta.id, node.address, node.api_port)
-        stream: Any = stub.ReadBlob(host.ReadBlobRequest(digest=digest, offset_bytes=offset))
-        self._reading[node.meta.id] += 1
-        try:
-            while True:
-                with trio.fail_after(SILENCE_S_MAX):
-                    reply = await call(stream.read())
-                if reply is grpc.aio.EOF:
-                    return
-                yield reply.data
-        except trio.TooSlowError:
-            raise Unavailable(f"{node.meta.name} has sent nothing for {SILENCE_S_MAX:.0f} s") from None
-        except ConnectionAbortedError as error:
-            raise Unavailable(f"{node.meta.name} does not send it: {error}") from error
-        except grpc.aio.AioRpcError as error:
-            if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED:
-                raise _Busy from None
-            raise Unavailable(f"{node.meta.name} does not send it: {error.details()}") from error
-        finally:
-            self._reading[node.meta.id] -= 1
-            stream.cancel()
+
+async def blob_from(peers: Peers, node: objects.Node, digest: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    """Raises Unavailable."""
+    stub: Any = peers.host(node.meta.id, node.address, node.api_port)
+    stream: Any = stub.ReadBlob(host.ReadBlobRequest(digest=digest, offset_bytes=offset))
+    try:
+        while True:
+            with trio.fail_after(SILENCE_S_MAX):
+                reply = await call(stream.read())
+            if reply is grpc.aio.EOF:
+                return
+            yield reply.data
+    except trio.TooSlowError:
+        raise Unavailable(f"{node.meta.name} has sent nothing for {SILENCE_S_MAX:.0f} s") from None
+    except ConnectionAbortedError as error:
+        raise Unavailable(f"{node.meta.name} does not send it: {error}") from error
+    except grpc.aio.AioRpcError as error:
+        if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED:
+            raise _Busy(f"{node.meta.name} is busy with sending") from None
+        raise Unavailable(f"{node.meta.name} does not send it: {error.details()}") from error
+    finally:
+        stream.cancel()
 
 
 async def holds(view: HostView, peers: Peers, node_id: str, digests: Sequence[str]) -> bool:

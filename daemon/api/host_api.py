@@ -10,6 +10,7 @@ import trio
 
 from daemon.agent.attachments import Attachments
 from daemon.agent.debug_containers import DebugContainers
+from daemon.agent.image_agent import ImageAgent
 from daemon.agent.session.connection import Leader
 from daemon.api.attaching import serve_attach, serve_visit
 from daemon.api.control.cluster import remove_node
@@ -82,6 +83,7 @@ class HostServices:
     volumes: LocalVolumes | None = None
     maintenance: HostMaintenance | None = None
     traffic: Traffic | None = None
+    images: ImageAgent | None = None
 
 
 class HostApi(HostHands):
@@ -137,6 +139,11 @@ class HostApi(HostHands):
 
     async def find_blobs(self, request: host.FindBlobsRequest, caller: Caller) -> host.FindBlobsReply:
         return await self._services.blobs.find(request, require_node(caller))
+
+    async def take_layers(self, receive: Receive, caller: Caller) -> host.TakeLayersReply:
+        assert self._services.images is not None
+        await self._services.images.take_offered(require_node(caller), receive)
+        return host.TakeLayersReply()
 
     async def hold_fault(self, request: HoldFaultRequest, caller: Caller, send: Send) -> None:
         assert self._services.faults is not None

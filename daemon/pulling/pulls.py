@@ -18,6 +18,7 @@ from daemon.identity.registry_sealing import opened_password
 from daemon.orchestration.state.images import find_image
 from daemon.pulling import registry_plan
 from daemon.pulling.image_plan import Arrived, plan_arrival
+from daemon.pulling.offers import Offers
 from daemon.runtime_failures import refused
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -63,6 +64,7 @@ class ImagePulls:
         self._context = context
         self._images = images
         self._arrived = arrived
+        self.offers = Offers(context)
         self._locks: dict[str, trio.Lock] = {}  # name -> held while it is pulled
         self._slots = trio.Semaphore(PULLS_AT_ONCE_MAX)
 
@@ -114,12 +116,19 @@ class ImagePulls:
             logger.info("pulling image %s (%s)", name, resolved.digest)
             # Other hosts wait for the end of the pull, and no task may ever need the image on this one.
             alone = len(self._context.store.table(objects.Node)) == 1
-            pulled = await puller.fetch(self._images, resolved, progress.note, unpack=alone)
-        arrived = Arrived(pulled.image, pulled.digest, now_unix_ms())
-        node_id = self._context.identity.node_id
-        images, _ = await self._context.leading().writer.commit(
-            lambda store, _now, new_id: plan_arrival(store, [arrived], node_id, new_id), actor
-        )
+            with self.offers.of(resolved.manifest) as offer:
+
+                def note(layer: Blob, done_bytes: int, here: bool) -> None:
+                    if here and progress.by_digest[layer.digest].done_bytes:  # else it was here before
+                        offer(layer)
+                    progress.note(layer, done_bytes, here)
+
+                pulled = await puller.fetch(self._images, resolved, note, unpack=alone)
+                arrived = Arrived(pulled.image, pulled.digest, now_unix_ms())
+                node_id = self._context.identity.node_id
+                images, _ = await self._context.leading().writer.commit(
+                    lambda store, _now, new_id: plan_arrival(store, [arrived], node_id, new_id), actor
+                )
         self._arrived()
         return self._context.store.get(objects.Image, images[0].meta.id) or images[0], False
 

@@ -81,7 +81,7 @@ METHODS: dict[str, dict[str, Rule]] = {
             changes=False,
         ),
         **_each(VOTERS, "LeaderMoved CollectGarbage Exec StopTask SignalTask CopyTo Forward ImportVolume RunProgram"),
-        **_each(VOTERS, "HoldFault"),
+        **_each(VOTERS, "HoldFault TakeLayers"),
     },
     "grpc.health.v1.Health": _each(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),
     "grpc.reflection.v1alpha.ServerReflection": _each(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),

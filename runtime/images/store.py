@@ -7,9 +7,10 @@ import logging
 import random
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -47,6 +48,7 @@ class ImageStore:
         self._work_folder = work_folder
         self._architecture = image_model.host_architecture()
         self._known: OrderedDict[str, tuple[Manifest, ImageConfig]] = OrderedDict()
+        self._taking: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # so that a layer is fetched once
 
     async def load_archive(self, path: Path, name: str | None = None) -> list[LoadedImage]:
         """Loads an OCI layout or `docker save` archive, gzip'd or not; `name` instead of the archive's own.
@@ -118,6 +120,13 @@ class ImageStore:
             await self._name(normalise_reference(name), manifest)
         return _loaded(normalise_reference(name), manifest, config)
 
+    @asynccontextmanager
+    async def layers_ahead(self, fetch: Fetch) -> AsyncIterator[Callable[[Blob], Awaitable[None]]]:
+        """Gives a function that stores one layer of an image that is to be imported soon. Layers that no image has by
+        the end of the block are removed."""
+        async with self._connection.lease() as lease:
+            yield lambda layer: self._take_layer(layer, fetch, lease, None, {})
+
     async def _take_layer(
         self,
         layer: Blob,
@@ -126,16 +135,17 @@ class ImageStore:
         on_layer: Callable[[Blob], None] | None,
         labels: Mapping[str, str],
     ) -> None:
-        for attempt in range(1, LAYER_TRIES_MAX + 1):
-            if await self._content.held(layer, lease):
-                break
-            try:
-                await self._content.write(layer, _as_generator(fetch(layer.digest)), lease, labels)
-                break
-            except InvalidImage as error:  # damaged on its way, or where it comes from
-                if attempt == LAYER_TRIES_MAX:
-                    raise
-                log.warning("%s: once more", error)
+        async with self._taking.setdefault(layer.digest, trio.Lock()):
+            for attempt in range(1, LAYER_TRIES_MAX + 1):
+                if await self._content.held(layer, lease):
+                    break
+                try:
+                    await self._content.write(layer, _as_generator(fetch(layer.digest)), lease, labels)
+                    break
+                except InvalidImage as error:  # damaged on its way, or where it comes from
+                    if attempt == LAYER_TRIES_MAX:
+                        raise
+                    log.warning("%s: once more", error)
         if on_layer is not None:
             on_layer(layer)
 

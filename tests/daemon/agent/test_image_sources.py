@@ -50,13 +50,14 @@ class Host:
 
 
 class Stream:
-    def __init__(self, data: bytes, then: grpc.StatusCode | None) -> None:
+    def __init__(self, data: bytes, then: grpc.StatusCode | None, chunk_bytes: int = 3) -> None:
+        self._chunk_bytes = chunk_bytes
         self._data = data
         self._then = then
 
     async def read(self) -> Any:
         if self._data:
-            data, self._data = self._data[:3], self._data[3:]
+            data, self._data = self._data[: self._chunk_bytes], self._data[self._chunk_bytes :]
             return host.ReadBlobReply(data=data)
         if self._then is not None:
             raise failure(self._then)
