@@ -6,11 +6,13 @@ package, where their names clash with no other distribution. So this package's o
 
 from __future__ import annotations
 
+import gc
 import importlib
 import os
 import sys
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))  # noqa: PTH100, PTH120 pathlib would slow every command down
+YOUNG_OBJECTS_MAX = 100_000  # between two collections; with Python's 700 they take a tenth of the time of imports
 
 
 def fairway() -> int:
@@ -28,6 +30,7 @@ def fairway_upgrade_host() -> int:
 def _run(module: str) -> int:
     if os.path.isdir(os.path.join(FOLDER, "cli")):  # noqa: PTH112, PTH118 else the source tree is on the path already
         sys.path.insert(0, FOLDER)
+    gc.set_threshold(YOUNG_OBJECTS_MAX)
     code = importlib.import_module(module).main()
     assert isinstance(code, int)
     return code
