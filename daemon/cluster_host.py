@@ -448,7 +448,9 @@ class ClusterHost:
         """This host has another address."""
         if voter is not None:
             voter.member.moved(address)
-        await peers.close()  # the session with the leader as well: the next one tells the address
+        assert self.parts is not None
+        await peers.close()
+        self.parts.connection.moved()
         if voter is not None and voter.leadership.current is not None:
             own = self._identity.node_id
             nodes = [node for node in voter.store.table(objects.Node) if node.meta.id != own]

@@ -31,6 +31,7 @@ RETRY_S_MIN = 0.05
 RETRY_S_MAX = 1.0
 SENT_TIMES_MAX = 1_000
 REPORT_INTERVAL_S_MIN = 0.02  # changes that come closer together share a report
+MOVED = "this host has another address now"
 PULSE_WAIT_HEARTBEATS = 0.25  # for the answer
 PULSE_PAUSE_S_MIN, PULSE_PAUSE_S_MAX = 4.0, 120.0  # after one without an answer: a firewall may drop them all
 
@@ -106,6 +107,7 @@ class LeaderConnection:
         self._node_id = node_id
         self._peers = peers
         self._open_line = open_line
+        self._scope = trio.CancelScope()  # of the session
         self._known_leader = known_leader
         self._candidates = candidates
         self._leader_changed = leader_changed
@@ -124,6 +126,11 @@ class LeaderConnection:
                 retry_s = min(retry_s * 2, RETRY_S_MAX)
             with trio.move_on_after(retry_s):
                 await self._leader_changed()
+
+    def moved(self) -> None:
+        """This host has another address: the next session tells the leader."""
+        self.error = MOVED
+        self._scope.cancel()
 
     async def _find(self) -> Leader | None:
         known = self._known_leader()
@@ -156,6 +163,7 @@ class LeaderConnection:
         session = _Session(self._open_line(leader), trio.move_on_after(self._silence_s_max))
         try:
             async with trio.open_nursery() as nursery:
+                self._scope = nursery.cancel_scope
                 nursery.start_soon(session.line.run)
                 nursery.start_soon(self._end_with_leadership, leader, nursery.cancel_scope)
                 nursery.start_soon(self._send, session, nursery.cancel_scope)
@@ -223,7 +231,7 @@ class LeaderConnection:
                 report = await self._next_report()
             if self._host.address() != address:
                 # The session before hangs on the old one.
-                self.error = "this host has another address now"
+                self.error = MOVED
                 await self._peers.forget(self.leader.node_id if self.leader else "")
                 scope.cancel()
                 return
