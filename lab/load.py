@@ -14,6 +14,7 @@ import argparse
 import collections
 import contextlib
 import dataclasses
+import ipaddress
 import json
 import math
 import signal
@@ -181,6 +182,9 @@ class _Client:
 
     def __init__(self, plan: LoadPlan) -> None:
         self._plan = plan
+        self._family: int | None = None  # of a host that is given by its address
+        with contextlib.suppress(ValueError):
+            self._family = trio.socket.AF_INET if ipaddress.ip_address(plan.host).version == 4 else trio.socket.AF_INET6
         self._idle: collections.deque[trio.SocketStream] = collections.deque(maxlen=IN_FLIGHT_MAX)
         connection = "keep-alive" if plan.keep_alive else "close"
         self._request = (
@@ -208,7 +212,14 @@ class _Client:
 
     async def _connect(self) -> trio.SocketStream:
         try:
-            return await trio.open_tcp_stream(self._plan.host, self._plan.port)
+            if self._family is None:
+                return await trio.open_tcp_stream(self._plan.host, self._plan.port)
+            with contextlib.ExitStack() as stack:  # without a race between addresses, which costs as much as the rest
+                connection = stack.enter_context(trio.socket.socket(self._family))
+                await connection.connect((self._plan.host, self._plan.port))
+                stream = trio.SocketStream(connection)
+                stack.pop_all()
+                return stream
         except OSError as error:
             raise RequestFailed(f"connect: {_errno_words(error)}") from error
 
