@@ -9,7 +9,8 @@ from typing import TypeVar
 
 import pytest
 
-from bench import calm, measure
+from bench import calm
+from bench.raft import measure
 from bench.raft.etcd_client import field, fields
 from bench.raft.fairway_members import LEADER_SECONDS_MAX, FairwayMembers
 from bench.raft.load import Load, Measurement

@@ -44,7 +44,8 @@ _EDITS = {
         )
     ],
     "daemon/leader/feature_level.py": [
-        ("    before = level_of", "    await _give_notice(writer)\n    before = level_of"),
+        ("    if not may_rise", "    await _give_notice(writer)\n    if not may_rise"),
+        ("    return level_of(store) < FEATURE_LEVEL", "    return True"),
         (
             "async def raise_feature_level",
             "async def _give_notice(writer: Writer) -> None:\n"

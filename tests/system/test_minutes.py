@@ -60,7 +60,7 @@ def failing_disk(cluster: Cluster, image: Path) -> Iterator[None]:
             _run("losetup", "--set-capacity", device)
             yield
         finally:
-            cluster.lab.run_in(HOST, ["umount", VOLUMES])
+            cluster.lab.run_in(HOST, ["umount", "--lazy", VOLUMES])
     finally:
         _run("losetup", "--detach", device)
 
