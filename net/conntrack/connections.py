@@ -8,32 +8,22 @@ listed, and deleted one by one.
 
 from __future__ import annotations
 
-import errno
 import socket
 import struct
-from collections.abc import Iterable, Iterator
 
-from net.errors import KernelRefused
+from net.conntrack.entries import forget_listed
 from net.netlink.routes import pack_address
-from net.netlink.socket import (
-    PROTOCOL_NETFILTER,
-    Answer,
-    Netlink,
-    Request,
-    attribute,
-    attribute_map,
-    attributes,
-    nest,
-    u8,
-    u32,
-)
+from net.netlink.socket import PROTOCOL_NETFILTER, Netlink, Request, attribute, nest, u8, u32
+from net.probes.observer import connection_count
 
 UDP = socket.IPPROTO_UDP
-_GET, _DELETE = (1 << 8) | 1, (1 << 8) | 2
+WALK_ENTRIES = 1000  # listing this many connections takes at most as long as one walk of the kernel's hash table
+LISTED_ENTRIES_MAX = 20_000  # each is compared with every address
+_DELETE = (1 << 8) | 2
 _HEADER = struct.Struct(">BBH")
-_ORIGINAL, _REPLY, _ID, _ZONE, _FILTER = 1, 2, 12, 18, 25
+_REPLY, _FILTER = 2, 25
 _TUPLE_IP, _TUPLE_PROTOCOL, _PROTOCOL_NUMBER = 1, 2, 1
-_IPV4_SOURCE, _IPV6_SOURCE = 1, 3
+_IPV4_SOURCE = 1
 _FILTER_SOURCE, _FILTER_PROTOCOL = 1 << 0, 1 << 3
 
 
@@ -50,34 +40,6 @@ def forget_request(address: str, protocol: int | None) -> Request:
     return Request(_DELETE, 0, body, f"forget connections to {address}")
 
 
-def list_ipv6() -> Request:
-    return Request(_GET, 0, _HEADER.pack(socket.AF_INET6, 0, 0), "list IPv6 connections")
-
-
-def forget_listed(answers: Iterable[Answer], protocols: dict[bytes, int | None]) -> Iterator[Request]:
-    """Forgets those listed connections that the addresses (16 bytes) answer, of one IP protocol or (None) of all."""
-    for answer in answers:
-        # Cheaper than taking apart a connection of someone else, of which there may be many.
-        if not any(address in answer.body for address in protocols):
-            continue
-        whole = {
-            kind: data
-            for kind, data in attributes(answer.body, _HEADER.size)
-            if kind in (_ORIGINAL, _REPLY, _ID, _ZONE)
-        }
-        reply = attribute_map(whole.get(_REPLY, b""))
-        source = attribute_map(reply.get(_TUPLE_IP, b"")).get(_IPV6_SOURCE, b"")
-        if source not in protocols:
-            continue
-        wanted = protocols[source]
-        number = attribute_map(reply.get(_TUPLE_PROTOCOL, b"")).get(_PROTOCOL_NUMBER)
-        if wanted is not None and number != bytes([wanted]):
-            continue
-        body = _HEADER.pack(socket.AF_INET6, 0, 0) + nest(_ORIGINAL, whole.get(_ORIGINAL, b""))
-        body += b"".join(attribute(kind, whole[kind]) for kind in (_ID, _ZONE) if kind in whole)
-        yield Request(_DELETE, 0, body, f"forget a connection to {socket.inet_ntop(socket.AF_INET6, source)}")
-
-
 class Connections:
     """Not safe for several threads at once."""
 
@@ -90,20 +52,22 @@ class Connections:
     def forget(self, withdrawn: list[str], gone: list[str]) -> list[str]:
         """UDP of withdrawn addresses, everything of gone ones; returns what the kernel refused, in words.
 
-        Established TCP connections of a withdrawn task go on until it stops. Takes a few microseconds for each IPv6
-        connection of the host.
+        Established TCP connections of a withdrawn task go on until it stops. Each deletion by a filter walks the
+        kernel's whole hash table, so where there are few connections, all are listed once instead.
         """
         protocols: dict[str, int | None] = {**dict.fromkeys(withdrawn, UDP), **dict.fromkeys(gone)}
-        requests = [forget_request(address, each) for address, each in protocols.items() if ":" not in address]
-        refused = [error for _, error in self._netlink.ask_all(requests)]
-        ipv6 = {pack_address(address): each for address, each in protocols.items() if ":" in address}
-        if ipv6:
-            try:
-                listed = self._netlink.dump(list_ipv6())
-            except KernelRefused as error:
-                refused.append(error)
-            else:
-                # Some have just ended by themselves.
-                found = self._netlink.ask_all(list(forget_listed(listed, ipv6)))
-                refused += [error for _, error in found if error.code != errno.ENOENT]
-        return [str(error) for error in refused]
+        by_filter = [address for address in protocols if ":" not in address]
+        walks_saved = len(by_filter) - (len(by_filter) == len(protocols))
+        if connection_count()[0] < min(walks_saved * WALK_ENTRIES, LISTED_ENTRIES_MAX):
+            by_filter = []
+        requests = [forget_request(address, protocols.pop(address)) for address in by_filter]
+        refused = [str(error) for _, error in self._netlink.ask_all(requests)]
+        if protocols:
+            wanted = {pack_address(address): each for address, each in protocols.items()}
+            refused += forget_listed(
+                self._netlink,
+                socket.AF_INET6 if by_filter else socket.AF_UNSPEC,
+                lambda entry: wanted.get(pack_address(entry.answers), -1) in (None, entry.protocol),
+                wanted,
+            )
+        return refused

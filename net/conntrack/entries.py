@@ -8,7 +8,7 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 
 from net.errors import KernelRefused
@@ -36,8 +36,14 @@ class Entry:
     delete: Request
 
 
-def read_entries(answers: Iterable[Answer], family: int) -> Iterator[Entry]:
+def listing(family: int = socket.AF_UNSPEC) -> Request:
+    """The kernel walks its whole hash table for one, some 10 ms however few connections there are."""
+    return Request(_GET, 0, _HEADER.pack(family, 0, 0), "list connections")
+
+
+def read_entries(answers: Iterable[Answer]) -> Iterator[Entry]:
     for answer in answers:
+        family = answer.body[0]
         whole = attribute_map(answer.body, _HEADER.size)
         original, reply = attribute_map(whole.get(_ORIGINAL, b"")), attribute_map(whole.get(_REPLY, b""))
         asked_ip, answer_ip = attribute_map(original.get(_TUPLE_IP, b"")), attribute_map(reply.get(_TUPLE_IP, b""))
@@ -64,14 +70,19 @@ def read_entries(answers: Iterable[Answer], family: int) -> Iterator[Entry]:
 
 def forget_where(unwanted: Callable[[Entry], bool], *, ipv6: bool) -> list[str]:
     """Forgets these connections, some 20 µs for each of the host's; what the kernel refused, in words."""
-    refused: list[str] = []
     with Netlink(PROTOCOL_NETFILTER) as netlink:
-        for family in (socket.AF_INET, *([socket.AF_INET6] if ipv6 else [])):
-            try:
-                listed = netlink.dump(Request(_GET, 0, _HEADER.pack(family, 0, 0), "list connections"))
-                requests = [each.delete for each in read_entries(listed, family) if unwanted(each)]
-                # Some have just ended by themselves.
-                refused += [str(error) for _, error in netlink.ask_all(requests) if error.code != errno.ENOENT]
-            except KernelRefused as error:
-                refused.append(str(error))
-    return refused
+        return forget_listed(netlink, socket.AF_UNSPEC if ipv6 else socket.AF_INET, unwanted)
+
+
+def forget_listed(
+    netlink: Netlink, family: int, unwanted: Callable[[Entry], bool], addresses: Collection[bytes] = ()
+) -> list[str]:
+    """As `forget_where`. With `addresses`, connections that have none of them are skipped without being parsed."""
+    try:
+        listed: Iterable[Answer] = netlink.dump(listing(family))
+        if addresses:
+            listed = (each for each in listed if any(address in each.body for address in addresses))
+        refused = netlink.ask_all([each.delete for each in read_entries(listed) if unwanted(each)])
+    except KernelRefused as error:
+        return [str(error)]
+    return [str(error) for _, error in refused if error.code != errno.ENOENT]  # some have just ended by themselves

@@ -8,22 +8,19 @@ say, is found here. Formats: the kernel's `include/uapi/linux/netfilter/nfnetlin
 from __future__ import annotations
 
 import ipaddress
-import socket
-import struct
 from collections.abc import Collection, Iterable
 
 from net.addresses import ipv6_of
 from net.conntrack.connections import Connections
+from net.conntrack.entries import listing
 from net.differences import CONNTRACK, Difference
 from net.errors import KernelRefused
 from net.model import DesiredNetwork
 from net.netlink.routes import unpack_address
-from net.netlink.socket import PROTOCOL_NETFILTER, Answer, Netlink, Request, attribute_map
+from net.netlink.socket import PROTOCOL_NETFILTER, Answer, Netlink, attribute_map
 
 SWEEP_EVERY_SECONDS = 30.0
 ENTRIES_MAX = 50_000  # where the table holds more, a sweep would take too long: it is left alone
-_GET = (1 << 8) | 1
-_HEADER = struct.Struct(">BBH")
 _TUPLE_REPLY, _TUPLE_IP, _IPV4_SOURCE, _IPV6_SOURCE = 2, 1, 1, 3
 
 
@@ -43,8 +40,7 @@ class ConnectionsSweep:
             return []
         try:
             with Netlink(PROTOCOL_NETFILTER) as netlink:
-                request = Request(_GET, 0, _HEADER.pack(socket.AF_UNSPEC, 0, 0), "list connections")
-                answerers = answering(netlink.dump(request))
+                answerers = answering(netlink.dump(listing()))
         except KernelRefused:
             return []
         orphans = nobodys(answerers, desired)
