@@ -27,6 +27,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench.calm import wait_quiet
 from bench.programs import containerd, output_of, running, wait
 from bench.table import Report, Row, quotient
 from lab import debian_packages
@@ -49,9 +50,12 @@ def measure(_sides: Sequence[str]) -> Report:
         with registry(folder / "registry", _free_address()) as log, containerd(folder / "containerd") as to:
             image = fill(log.address, folder)
             for run in range(RUNS):
+                wait_quiet()
                 found["fairway"].append(_fairway(to, image))
+                wait_quiet()
                 found["ctr"].append(_ctr(to, image))
                 target = folder / f"copy-{run}"
+                wait_quiet()
                 began = time.monotonic()
                 output_of(_skopeo(f"docker://{image}", f"oci:{target}:1", "--src-tls-verify=false"), "skopeo")
                 found["skopeo"].append(time.monotonic() - began)
