@@ -218,7 +218,9 @@ class TimingConfig:
         "how long a stopping task waits for all hosts to remove it from load balancing; longer than a host may be "
         "silent",
     )
-    raft_heartbeat_ms: int = _setting(100, check.between(10, 10_000), "interval of the leader's heartbeat to voters")
+    raft_heartbeat_ms: int = _setting(
+        100, check.between(10, 10_000), "interval of the leader's heartbeat to voters; up to 2.5 times that while idle"
+    )
     raft_election_ms_min: int = _setting(
         1000, check.between(50, 60_000), "shortest silence of a connected leader before an election"
     )
