@@ -37,8 +37,8 @@ async def follow_own_address(
     while True:
         with trio.move_on_at(beat.due(period_s)) as untouched:
             await wait_touched()
-        period_s = beat.CALM_S if untouched.cancelled_caught else LOOK_INTERVAL_S
         now = address()
+        period_s = beat.CALM_S if untouched.cancelled_caught and now == known else LOOK_INTERVAL_S
         if now != known:
             logger.warning("this host has the address %s now, before it had %s", now, known)
             known = now

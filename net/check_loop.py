@@ -61,7 +61,8 @@ class CheckLoop:
             with trio.move_on_at(max(now + wait_seconds, beat.due(beat.CALM_S) if calm else now)):
                 await self._changed_outside.wait()
                 await trio.sleep_until(now + rest_seconds)
-            self._changed_outside = trio.Event()
+            if self._changed_outside.is_set():  # else others still wait for it
+                self._changed_outside = trio.Event()
             started = trio.current_time()
             try:
                 calm = not await self._check() and self._hears_changes and not self._encrypted()

@@ -70,3 +70,22 @@ def test_checks_are_rare_only_while_the_kernel_reports_all_changes(
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
     assert times[-1] - times[-2] == pytest.approx(seconds)
+
+
+def test_a_waiter_hears_of_a_change_that_follows_a_periodic_check() -> None:
+    """It is how a host learns of its new address."""
+    loop = CheckLoop("unused", trio.lowlevel.checkpoint, Counters(), lambda: False)
+
+    async def touch() -> None:
+        await trio.sleep(2.5 * CALM_S)
+        loop._changed_outside.set()
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(loop._check_forever)
+            nursery.start_soon(touch)
+            with trio.fail_after(2.5 * CALM_S + 0.1):
+                await loop.wait_touched()
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
