@@ -49,7 +49,7 @@ def test_a_second_daemon_adopts_everything_and_changes_nothing(host: HostProcess
     host.call("create_task_network", "web1", "10.112.1.11")
     look = (  # the kernel adds its anycast routes when it finds the time
         "nft -a list ruleset; ip -d link; ip rule; ip -6 rule; ip route show table all;"
-        "ip -6 route show table all | grep -v ^anycast; ip neigh; ip addr; bridge fdb"
+        "ip -6 route show table all | grep -v ^anycast; ip neigh show nud permanent; ip addr; bridge fdb"
     )
     before = host.shell(look)
     # A restarted daemon has no memory: everything is compared with the kernel.
