@@ -132,8 +132,6 @@ class ImageSources:
         self._silent.discard(node.meta.id)
         try:
             reply = await call(stub.FindBlobs(request, timeout=ASK_S_MAX))
-        except ConnectionAbortedError:
-            self._silent.add(node.meta.id)
         except grpc.aio.AioRpcError as error:
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED:  # a host of an earlier version has all or nothing
                 self._silent.add(node.meta.id)
@@ -173,7 +171,7 @@ async def holds(view: HostView, peers: Peers, node_id: str, digests: Sequence[st
     stub: Any = peers.host(node_id, node.address, node.api_port)
     try:
         reply = await call(stub.FindBlobs(host.FindBlobsRequest(digests=digests), timeout=ASK_S_MAX))
-    except (grpc.aio.AioRpcError, ConnectionAbortedError):
+    except grpc.aio.AioRpcError:
         return False
     return set(digests) <= set(reply.held)
 

@@ -91,8 +91,6 @@ class Maintainer:
             except grpc.aio.AioRpcError as error:
                 said = error.details() if error.code() == grpc.StatusCode.FAILED_PRECONDITION else ""
                 answers[question(*visited)] = said or "it does not answer"
-            except ConnectionAbortedError:
-                answers[question(*visited)] = "it does not answer"
 
         await ask_each(busy, ask)
         await commit_draft(context, lambda draft: plan_runs(draft, consensus_of(context.member.status()), answers))

@@ -11,12 +11,23 @@ import functools
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
+import grpc
 import outcome
 import trio
 
 from proto.process import trio_guest
 
 T = TypeVar("T")
+
+
+class Aborted(grpc.aio.AioRpcError, ConnectionAbortedError):
+    """This side has closed the channel of a call under way. To the caller it is a lost connection like any other."""
+
+    def __init__(self, details: str) -> None:
+        super().__init__(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
+
+    def __str__(self) -> str:
+        return self.details() or ""
 
 
 def run(main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
@@ -45,8 +56,8 @@ def run(main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
 async def call(awaitable: Awaitable[T]) -> T:
     """Awaits `awaitable` (a grpc.aio call, an asyncio future or coroutine) from a trio task.
 
-    When the trio side is cancelled the asyncio side is cancelled too, and its end is waited for. Raises
-    ConnectionAbortedError where the call was given up, or had ended before it was written to.
+    When the trio side is cancelled the asyncio side is cancelled too, and its end is waited for. Raises Aborted, and
+    ConnectionAbortedError where a stream had ended before it was written to.
     """
     future = asyncio.ensure_future(awaitable)
     task = trio.lowlevel.current_task()
@@ -66,7 +77,7 @@ async def call(awaitable: Awaitable[T]) -> T:
     if raise_cancel is not None and future.cancelled():
         raise_cancel()
     if future.cancelled():
-        raise ConnectionAbortedError("the gRPC side gave this call up")
+        raise Aborted("the connection was closed")
     try:
         return future.result()
     except asyncio.InvalidStateError as error:  # of a write to a stream that has ended since it was made

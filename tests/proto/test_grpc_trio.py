@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 
+import grpc
 import pytest
 import trio
+import trio.testing
 
 from proto.process import grpc_trio
 
@@ -21,6 +24,25 @@ def test_a_call_that_has_ended_already_is_an_aborted_connection() -> None:
             await grpc_trio.call(write())
 
     grpc_trio.run(body)
+
+
+def test_a_call_whose_channel_is_closed_fails_as_unavailable() -> None:
+    """A host closes all its channels when its address changes."""
+
+    async def ask(channel: grpc.aio.Channel) -> None:
+        with pytest.raises(grpc.aio.AioRpcError, match="the connection was closed") as raised:
+            await grpc_trio.call(channel.unary_unary("/none/Ask")(b"", wait_for_ready=True, timeout=60))
+        assert raised.value.code() is grpc.StatusCode.UNAVAILABLE
+
+    async def body(port: int) -> None:
+        channel = grpc.aio.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask, channel)
+            await trio.testing.wait_all_tasks_blocked()
+            await grpc_trio.call(channel.close(None))
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        grpc_trio.run(body, silent.getsockname()[1])
 
 
 def test_the_guest_waits_without_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:

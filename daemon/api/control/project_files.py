@@ -49,7 +49,4 @@ class ControlShipped(ControlPart):
             return shipped.VolumeDifferences(problem=refused.message)
         except grpc.aio.AioRpcError as error:
             return shipped.VolumeDifferences(problem=error.details() or error.code().name)
-        except ConnectionAbortedError:
-            name = self._context.node_name(volume.node_id)
-            return shipped.VolumeDifferences(problem=f"{name} does not answer")
         return found
