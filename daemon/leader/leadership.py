@@ -133,9 +133,6 @@ class Leadership:
                     logger.info("this host does not lead yet: %s", reason)
                 except Exception:
                     logger.exception("leading failed; starting over")
-                finally:
-                    self.current = None
-                    self._notify()
                 await trio.sleep(RESTART_BACK_OFF_S)
 
     async def _hold_office(self, former: tuple[str, float] | None) -> None:
@@ -152,15 +149,18 @@ class Leadership:
         logger.info("this host leads the cluster now")
         loops = Loops(writer.store, now_unix_ms)
         leases = VolumeLeases(writer, waking.now, sessions.last_heard_s)
+        self.current = leading = Leading(sessions, writer, loops.failing, leases)
+        self._notify()
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(waking.run)
-                self.current = Leading(sessions, writer, loops.failing, leases)
-                self._notify()
-                for loop in self._loops(self.current, waking.now, first, nursery):
+                for loop in self._loops(leading, waking.now, first, nursery):
                     nursery.start_soon(loops.run, loop)
         finally:
             sessions.close()
+            if self.current is leading:  # a loop may be slow to end, and this host be elected again meanwhile
+                self.current = None
+                self._notify()
 
     def _loops(self, leading: Leading, clock: Callable[[], float], first: bool, nursery: trio.Nursery) -> list[Loop]:
         """Everything that a leader does by itself."""

@@ -1,0 +1,59 @@
+"""A host's times in office, one after the other."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
+
+import pytest
+import trio
+import trio.testing
+
+from daemon.config import TimingConfig
+from daemon.leader.leadership import Leadership
+from daemon.leader.loops import Loop
+from raft.store import Store
+
+
+class ElectedTwice:
+    """A member that leads for a second, follows for a second, and leads again."""
+
+    def __init__(self) -> None:
+        self.store = Store()
+
+    def status(self, role: str = "leader") -> SimpleNamespace:
+        return SimpleNamespace(role=role, leader_id=None, voters=("a", "b", "c"))
+
+    async def read_barrier(self, _: float) -> None:
+        await trio.lowlevel.checkpoint()
+
+    async def role_changes(self) -> AsyncIterator[SimpleNamespace]:
+        for role in ("leader", "follower", "leader"):
+            yield self.status(role)
+            await trio.sleep(1)
+
+
+@pytest.mark.parametrize("ending_s", [0, 5], ids=["in time", "after the next election"])
+def test_the_end_of_one_time_in_office_leaves_the_next_one_alone(
+    ending_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def slow_to_end() -> None:
+        try:
+            await trio.sleep_forever()
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.sleep(ending_s)
+
+    async def main() -> None:
+        leadership = Leadership(ElectedTwice(), "a", TimingConfig(), 7)
+        monkeypatch.setattr(leadership, "_loops", lambda *_: [Loop("slow", 0.1, slow_to_end)])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(leadership.run)
+            await trio.sleep(0.5)
+            first = leadership.current
+            await trio.sleep(10)
+            assert first is not None and leadership.current not in (None, first)
+            nursery.cancel_scope.cancel()
+        assert leadership.current is None
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
