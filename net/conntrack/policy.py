@@ -33,9 +33,16 @@ class Parties:
         self._hosts |= {desired.local.address, *desired.local.other_addresses}
         self._services = policies.frontends
         self._world = World(policies.policies, index.networks, desired.config.trusted_cidrs)
+        self._judged: dict[tuple[str, str, str, int, int], bool] = {}  # most connections differ in a client's port only
 
     def forbidden(self, entry: Entry) -> bool:
         """Whether policies deny a connection; what is not exposed any more is not looked at here."""
+        way = (entry.source, entry.asked, entry.answers, entry.protocol, entry.port)
+        if way not in self._judged:
+            self._judged[way] = self._judge(entry)
+        return self._judged[way]
+
+    def _judge(self, entry: Entry) -> bool:
         if entry.asked == PEER_DNS_ADDRESS:
             return False
         source, target = self._party(entry.source), self._party(entry.answers)
