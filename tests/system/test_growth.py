@@ -43,6 +43,7 @@ def grown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Lab.make(unique_name(), HOSTS) as lab:
         cluster = Cluster(lab, tmp_path_factory.mktemp("grown"))
         cluster.load_image("busybox")
+        cluster.wait_steady()  # a host that is silent for a moment gets no task
         cluster.deploy(APP)
         yield cluster
 
