@@ -187,6 +187,10 @@ class Agent:
         """Whether all of this host's tasks are known: from a leader, and from containerd."""
         return self.view.complete and self._containers_known
 
+    def network_error(self) -> str:
+        """Of the last pass over the network; empty where it succeeded."""
+        return self._network.error
+
     def network_applied(self) -> bool:
         """Whether this daemon has set the network up, and its last pass succeeded."""
         return self._reports.network_revision > 0 and not self._network.error
