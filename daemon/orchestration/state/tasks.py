@@ -131,12 +131,17 @@ def after_end(task: objects.Task, now_unix_ms: int) -> Restart | None:
     policy = task.spec.restart
     if policy.condition == objects.RestartPolicy.CONDITION_NONE:
         return None
-    if task.status.state == objects.TASK_STATE_LOST:
+    if _lost(task):
         return Restart(0, task.attempt, "")
     if policy.condition == objects.RestartPolicy.CONDITION_ON_FAILURE and succeeded(task):
         return None
     attempt = 1 if _ran_for_ms(task) >= (policy.window_ms or WINDOW_MS_DEFAULT) else task.attempt + 1
     return _again(task, attempt, now_unix_ms)
+
+
+def _lost(task: objects.Task) -> bool:
+    """With its host, also if that was back before it counted as down."""
+    return task.status.state == objects.TASK_STATE_LOST or task.status.end_unseen
 
 
 def _again(task: objects.Task, attempt: int, now_unix_ms: int) -> Restart | None:
@@ -158,7 +163,7 @@ def after_failure(task: objects.Task, now_unix_ms: int) -> Restart | None:
     policy = task.spec.restart
     if policy.condition == objects.RestartPolicy.CONDITION_NONE:
         return None
-    if task.status.state == objects.TASK_STATE_LOST:
+    if _lost(task):
         return Restart(0, task.attempt, "")
     return _again(task, task.attempt + 1, now_unix_ms)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from daemon.doctor.cluster_findings_plan import ClusterFacts, cluster_findings
 from daemon.leader.liveness_plan import Limits, Signs, plan_liveness
 from daemon.leader.status_plan import StatusMerge
@@ -23,14 +25,15 @@ LIMITS = Limits(down_s=3.0, restart_s=10.0, return_s=60.0)
 class PowerCut:
     """Three hosts with three tasks of a service each, without power; `back` brings one up again."""
 
-    def __init__(self) -> None:
+    def __init__(self, **fields: object) -> None:
         self.model = ClusterModel(3)
         (cluster,) = self.model.store.table(objects.Cluster)
         levelled = objects.Cluster()
         levelled.CopyFrom(cluster)
         levelled.feature_level = FEATURE_LEVEL
         self.model.apply(TransactionBuilder().update(levelled))
-        self.model.deploy(app_spec(web=service_spec(9)))
+        self.model.completes = lambda task: False
+        self.model.deploy(app_spec(web=service_spec(9, **fields)))
         self.model.settle()
         self.model.now_unix_ms += 60_000
         self.began_unix_ms = self.model.now_unix_ms
@@ -123,6 +126,17 @@ def test_the_wait_has_an_end_and_a_late_host_gets_its_share_again() -> None:
         assert len(model.serving("web")) >= 9
     assert Counter(model.hosts("web")) == {"host-1": 3, "host-2": 3, "host-3": 3}
     assert not cut.findings()
+
+
+@pytest.mark.parametrize("kind", [objects.SERVICE_KIND_REPLICATED, objects.SERVICE_KIND_JOB])
+def test_short_power_cuts_use_up_no_retries(kind: int) -> None:
+    policy = objects.RestartPolicy(condition=objects.RestartPolicy.CONDITION_ON_FAILURE, max_attempts=1)
+    cut = PowerCut(kind=kind, restart=policy)
+    cut.up = {"host-1", "host-2", "host-3"}
+    for _ in range(3):
+        cut.back("host-2")
+        cut.run(cut.seconds + 5, first=False)
+    assert [task.attempt for task in cut.model.alive()] == [0] * 9
 
 
 def test_nobody_waits_for_a_host_that_fails_alone_or_was_down_before() -> None:
