@@ -131,7 +131,7 @@ def after_end(task: objects.Task, now_unix_ms: int) -> Restart | None:
     policy = task.spec.restart
     if policy.condition == objects.RestartPolicy.CONDITION_NONE:
         return None
-    if _lost(task):
+    if task.status.state == objects.TASK_STATE_LOST:
         return Restart(0, task.attempt, "")
     if policy.condition == objects.RestartPolicy.CONDITION_ON_FAILURE and succeeded(task):
         return None
@@ -139,13 +139,13 @@ def after_end(task: objects.Task, now_unix_ms: int) -> Restart | None:
     return _again(task, attempt, now_unix_ms)
 
 
-def _lost(task: objects.Task) -> bool:
-    """With its host, also if that was back before it counted as down."""
-    return task.status.state == objects.TASK_STATE_LOST or task.status.end_unseen
-
-
 def _again(task: objects.Task, attempt: int, now_unix_ms: int) -> Restart | None:
     policy = task.spec.restart
+    if task.status.end_unseen:
+        # Its host failed, so it does not count. It waits all the same: that host reports before it is ready for tasks.
+        delay_ms = policy.delay_ms or DELAY_MS_DEFAULT
+        waits = f"waits {duration_text(delay_ms)} before the next try: {ending(task)}"
+        return Restart(now_unix_ms + delay_ms, task.attempt, waits)
     if policy.max_attempts and attempt > policy.max_attempts:
         return None
     delay_ms = backoff_ms(policy.delay_ms or DELAY_MS_DEFAULT, attempt)
@@ -163,7 +163,7 @@ def after_failure(task: objects.Task, now_unix_ms: int) -> Restart | None:
     policy = task.spec.restart
     if policy.condition == objects.RestartPolicy.CONDITION_NONE:
         return None
-    if _lost(task):
+    if task.status.state == objects.TASK_STATE_LOST:
         return Restart(0, task.attempt, "")
     return _again(task, task.attempt + 1, now_unix_ms)
 

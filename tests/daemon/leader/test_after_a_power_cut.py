@@ -39,10 +39,11 @@ class PowerCut:
         self.began_unix_ms = self.model.now_unix_ms
         self.up: set[str] = set()
 
-    def back(self, host: str) -> None:
+    def back(self, host: str, judged: bool = True) -> None:
         """Its daemon finds no container running."""
         self.up.add(host)
-        self.judge()
+        if judged:
+            self.judge()
         merge = StatusMerge(self.model.store, self.model.now_unix_ms)
         status = objects.TaskStatus(state=objects.TASK_STATE_FAILED, exit_code=255, end_unseen=True)
         for task in self.model.store.table(objects.Task).by("node", f"node-{host}"):
@@ -137,6 +138,18 @@ def test_short_power_cuts_use_up_no_retries(kind: int) -> None:
         cut.back("host-2")
         cut.run(cut.seconds + 5, first=False)
     assert [task.attempt for task in cut.model.alive()] == [0] * 9
+
+
+def test_a_host_that_reports_before_it_counts_as_ready_gets_its_tasks_again() -> None:
+    cut = PowerCut()
+    cut.back("host-1")
+    cut.back("host-2")
+    cut.run(20)
+    cut.back("host-3", judged=False)
+    for _ in range(3):
+        cut.model.plan()
+    cut.run(40)
+    assert Counter(cut.model.hosts("web")) == {"host-1": 3, "host-2": 3, "host-3": 3}
 
 
 def test_nobody_waits_for_a_host_that_fails_alone_or_was_down_before() -> None:
