@@ -472,5 +472,5 @@ def _draining(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
 def _failed(task: objects.Task) -> bool:
     """It did not run as it was to, by itself: not with its host."""
     if ended(task):
-        return task.status.state != objects.TASK_STATE_LOST and not done_well(task)
+        return task.status.state != objects.TASK_STATE_LOST and not task.status.end_unseen and not done_well(task)
     return task.status.health == objects.HEALTH_UNHEALTHY

@@ -18,6 +18,8 @@ from proto.host_pb2 import TaskReport
 from raft.features import FEATURE_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
+from tests.daemon.orchestration.services.test_replicas import running
+from tests.daemon.rollouts import PAUSE, ROLLBACK, Rollout, rollout, updated
 
 LIMITS = Limits(down_s=3.0, restart_s=10.0, return_s=60.0)
 
@@ -138,6 +140,18 @@ def test_short_power_cuts_use_up_no_retries(kind: int) -> None:
         cut.back("host-2")
         cut.run(cut.seconds + 5, first=False)
     assert [task.attempt for task in cut.model.alive()] == [0] * 9
+
+
+@pytest.mark.parametrize("action", [PAUSE, ROLLBACK])
+def test_a_short_power_cut_does_not_fail_a_rollout(action: int) -> None:
+    cut = PowerCut()
+    cut.up = {"host-1", "host-2", "host-3"}
+    cut.model.deploy(app_spec(web=updated(2, 9, parallelism=0, failure_action=action, monitor_ms=30_000)))
+    cut.run(10, first=False)
+    cut.back("host-2")
+    cut.run(60, first=False)
+    assert (rollout(cut.model).state, rollout(cut.model).back_to) == (Rollout.STATE_DONE, 0)
+    assert running(cut.model) == ["2"] * 9
 
 
 def test_a_host_that_reports_before_it_counts_as_ready_gets_its_tasks_again() -> None:
