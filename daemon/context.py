@@ -82,7 +82,7 @@ class VoterContext:
         with trio.move_on_after(CATCH_UP_S_MAX):
             try:
                 seen: RaftMember = await call(stub.ReadRaft(ReadRaftRequest()))  # type: ignore[arg-type]
-            except (grpc.aio.AioRpcError, ConnectionAbortedError):
+            except grpc.aio.AioRpcError:
                 return False
             await self.store.changed(seen.applied_revision - 1)
             return True
@@ -110,7 +110,7 @@ class VoterContext:
         # A change cannot be repeated, so a read finds a dead connection first. Between two tries to connect, as after
         # the host's restart, any call would fail at once.
         if rule_of(host_method(method).path).changes or channel.get_state() != grpc.ChannelConnectivity.READY:
-            with contextlib.suppress(grpc.aio.AioRpcError, ConnectionAbortedError):
+            with contextlib.suppress(grpc.aio.AioRpcError):
                 read = self.host(node).ReadRaft(ReadRaftRequest(), timeout=CONNECT_S_MAX, wait_for_ready=True)
                 await call(read)  # type: ignore[arg-type]
         return await relay(channel, host_method(method), asked, send, **options)

@@ -9,9 +9,8 @@ listed, and deleted one by one.
 from __future__ import annotations
 
 import socket
-import struct
 
-from net.conntrack.entries import forget_listed
+from net.conntrack.entries import DELETE, HEADER, PROTOCOL_NUMBER, REPLY, TUPLE_IP, TUPLE_PROTOCOL, forget_listed
 from net.netlink.routes import pack_address
 from net.netlink.socket import PROTOCOL_NETFILTER, Netlink, Request, attribute, nest, u8, u32
 from net.probes.observer import connection_count
@@ -19,25 +18,22 @@ from net.probes.observer import connection_count
 UDP = socket.IPPROTO_UDP
 WALK_ENTRIES = 1000  # listing this many connections takes at most as long as one walk of the kernel's hash table
 LISTED_ENTRIES_MAX = 20_000  # each is compared with every address
-_DELETE = (1 << 8) | 2
-_HEADER = struct.Struct(">BBH")
-_REPLY, _FILTER = 2, 25
-_TUPLE_IP, _TUPLE_PROTOCOL, _PROTOCOL_NUMBER = 1, 2, 1
+_FILTER = 25
 _IPV4_SOURCE = 1
 _FILTER_SOURCE, _FILTER_PROTOCOL = 1 << 0, 1 << 3
 
 
 def forget_request(address: str, protocol: int | None) -> Request:
     """Forgets every connection that an IPv4 `address` answers, of one IP protocol or (None) of all."""
-    parts = nest(_TUPLE_IP, attribute(_IPV4_SOURCE, pack_address(address)))
+    parts = nest(TUPLE_IP, attribute(_IPV4_SOURCE, pack_address(address)))
     flags = _FILTER_SOURCE
     if protocol is not None:
-        parts += nest(_TUPLE_PROTOCOL, u8(_PROTOCOL_NUMBER, protocol))
+        parts += nest(TUPLE_PROTOCOL, u8(PROTOCOL_NUMBER, protocol))
         flags |= _FILTER_PROTOCOL
     # Version 1 of the header makes the kernel look at the family given.
-    body = _HEADER.pack(socket.AF_INET, 1, 0) + nest(_REPLY, parts)
+    body = HEADER.pack(socket.AF_INET, 1, 0) + nest(REPLY, parts)
     body += nest(_FILTER, u32(1, 0) + u32(2, flags))
-    return Request(_DELETE, 0, body, f"forget connections to {address}")
+    return Request(DELETE, 0, body, f"forget connections to {address}")
 
 
 class Connections:

@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from net.errors import KernelRefused
 from net.netlink.socket import PROTOCOL_NETFILTER, Answer, Netlink, Request, attribute, attribute_map, nest
 
-_GET, _DELETE = (1 << 8) | 1, (1 << 8) | 2
-_HEADER = struct.Struct(">BBH")
-_ORIGINAL, _REPLY, _PROTOCOL_INFO, _MARK, _ID, _ZONE = 1, 2, 4, 8, 12, 18
-_TUPLE_IP, _TUPLE_PROTOCOL = 1, 2
-_NUMBER, _SOURCE_PORT = 1, 2
+_GET, DELETE = (1 << 8) | 1, (1 << 8) | 2
+HEADER = struct.Struct(">BBH")
+_ORIGINAL, REPLY, _PROTOCOL_INFO, _MARK, _ID, _ZONE = 1, 2, 4, 8, 12, 18
+TUPLE_IP, TUPLE_PROTOCOL = 1, 2
+PROTOCOL_NUMBER, _SOURCE_PORT = 1, 2
 _INFO_TCP, _TCP_STATE, _TCP_ESTABLISHED = 1, 1, 3
 
 
@@ -38,33 +38,33 @@ class Entry:
 
 def listing(family: int = socket.AF_UNSPEC) -> Request:
     """The kernel walks its whole hash table for one, some 10 ms however few connections there are."""
-    return Request(_GET, 0, _HEADER.pack(family, 0, 0), "list connections")
+    return Request(_GET, 0, HEADER.pack(family, 0, 0), "list connections")
 
 
 def read_entries(answers: Iterable[Answer]) -> Iterator[Entry]:
     for answer in answers:
         family = answer.body[0]
-        whole = attribute_map(answer.body, _HEADER.size)
-        original, reply = attribute_map(whole.get(_ORIGINAL, b"")), attribute_map(whole.get(_REPLY, b""))
-        asked_ip, answer_ip = attribute_map(original.get(_TUPLE_IP, b"")), attribute_map(reply.get(_TUPLE_IP, b""))
-        protocol = attribute_map(reply.get(_TUPLE_PROTOCOL, b""))
+        whole = attribute_map(answer.body, HEADER.size)
+        original, reply = attribute_map(whole.get(_ORIGINAL, b"")), attribute_map(whole.get(REPLY, b""))
+        asked_ip, answer_ip = attribute_map(original.get(TUPLE_IP, b"")), attribute_map(reply.get(TUPLE_IP, b""))
+        protocol = attribute_map(reply.get(TUPLE_PROTOCOL, b""))
         first = 1 if family == socket.AF_INET else 3  # source, then destination
         found = (asked_ip.get(first), asked_ip.get(first + 1), answer_ip.get(first))
         if None in found:
             continue
         source, asked, answering = (socket.inet_ntop(family, each) for each in found if each is not None)
         tcp = attribute_map(attribute_map(whole.get(_PROTOCOL_INFO, b"")).get(_INFO_TCP, b""))
-        body = _HEADER.pack(family, 0, 0) + nest(_ORIGINAL, whole[_ORIGINAL])
+        body = HEADER.pack(family, 0, 0) + nest(_ORIGINAL, whole[_ORIGINAL])
         body += b"".join(attribute(kind, whole[kind]) for kind in (_ID, _ZONE) if kind in whole)
         yield Entry(
             source,
             asked,
             answering,
-            protocol.get(_NUMBER, b"\0")[0],
+            protocol.get(PROTOCOL_NUMBER, b"\0")[0],
             int.from_bytes(protocol.get(_SOURCE_PORT, b""), "big"),
             tcp.get(_TCP_STATE) == bytes([_TCP_ESTABLISHED]),
             int.from_bytes(whole.get(_MARK, b""), "big"),
-            Request(_DELETE, 0, body, f"forget the connection of {source} to {answering}"),
+            Request(DELETE, 0, body, f"forget the connection of {source} to {answering}"),
         )
 
 
