@@ -57,6 +57,8 @@ class Shell:
     def __init__(self, name: str, folder: Path) -> None:
         programs = folder / "bin"
         programs.mkdir()
+        # Without this folder fish leaves a process behind that reads every manual page.
+        (folder / ".local/share/fish/generated_completions").mkdir(parents=True)
         fairway = programs / "fairway"
         real = f"PYTHONPATH={ROOT} {sys.executable} -m cli.main"
         fairway.write_text(
