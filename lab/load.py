@@ -11,20 +11,24 @@ itself, or at SIGINT or SIGTERM with what it has until then. Run it in a lab's c
 from __future__ import annotations
 
 import argparse
-import collections
 import contextlib
 import dataclasses
-import ipaddress
+import itertools
 import json
 import math
+import selectors
 import signal
+import socket
 import sys
 import time
 import urllib.parse
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
+from typing import TypeVar
 
-import trio
+T = TypeVar("T")
+# Yields a socket and what it waits for. An event loop takes several times the CPU, from the hosts that are measured.
+Steps = Generator[tuple[socket.socket, int], None, T]
 
 IN_FLIGHT_MAX = 2000
 FAILURES_KEPT_MAX = 1000
@@ -141,195 +145,169 @@ def percentile(ordered: list[float], share: float) -> float:
     return ordered[max(0, math.ceil(share * len(ordered)) - 1)]
 
 
-class _Limits:
-    """Ends requests that have waited for too long, in time in which this process ran."""
-
-    def __init__(self, seconds: float) -> None:
-        self.slept_seconds = 0.0
-        self._seconds = seconds
-        self._ran_seconds = 0.0
-        self._due_seconds: dict[trio.CancelScope, float] = {}  # the earliest first
-
-    @contextlib.contextmanager
-    def of_one(self) -> Iterator[None]:
-        scope = trio.CancelScope()
-        self._due_seconds[scope] = self._ran_seconds + self._seconds
-        try:
-            with scope:
-                yield
-        finally:
-            self._due_seconds.pop(scope, None)
-
-    async def run(self) -> None:
-        """Until cancelled."""
-        before = trio.current_time()
-        while True:
-            await trio.sleep(_TICK_SECONDS)
-            now = trio.current_time()
-            slept = max(now - before - _TICK_SECONDS - _LATE_SECONDS_MAX, 0.0)
-            self.slept_seconds += slept
-            self._ran_seconds += now - before - slept
-            before = now
-            for scope, due in list(self._due_seconds.items()):
-                if due > self._ran_seconds:
-                    break
-                del self._due_seconds[scope]
-                scope.cancel()
-
-
 class _Client:
     """Sends requests of a plan, over new connections or over idle ones that it keeps."""
 
     def __init__(self, plan: LoadPlan) -> None:
+        """Raises OSError where the plan's host has no address."""
         self._plan = plan
-        self._family: int | None = None  # of a host that is given by its address
-        with contextlib.suppress(ValueError):
-            self._family = trio.socket.AF_INET if ipaddress.ip_address(plan.host).version == 4 else trio.socket.AF_INET6
-        self._idle: collections.deque[trio.SocketStream] = collections.deque(maxlen=IN_FLIGHT_MAX)
+        found = socket.getaddrinfo(plan.host, plan.port, type=socket.SOCK_STREAM)
+        self._family, *_, self._address = min(found, key=lambda each: each[0] != socket.AF_INET)
+        self._idle: list[socket.socket] = []
         connection = "keep-alive" if plan.keep_alive else "close"
         self._request = (
             f"GET {plan.path} HTTP/1.1\r\nHost: {plan.host}:{plan.port}\r\n"
             f"User-Agent: fairway-load\r\nAccept: */*\r\nConnection: {connection}\r\n\r\n"
         ).encode()
 
-    async def fetch(self) -> bytes:
+    def fetch(self) -> Steps[bytes]:
         """The body of one answer with status 200; raises RequestFailed."""
-        stream = self._idle.popleft() if self._idle else await self._connect()
-        reusable = False
+        link = self._idle.pop(0) if self._idle else None
+        doing, reusable = "connect: ", False
         try:
-            await stream.send_all(self._request)
-            status, body, reusable = await _read_answer(stream)
-        except trio.BrokenResourceError as error:
-            raise RequestFailed(_errno_words(error)) from error
+            if link is None:
+                link = socket.socket(self._family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+                with contextlib.suppress(BlockingIOError):
+                    link.connect(self._address)
+            unsent = self._request
+            while unsent:
+                try:
+                    unsent = unsent[link.send(unsent) :]  # also tells why a connection was not made
+                except BlockingIOError:
+                    yield link, selectors.EVENT_WRITE
+            doing = ""
+            status, body, reusable = yield from _read_answer(link)
+        except OSError as error:
+            raise RequestFailed(doing + (error.strerror or str(error)).lower()) from error
         finally:
-            if reusable and self._plan.keep_alive:
-                self._idle.append(stream)
-            else:
-                await trio.aclose_forcefully(stream)
+            if link is not None and reusable and self._plan.keep_alive:
+                self._idle.append(link)
+            elif link is not None:
+                link.close()
         if status != 200:
             raise RequestFailed(f"status {status}")
         return body
 
-    async def _connect(self) -> trio.SocketStream:
-        try:
-            if self._family is None:
-                return await trio.open_tcp_stream(self._plan.host, self._plan.port)
-            with contextlib.ExitStack() as stack:  # without a race between addresses, which costs as much as the rest
-                connection = stack.enter_context(trio.socket.socket(self._family))
-                await connection.connect((self._plan.host, self._plan.port))
-                stream = trio.SocketStream(connection)
-                stack.pop_all()
-                return stream
-        except OSError as error:
-            raise RequestFailed(f"connect: {_errno_words(error)}") from error
-
-    async def close(self) -> None:
-        for stream in self._idle:
-            await trio.aclose_forcefully(stream)
+    def close(self) -> None:
+        for link in self._idle:
+            link.close()
 
 
-def _errno_words(error: BaseException) -> str:
-    """The system's words for what is at the bottom of a chain of errors."""
-    cause: BaseException | None = error
-    while cause is not None:
-        if isinstance(cause, BaseExceptionGroup):
-            cause = cause.exceptions[0]
-        if isinstance(cause, OSError) and cause.strerror:
-            return cause.strerror.lower()
-        cause = cause.__cause__ or cause.__context__
-    return str(error).lower() or type(error).__name__
-
-
-async def _read_answer(stream: trio.SocketStream) -> tuple[int, bytes, bool]:
+def _read_answer(link: socket.socket) -> Steps[tuple[int, bytes, bool]]:
     """Status, body, and whether the connection can serve another request (RFC 9112)."""
     data = b""
     while b"\r\n\r\n" not in data:
-        data += await _receive(stream, len(data), "connection closed before an answer")
+        data += yield from _receive(link, len(data), "connection closed before an answer")
     head, _, body = data.partition(b"\r\n\r\n")
     lines = head.decode("latin-1").split("\r\n")
     words = lines[0].split()
-    if len(words) < 2 or not words[0].startswith("HTTP/1.") or not words[1].isdigit():
+    if len(words) < 2 or not words[0].startswith("HTTP/1.") or not words[1].isdecimal():
         raise RequestFailed("not an HTTP answer")
     headers = {key.strip().lower(): value.strip() for key, _, value in (line.partition(":") for line in lines[1:])}
     if "content-length" not in headers:
-        while chunk := await stream.receive_some(_RECEIVE_BYTES):
+        while chunk := (yield from _receive(link, len(body))):
             body += chunk
-            if len(body) > RESPONSE_BYTES_MAX:
-                raise RequestFailed("answer too long")
         return int(words[1]), body, False
-    if not headers["content-length"].isdigit():
+    if not headers["content-length"].isdecimal():
         raise RequestFailed("not an HTTP answer")
     while len(body) < int(headers["content-length"]):
-        body += await _receive(stream, len(body), "connection closed within an answer")
+        body += yield from _receive(link, len(body), "connection closed within an answer")
     keeps = words[0] == "HTTP/1.1" and headers.get("connection", "").lower() != "close"
     return int(words[1]), body, keeps
 
 
-async def _receive(stream: trio.SocketStream, so_far_bytes: int, closed: str) -> bytes:
+def _receive(link: socket.socket, so_far_bytes: int, closed: str = "") -> Steps[bytes]:
+    """`closed`: the reason of the failure, where the end of the connection is one."""
     if so_far_bytes > RESPONSE_BYTES_MAX:
         raise RequestFailed("answer too long")
-    data = await stream.receive_some(_RECEIVE_BYTES)
-    if not data:
+    yield link, selectors.EVENT_READ
+    data = link.recv(_RECEIVE_BYTES)
+    if closed and not data:
         raise RequestFailed(closed)
-    return bytes(data)
+    return data
 
 
-async def run_load(plan: LoadPlan, on_outcome: Callable[[bool], None] = lambda _: None) -> LoadResult:
-    """Sends the plan's requests and waits for all answers or their time limits.
+@dataclass(eq=False)
+class _Request:
+    steps: Steps[bytes]
+    sent_unix_seconds: float
+    began_seconds: float
+    due_ran_seconds: float
 
-    Ends early at SIGINT or SIGTERM (only when run in the main thread), with the result so far.
+
+class _InFlight:
+    """Takes requests from step to step. Ends those that have waited for too long, in time in which this process ran."""
+
+    def __init__(self, tally: _Tally, timeout_seconds: float) -> None:
+        self._tally = tally
+        self._timeout_seconds = timeout_seconds
+        self._selector = selectors.DefaultSelector()
+        self._links: dict[_Request, socket.socket] = {}  # the oldest first
+        self._ran_seconds = 0.0
+        self._looked_seconds = time.monotonic()
+
+    def __len__(self) -> int:
+        return len(self._links)
+
+    def add(self, steps: Steps[bytes]) -> None:
+        self._step(_Request(steps, time.time(), time.monotonic(), self._ran_seconds + self._timeout_seconds))
+
+    def wait(self, seconds_max: float) -> None:
+        """Until a request has got on, and no longer than a tick."""
+        for key, _ in self._selector.select(min(seconds_max, _TICK_SECONDS)):
+            self._selector.unregister(key.fd)
+            self._step(key.data)
+        now = time.monotonic()
+        passed, self._looked_seconds = now - self._looked_seconds, now
+        slept = max(passed - _TICK_SECONDS - _LATE_SECONDS_MAX, 0.0)
+        self._tally.result.slept_seconds += slept
+        self._ran_seconds += passed - slept
+        for request in list(itertools.takewhile(lambda each: each.due_ran_seconds <= self._ran_seconds, self._links)):
+            self._selector.unregister(self._links[request])
+            request.steps.close()
+            self._end(request, f"no answer in {self._timeout_seconds:g} s")
+
+    def close(self) -> None:
+        self._selector.close()
+
+    def _step(self, request: _Request) -> None:
+        try:
+            self._links[request], event = next(request.steps)
+        except StopIteration as answered:
+            self._end(request, "", answered.value)
+        except RequestFailed as error:
+            self._end(request, str(error))
+        else:
+            self._selector.register(self._links[request], event, request)
+
+    def _end(self, request: _Request, reason: str, body: bytes = b"") -> None:
+        self._links.pop(request, None)
+        self._tally.add(request.sent_unix_seconds, time.monotonic() - request.began_seconds, reason, body)
+
+
+def run_load(plan: LoadPlan, stopped: Callable[[], bool] = bool) -> LoadResult:
+    """Sends the plan's requests, or until `stopped`, and waits for all answers or their time limits.
+
+    Raises OSError where the plan's host has no address.
     """
-    tally, client, limits = _Tally(), _Client(plan), _Limits(plan.timeout_seconds)
-    count = int(plan.rate_per_second * plan.seconds)
-    in_flight = 0
-
-    async def one() -> None:
-        nonlocal in_flight
-        sent_at, began = time.time(), trio.current_time()
-        reason, body = f"no answer in {plan.timeout_seconds:g} s", b""
-        with limits.of_one():
-            try:
-                body, reason = await client.fetch(), ""
-            except RequestFailed as error:
-                reason = str(error)
-        in_flight -= 1
-        tally.add(sent_at, trio.current_time() - began, reason, body)
-        on_outcome(not reason)
-
-    async def send_all(sending: trio.CancelScope) -> None:
-        """Starts the requests on time; what has begun goes on when `sending` is cancelled."""
-        nonlocal in_flight
-        async with trio.open_nursery() as requests:
-            start = trio.current_time()
-            end = start + plan.seconds + _OVERTIME_SECONDS_MAX
-            with sending:
-                for number in range(count):
-                    await trio.sleep_until(start + number / plan.rate_per_second)
-                    late = trio.current_time() - (start + number / plan.rate_per_second)
-                    start += late if late > _LATE_SECONDS_MAX else 0.0
-                    if trio.current_time() > end:
-                        break
-                    tally.result.sent += 1
-                    if in_flight >= IN_FLIGHT_MAX:
-                        tally.add(time.time(), 0.0, f"more than {IN_FLIGHT_MAX} unanswered", b"")
-                        continue
-                    in_flight += 1
-                    requests.start_soon(one)
-
-    sending = trio.CancelScope()
-    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
-        async with trio.open_nursery() as nursery:
-
-            async def stop_at_signal() -> None:
-                async for _ in signals:
-                    sending.cancel()
-
-            nursery.start_soon(stop_at_signal)
-            nursery.start_soon(limits.run)
-            await send_all(sending)
-            nursery.cancel_scope.cancel()
-    await client.close()
-    tally.result.slept_seconds = limits.slept_seconds
+    client, tally = _Client(plan), _Tally()
+    with contextlib.closing(client), contextlib.closing(_InFlight(tally, plan.timeout_seconds)) as in_flight:
+        due = time.monotonic()
+        end = due + plan.seconds + _OVERTIME_SECONDS_MAX
+        for _ in range(int(plan.rate_per_second * plan.seconds)):
+            in_flight.wait(due - time.monotonic())
+            while (now := time.monotonic()) < due and not stopped():
+                in_flight.wait(due - now)
+            if stopped() or now > end:
+                break
+            due = (now if now - due > _LATE_SECONDS_MAX else due) + 1 / plan.rate_per_second
+            tally.result.sent += 1
+            if len(in_flight) >= IN_FLIGHT_MAX:
+                tally.add(time.time(), 0.0, f"more than {IN_FLIGHT_MAX} unanswered", b"")
+            else:
+                in_flight.add(client.fetch())
+        while in_flight:
+            in_flight.wait(_TICK_SECONDS)
     return tally.finished()
 
 
@@ -365,7 +343,13 @@ def main() -> int:
         plan = parse_plan(arguments)
     except ValueError as error:
         parser.error(str(error))
-    result = trio.run(run_load, plan)
+    signals: list[int] = []
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda caught, _: signals.append(caught))
+    try:
+        result = run_load(plan, lambda: bool(signals))
+    except OSError as error:
+        parser.error(f"{plan.host}: {error.strerror}")
     if arguments.json:
         print(json.dumps(dataclasses.asdict(result)))
         return 0

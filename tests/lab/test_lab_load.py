@@ -15,7 +15,6 @@ import time
 from collections.abc import Iterator
 
 import pytest
-import trio
 
 from lab import load
 from lab.load import LoadPlan, longest_outage, parse_plan, percentile, run_load
@@ -102,7 +101,7 @@ def test_every_request_is_counted_and_connections_are_as_asked(
 ) -> None:
     with _server() as (port, seen):
         plan = LoadPlan("127.0.0.1", port, "/", 200, 0.5, timeout_seconds=20, keep_alive=keep_alive)
-        result = trio.run(run_load, plan)
+        result = run_load(plan)
     assert (result.sent, result.ok, result.failed) == (100, 100, 0)
     assert result.answers == {"fine": 100}
     assert 0 < result.latency_ms_p50 <= result.latency_ms_p99 <= result.latency_ms_max
@@ -113,7 +112,7 @@ def test_every_request_is_counted_and_connections_are_as_asked(
 def test_reasons_of_failures_are_counted(patient: None) -> None:
     with _server() as (port, _):
         plan = LoadPlan("127.0.0.1", port, "/broken", rate_per_second=100, seconds=0.1, timeout_seconds=20)
-        result = trio.run(run_load, plan)
+        result = run_load(plan)
     assert result.reasons == {"status 500": 10} and len(result.failures) == 10
 
 
@@ -147,7 +146,7 @@ def test_a_refused_connection_is_a_failure_with_its_reason(patient: None) -> Non
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))  # bound and not listening: refused
         plan = LoadPlan("127.0.0.1", taken.getsockname()[1], "/", rate_per_second=50, seconds=0.1)
-        result = trio.run(run_load, plan)
+        result = run_load(plan)
     assert result.failed == 5
     assert "refused" in next(iter(result.reasons))
 
@@ -157,7 +156,7 @@ def test_a_server_that_does_not_answer_costs_the_timeout_and_delays_no_other_req
         silent.bind(("127.0.0.1", 0))
         silent.listen(64)
         plan = LoadPlan("127.0.0.1", silent.getsockname()[1], "/", rate_per_second=50, seconds=0.4, timeout_seconds=0.3)
-        result = trio.run(run_load, plan)
+        result = run_load(plan)
     assert result.sent == result.failed == 20
     assert result.reasons == {"no answer in 0.3 s": 20}
     assert result.seconds - result.slept_seconds < 4.0  # and not 20 times that
