@@ -16,7 +16,9 @@ from net.netlink.socket import PROTOCOL_NETFILTER, Netlink, Request, attribute, 
 from net.probes.observer import connection_count
 
 UDP = socket.IPPROTO_UDP
-WALK_ENTRIES = 1000  # listing this many connections takes at most as long as one walk of the kernel's hash table
+# Both walk the kernel's hash table, but a listing also locks every empty bucket: 0.7 against 8 ms with 262,144 of them.
+FILTER_ENTRIES = 100  # a deletion by a filter takes as long as this many more connections in a listing
+LISTING_ENTRIES = 1000  # and so does a listing without any
 LISTED_ENTRIES_MAX = 20_000  # each is compared with every address
 _FILTER = 25
 _IPV4_SOURCE = 1
@@ -48,13 +50,14 @@ class Connections:
     def forget(self, withdrawn: list[str], gone: list[str]) -> list[str]:
         """UDP of withdrawn addresses, everything of gone ones; returns what the kernel refused, in words.
 
-        Established TCP connections of a withdrawn task go on until it stops. Each deletion by a filter walks the
-        kernel's whole hash table, so where there are few connections, all are listed once instead.
+        Established TCP connections of a withdrawn task go on until it stops. For many addresses and few
+        connections, one listing is quicker than a deletion by a filter for each.
         """
         protocols: dict[str, int | None] = {**dict.fromkeys(withdrawn, UDP), **dict.fromkeys(gone)}
         by_filter = [address for address in protocols if ":" not in address]
-        walks_saved = len(by_filter) - (len(by_filter) == len(protocols))
-        if connection_count()[0] < min(walks_saved * WALK_ENTRIES, LISTED_ENTRIES_MAX):
+        listed_anyway = len(by_filter) < len(protocols)
+        saved_entries = len(by_filter) * FILTER_ENTRIES - (0 if listed_anyway else LISTING_ENTRIES)
+        if connection_count()[0] < min(saved_entries, LISTED_ENTRIES_MAX):
             by_filter = []
         requests = [forget_request(address, protocols.pop(address)) for address in by_filter]
         refused = [str(error) for _, error in self._netlink.ask_all(requests)]

@@ -40,9 +40,9 @@ def left_after_forgetting() -> set[tuple[str, int]]:
         return {(each.answers, each.protocol) for each in read_entries(netlink.dump(listing()))}
 
 
-@pytest.mark.parametrize("walk_entries", [0, connections.WALK_ENTRIES], ids=["by filter", "listed"])
-def test_withdrawn_tasks_keep_tcp_and_gone_ones_nothing(walk_entries: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connections, "WALK_ENTRIES", walk_entries)
+@pytest.mark.parametrize("filter_entries", [0, connections.LISTING_ENTRIES], ids=["by filter", "listed"])
+def test_withdrawn_tasks_keep_tcp_and_gone_ones_nothing(filter_entries: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connections, "FILTER_ENTRIES", filter_entries)
     with HeldNamespaces() as namespaces:
         namespace = namespaces.new()
         subprocess.run(["nsenter", f"--net={namespace}", "sh", "-ec", SET_UP], check=True)
