@@ -18,7 +18,7 @@ class Change:
 
     settings: bool = False  # config or local host
     hosts: bool = False
-    networks: bool = False
+    networks: set[str] = field(default_factory=set)  # ids, removed ones included
     tasks: bool = False
     policies: bool = False
     mesh: bool = False
@@ -38,7 +38,7 @@ class Change:
         return Change(
             settings=self.settings or later.settings,
             hosts=self.hosts or later.hosts,
-            networks=self.networks or later.networks,
+            networks=self.networks | later.networks,
             tasks=self.tasks or later.tasks,
             policies=self.policies or later.policies,
             mesh=self.mesh or later.mesh,
@@ -72,6 +72,12 @@ class DesiredIndex:
             return set()
         return {each.address for each in self.endpoints.values()}.union(change.taken).intersection(addresses)
 
+    def has_members(self, networks: set[str]) -> bool:
+        """Whether any task, here or elsewhere, is in one of these networks."""
+        return not networks.isdisjoint(self.local_networks) or any(
+            not networks.isdisjoint(each.networks) for each in self.endpoints.values()
+        )
+
     def advance(self, desired: DesiredNetwork) -> Change:
         old = self.desired
         change = Change(
@@ -85,8 +91,9 @@ class DesiredIndex:
             change.services.update(_changed_keys(self.frontends, wanted))
             self.frontends = wanted
         if old is None or not _same(old.networks, desired.networks):
-            self.networks = {each.network_id: each for each in desired.networks}
-            change.networks = True
+            networks = {each.network_id: each for each in desired.networks}
+            change.networks.update(_changed_keys(self.networks, networks))
+            self.networks = networks
         if old is None or not _same(old.tasks, desired.tasks):
             known = self.tasks
             self._advance_tasks(desired.tasks)

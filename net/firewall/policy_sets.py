@@ -31,7 +31,7 @@ class PolicyElements:
     """Moves on with each desired network."""
 
     def __init__(self) -> None:
-        # Who may reach whom, since this was last set to False; not by tasks that came or went.
+        # Who may reach whom, since this was last set to False; not by tasks or empty networks that came or went.
         self.changed = False
         self.policies = Policies(())
         # What a service was until its last task is gone, also where it is being removed and no frontend any more.
@@ -63,7 +63,7 @@ class PolicyElements:
             touched.update(each for each in known if before.get(each) != self._local.get(each))
         if change.policies or change.networks or anew:
             touched |= self._known(index)
-            self.changed = True
+            self.changed |= change.policies or anew or index.has_members(change.networks)
         regrouped = [self._regroup(each, index) for each in touched]
         others = anew or (any(regrouped) and self._uses.keys() != self._numbers.keys())
         if others:

@@ -43,6 +43,25 @@ def desired_states() -> st.SearchStrategy[DesiredNetwork]:
     )
 
 
+@pytest.mark.parametrize("members", ["none", "here", "elsewhere"])
+def test_connections_are_judged_again_when_a_network_with_members_changes(members: str) -> None:
+    tasks, endpoints = TASKS if members == "here" else (), ENDPOINTS if members == "elsewhere" else ()
+    desired = DesiredNetwork(CONFIG, HOSTS[0], HOSTS, FRONTENDS, endpoints, NETWORKS, tasks)
+    index, plan = DesiredIndex(), RulesetPlan("fw0", "fwt*", "fww*", ())
+
+    def judged_again(networks: tuple[NetworkInfo, ...]) -> bool:
+        plan.policies.changed = False
+        changed = replace(desired, networks=networks)
+        plan.advance(changed, index, index.advance(changed))
+        return plan.policies.changed
+
+    assert judged_again(NETWORKS)
+    assert not judged_again((*NETWORKS, replace(NETWORKS[0], network_id="new", ordinal=99)))
+    assert not judged_again(NETWORKS)
+    for networks in (tuple(replace(each, closed=True) for each in NETWORKS), (), NETWORKS):
+        assert judged_again(networks) == (members != "none")
+
+
 class Table:
     """What the kernel would hold: applies changes as strictly as it does."""
 
