@@ -25,10 +25,9 @@ from tests.system.cluster import APP, Cluster, Failed
 HOSTS = ("host-1", "host-2", "host-3")
 JOIN_TRIES_MAX = 6
 SETTLE_SECONDS_MAX = 15.0
-SETTINGS = """
-[timing]
-voter_replace_ms = 5000
-
+SETTINGS = dict.fromkeys(HOSTS, "[timing]\nvoter_replace_ms = 5000\n")
+BACKING_UP = "host-2"
+BACKUPS = """
 [backup]
 folder = "/var/lib/fairway/backups"
 every_ms = 10000
@@ -41,28 +40,25 @@ MOTD = "from the project's folder"
 
 @pytest.fixture(scope="module")
 def disaster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three hosts with quick replacement of voters and frequent backups, the site on them."""
-    with Lab.make(f"d{uuid.uuid4().hex[:6]}", 3, progress=lambda line: logging.info("%s", line)) as lab:
+    """Three hosts with quick replacement of voters, one with frequent backups, and the site on them."""
+    with Lab.make(f"d{uuid.uuid4().hex[:6]}", 3, settings=SETTINGS, progress=logging.info) as lab:
         made = Cluster(lab, tmp_path_factory.mktemp("disaster"))
         (made.folder / "passphrase").write_text(PASSPHRASE + "\n")
-        configure(made)
+        schedule_backups(made)
         made.load_image("static-web")
         (made.folder / "motd").write_text(MOTD)
         made.deploy(APP.format(replicas=3).rstrip() + '\n    volumes: ["./motd:/etc/motd:ro"]\n')
         yield made
 
 
-def configure(cluster: Cluster) -> None:
-    """The daemons start again with SETTINGS."""
-    for host in HOSTS:
-        folder = cluster.lab.paths.host_state(host) / "etc"
-        (folder / "passphrase").write_text(PASSPHRASE + "\n")
-        (folder / "passphrase").chmod(0o600)
-        with (folder / "fairwayd.toml").open("a") as file:
-            file.write(SETTINGS)
-        cluster.lab.restart_daemon(host)
+def schedule_backups(cluster: Cluster) -> None:
+    folder = cluster.lab.paths.host_state(BACKING_UP) / "etc"
+    (folder / "passphrase").write_text(PASSPHRASE + "\n")
+    (folder / "passphrase").chmod(0o600)
+    with (folder / "fairwayd.toml").open("a") as file:
+        file.write(BACKUPS)
+    cluster.restart(BACKING_UP)
     cluster.wait(lambda: all(is_whole(cluster, host, set(HOSTS)) for host in HOSTS), "three hosts vote")
-    cluster.wait_steady()
 
 
 def status(cluster: Cluster, host: str) -> dict[str, Any]:
@@ -175,7 +171,7 @@ def test_a_backup_while_writes_go_on_is_whole_and_a_damaged_one_is_refused(disas
 
 
 def test_scheduled_backups_come_by_themselves_and_only_the_newest_are_kept(disaster: Cluster) -> None:
-    folder = disaster.lab.paths.host_state("host-2") / "fairway" / "backups"
+    folder = disaster.lab.paths.host_state(BACKING_UP) / "fairway" / "backups"
     seen: set[str] = set()
 
     def made() -> bool:

@@ -40,7 +40,8 @@ def backup_bytes(request: control_pb2.CreateBackupRequest) -> bytes:
 
 
 @pytest.fixture
-def secret(tmp_path: Path) -> str:
+def secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.setattr(passphrase, "SCRYPT_LOG2_N", 10)  # quick; the system tests have the real cost
     path = tmp_path / "passphrase"
     path.write_text("correct horse battery staple\n")
     return str(path)
