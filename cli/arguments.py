@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import functools
 import sys
 from collections.abc import Sequence
 from typing import Any, NoReturn
@@ -25,7 +26,8 @@ A socket overrides a context.
 Without any of them, the command connects to the daemon of this host."""
 
 
-_COLUMN = max(len(command.path.partition(" ")[0]) for command in catalogue.COMMANDS)
+_FIRST_WORDS = frozenset(command.path.partition(" ")[0] for command in catalogue.COMMANDS)
+_COLUMN = max(map(len, _FIRST_WORDS))
 # The same: they mean what they mean after it.
 _OF_COMPOSE = frozenset({"-f", "--file", "-p", "--project-name", "--profile", "--env-file", "--project-directory"})
 _WITH_VALUE = {"--context": "--context", "--socket": "--socket", "-c": "--context"}  # before the command
@@ -55,7 +57,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         words = foreign_words.translate(words, {command.path for command in catalogue.COMMANDS})
     except foreign_words.Hint as hint:
         _fail(str(hint))
-    parser = build(set(words), alone=_stands_alone(words))
+    parser = build(_FIRST_WORDS.intersection(words), alone=_stands_alone(words))
     options, unknown = parser.parse_known_args([*before, *words])
     if unknown:
         _refuse(options, unknown)
@@ -133,7 +135,8 @@ def _nearest(name: str, known: Sequence[str]) -> str:
     return next(iter(difflib.get_close_matches(name, known, n=1, cutoff=0.7)), "")
 
 
-def build(words: set[str], alone: str = "") -> argparse.ArgumentParser:
+@functools.cache
+def build(words: frozenset[str], alone: str = "") -> argparse.ArgumentParser:
     """For a command line of these words: commands whose first word is not among them are known by name only, which
     takes a fraction of the time. `alone`: the command that has verbs, and is meant without one."""
     raw: Any = argparse.RawDescriptionHelpFormatter

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import io
 import ipaddress
 import json
 import os
@@ -18,7 +17,7 @@ import unittest.mock
 import urllib.parse
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import cli.main
 from cli import contexts
@@ -33,8 +32,9 @@ COMMAND_SECONDS_MAX = 120.0
 WAIT_SECONDS_MAX = 60.0
 POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.05, 0.3
 SHORT_LOAD_SECONDS_MAX = 5
-# Commands whose input and output are more than lines of text.
-STREAMING = frozenset(["attach", "cp", "debug", "exec", "logs", "port-forward", "run", "stats"])
+# Commands that leave threads behind, which a process of their own ends.
+WITH_THREADS = frozenset(["attach", "cp", "debug", "port-forward", "run"])
+WITHOUT_TIME_LIMIT = frozenset(["exec", "logs", "stats"])  # of their own
 APP = """
 name: site
 services:
@@ -75,7 +75,7 @@ class Cluster:
             "FAIRWAY_CONFIG": str(self.folder / "config"),
             "NO_COLOR": "1",
         }
-        if arguments[0] in STREAMING or threading.current_thread() is not threading.main_thread():
+        if arguments[0] in WITH_THREADS or threading.current_thread() is not threading.main_thread():
             done = subprocess.run(
                 [sys.executable, "-m", "cli.main", *arguments],
                 env=os.environ | environment,
@@ -292,18 +292,49 @@ def _in_this_process(
     arguments: Sequence[str], environment: dict[str, str], text_in: str
 ) -> subprocess.CompletedProcess[str]:
     """As a process of its own would, in a twentieth of the time; tests/cli has the real ones."""
-    output, errors, given = io.StringIO(), io.StringIO(), io.TextIOWrapper(io.BytesIO(text_in.encode()))
     with (
         unittest.mock.patch.dict(os.environ, environment),
-        unittest.mock.patch.object(sys, "stdin", given),
-        contextlib.redirect_stdout(output),
-        contextlib.redirect_stderr(errors),
+        _replaced("stdin", 0, text_in),
+        _replaced("stdout", 1) as output,
+        _replaced("stderr", 2) as errors,
+        _time_limit(arguments),
     ):
         try:
             code = cli.main.main(arguments)
         except SystemExit as end:  # of the parser of arguments
             code = end.code if isinstance(end.code, int) else 1
-    return subprocess.CompletedProcess(arguments, code, output.getvalue(), errors.getvalue())
+        output.seek(0)
+        errors.seek(0)
+        return subprocess.CompletedProcess(arguments, code, output.read(), errors.read())
+
+
+@contextlib.contextmanager
+def _replaced(name: str, descriptor: int, text: str = "") -> Iterator[IO[str]]:
+    """A standard stream and its descriptor are a file in memory that holds `text`."""
+    before, memory = os.dup(descriptor), os.memfd_create(name)
+    os.pwrite(memory, text.encode(), 0)
+    os.dup2(memory, descriptor)
+    os.close(memory)
+    try:
+        with open(descriptor, "r+", closefd=False) as file, unittest.mock.patch.object(sys, name, file):
+            yield file
+    finally:
+        os.dup2(before, descriptor)
+        os.close(before)
+
+
+@contextlib.contextmanager
+def _time_limit(arguments: Sequence[str]) -> Iterator[None]:
+    def expired(*_: object) -> None:
+        raise subprocess.TimeoutExpired(arguments, COMMAND_SECONDS_MAX)
+
+    before = signal.signal(signal.SIGALRM, expired)
+    signal.alarm(int(COMMAND_SECONDS_MAX) if arguments[0] in WITHOUT_TIME_LIMIT else 0)
+    try:
+        yield
+    finally:
+        signal.alarm(0)
+        signal.signal(signal.SIGALRM, before)
 
 
 def run_in_task(cluster: Cluster, target: str, *command: str) -> str:
