@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import base64
 import contextlib
+import multiprocessing
 import os
-import pickle
 import socket
 import struct
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -34,6 +32,7 @@ from net.model import (
 )
 from net.netlink.namespaces import within_namespace
 from net.netlink.routes import pack_mac
+from tests.net import host_process
 from tests.net.held_namespaces import HeldNamespaces
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -123,62 +122,46 @@ ENDPOINTS = (
 )
 
 
+_FORKING = multiprocessing.get_context("forkserver")  # imports once what each host would take a second for
+_FORKING.set_forkserver_preload([host_process.__name__])
+
+
 class HostProcess:
     def __init__(self, folder: Path, upstream: list[str], prefix: str = "fw", **environment: str) -> None:
-        self.process = subprocess.Popen(
-            [sys.executable, "-m", "tests.net.host_process", str(folder), *upstream],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            cwd=ROOT,
-            env={
-                **os.environ,
-                "FAIRWAY_TEST_PREFIX": prefix,
-                "PATH": os.environ.get("FAIRWAY_TEST_HOST_PATH", os.environ["PATH"]),
-                **environment,
-            },
-        )
+        path = os.environ.get("FAIRWAY_TEST_HOST_PATH", os.environ["PATH"])
+        self._connection, its_end = _FORKING.Pipe()
+        arguments = (its_end, folder, prefix, upstream, {**os.environ, "PATH": path, **environment})
+        self.process = _FORKING.Process(target=host_process.main, args=arguments, daemon=True)
+        with its_end:
+            self.process.start()
         self.prefix = prefix
         self.namespace = Path(f"/proc/{self.process.pid}/ns/net")
         self._receive()
 
     def start(self) -> None:
-        self._send("start")
+        self._connection.send("start")
         self._receive()
 
     def restart(self) -> None:
         """Ends the `Network` and makes a new one in the same namespace, as a restart of the daemon does."""
-        self._send("restart")
+        self._connection.send("restart")
         self._receive()
 
     def call(self, method: str, *arguments: Any) -> Any:
-        self._send(base64.b64encode(pickle.dumps((method, arguments))).decode())
+        self._connection.send((method, arguments))
         return self._receive()
 
     def shell(self, command: str) -> str:
         return shell(self.namespace, command)
 
     def stop(self) -> None:
-        assert self.process.stdin and self.process.stdout
-        with contextlib.suppress(OSError):
-            self.process.stdin.close()
-        try:
-            self.process.wait(DEADLINE_SECONDS)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            self.process.wait()
-        self.process.stdout.close()
-
-    def _send(self, line: str) -> None:
-        assert self.process.stdin
-        self.process.stdin.write(line + "\n")
-        self.process.stdin.flush()
+        self._connection.close()
+        self.process.join(DEADLINE_SECONDS)
+        self.process.kill()
+        self.process.join()
 
     def _receive(self) -> Any:
-        assert self.process.stdout
-        line = self.process.stdout.readline()
-        assert line, "the host's process ended"
-        good, value = pickle.loads(base64.b64decode(line))
+        good, value = self._connection.recv()
         assert good, value
         return value
 
