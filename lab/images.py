@@ -33,6 +33,7 @@ ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), p
 
 # What web_server.py imports, and what the library imports only when it is needed.
 _SHOP_MODULES = [
+    "contextlib",
     "encodings.idna",
     "http.client",
     "http.server",

@@ -3,6 +3,7 @@
 Standard library only. `python3 web_server.py web|api`; other services are found by name alone.
 """
 
+import contextlib
 import http.client
 import http.server
 import json
@@ -17,6 +18,8 @@ from typing import Any
 PORT = 8000
 CALL_TIMEOUT_SECONDS = 1.0
 IDLE_TIMEOUT_SECONDS = 2.0
+HEAD_BYTES_MAX = 1024
+HEALTHY = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 3\r\nConnection: close\r\n\r\nok\n"
 
 
 def own_address() -> str:
@@ -102,7 +105,10 @@ class Server(http.server.ThreadingHTTPServer):
     def process_request(self, request: Any, client_address: Any) -> None:
         # Starting a thread waits for the kernel to run it: on a busy machine, longer than connections take to come.
         if needs_no_waiting(request):
-            self.process_request_thread(request, client_address)
+            with contextlib.suppress(OSError):
+                request.recv(HEAD_BYTES_MAX)
+                request.sendall(HEALTHY)
+            self.shutdown_request(request)
         else:
             super().process_request(request, client_address)
 
@@ -110,7 +116,7 @@ class Server(http.server.ThreadingHTTPServer):
 def needs_no_waiting(link: socket.socket) -> bool:
     """Whether a whole request for /healthz has come, which is the connection's only one."""
     try:
-        head = link.recv(1024, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+        head = link.recv(HEAD_BYTES_MAX, socket.MSG_PEEK | socket.MSG_DONTWAIT)
     except OSError:
         return False
     return head.startswith(b"GET /healthz ") and b"\r\nConnection: close\r\n" in head and head.endswith(b"\r\n\r\n")
