@@ -1,5 +1,5 @@
-"""Which tests may run beside each other. `./run test` has four processes: two with a shared cluster each, one for the
-tests that need none, and one that begins with routes. Whichever is done takes the next module that stands alone."""
+"""Which tests may run beside each other. `./run test` has four processes. Two begin with a shared cluster each;
+whichever is done takes the next group of ORDER, and in the end the modules that are in none."""
 
 from __future__ import annotations
 
@@ -26,26 +26,34 @@ SECOND_CLUSTER = """
     churn compose_language isolation kinds logging migration placement precedence promises pulling reaching
     rollouts secrets sessions steady_traffic survival workloads
 """
-OWN_CLUSTERS = "disaster garbage growth host_trouble life_of_a_cluster mixed_versions released_state upgrade"
-ALONE = [*OWN_CLUSTERS.split(), "minutes"]  # that one only waits, on the cluster of any process
-GROUPS = dict.fromkeys(SECOND_CLUSTER.split(), "second") | {name: name for name in ALONE}
+# `minutes` takes the shared cluster of any process, which stays up until a test of another folder follows.
+ALONE = "disaster growth mixed_versions released_state life_of_a_cluster host_trouble upgrade garbage minutes"
+GROUPS = dict.fromkeys(SECOND_CLUSTER.split(), "second") | {name: name for name in ALONE.split()}
+# Long groups first, and one that only computes beside those that also wait. The others are folders of tests/.
+ORDER = f"first second daemon ingress runtime volumes cli net packaging {ALONE} torture lab".split()
 
 
 def group(test: str) -> str:
     """The tests of one group run one after the other in one process."""
-    if test.startswith(("tests/ingress/", "tests/volumes/")):  # each has its own lab
-        return test.split("/")[1]
-    if test.startswith(("tests/runtime/", "tests/torture/")):  # or one process would run on for minutes alone
-        return test.split("/")[1]
-    module = re.match(r"tests/system/[a-z]+_(\w+)\.py", test)
-    return GROUPS.get(module[1], "first") if module else "parts"
+    if module := re.match(r"tests/system/[a-z]+_(\w+)\.py", test):
+        return GROUPS.get(module[1], "first")
+    folder = test.split("/")[1]
+    return folder if folder in ORDER else test.partition("::")[0]
+
+
+class Scheduler(LoadScopeScheduling):
+    """As `--dist loadgroup`, whose marks have no effect under pytest 9.2, without a word."""
+
+    _split_scope = staticmethod(group)
+
+    def _assign_work_unit(self, node: object) -> None:
+        if waiting := [name for name in ORDER if name in self.workqueue]:
+            self.workqueue.move_to_end(waiting[0], last=False)
+        super()._assign_work_unit(node)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
-    """As `--dist loadgroup`, whose marks have no effect under pytest 9.2, without a word."""
-    scheduler = LoadScopeScheduling(config, log)
-    scheduler._split_scope = group
-    return scheduler
+    return Scheduler(config, log)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -23,10 +23,10 @@ COUNTS_ALL = frozenset(
 SMALL_DISK_BYTES = 320 << 20
 SHARED_CLUSTERS = frozenset(["cluster", "lonely", "disaster", "grown", "mixed"])  # fixtures
 
-_of_session: list[Cluster] = []  # `cluster`, once a test has asked for it
+_shared: list[Cluster] = []  # `cluster`, while it is up
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three hosts, one cluster, the images of the tests loaded. FAIRWAY_TEST_LAB names one that is up already
     and stays up: what is quick while tests are written."""
@@ -39,7 +39,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         for image in ("static-web", "shop-api"):
             made.load_image(image)
         lab.client()
-        _of_session.append(made)
+        _shared.append(made)
+        stack.callback(_shared.clear)
         yield made
         keep_logs(lab)
 
@@ -91,7 +92,7 @@ def _steady(request: pytest.FixtureRequest) -> None:
 @pytest.fixture(scope="module", autouse=True)
 def _steady_for_module() -> None:
     """Nor do the fixtures of a module, which come before those of its first test."""
-    for made in _of_session:
+    for made in _shared:
         made.make_whole()
 
 
