@@ -60,6 +60,7 @@ class _Known:
     """A device as it was left."""
 
     epoch: int
+    public_key: bytes
     number: int
     implementation: Implementation
     told: dict[bytes, Peer] = field(default_factory=dict)
@@ -85,8 +86,8 @@ class WireGuard:
         self._in_kernel.close()
 
     def public_keys(self) -> dict[int, bytes]:
-        """By epoch, of the devices that are ready to receive."""
-        return {known.epoch: self._keys.public(known.epoch) for known in self._known.values()}
+        """By epoch, of the devices that are ready to receive. Any thread may ask, also during another call."""
+        return {known.epoch: known.public_key for known in self._known.copy().values()}
 
     def number(self, epoch: int) -> int:
         """Of the device of an epoch; 0 where it is not ready."""
@@ -156,7 +157,7 @@ class WireGuard:
         known = self._known.get(device.name)
         if known is None or known.number != link.number:
             implementation.came_up(device.name, device.port)
-            known = _Known(device.epoch, link.number, implementation)
+            known = _Known(device.epoch, self._keys.public(device.epoch), link.number, implementation)
         elif observed.peers.keys() != known.told.keys():
             words.append("its peers were changed")
         known.told = {key: peer for key, peer in known.told.items() if key in observed.peers}
@@ -193,7 +194,7 @@ class WireGuard:
         together, the one with the lower key greets at once and the other when it begins to send by them."""
         change = peer_change(device.peers, known.told, known.told)
         if change.put or change.removed or (in_use and known.awaited):
-            own, new = self._keys.public(device.epoch), known.awaited | {peer.public_key for peer in change.put}
+            own, new = known.public_key, known.awaited | {peer.public_key for peer in change.put}
             known.awaited = {key for key in new if key < own and not in_use}
             if quiet := [peer for peer in change.put if peer.public_key in known.awaited]:
                 known.implementation.set_peers(device.name, quiet, ())
