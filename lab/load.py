@@ -285,7 +285,7 @@ class _InFlight:
         self._tally.add(request.sent_unix_seconds, time.monotonic() - request.began_seconds, reason, body)
 
 
-def run_load(plan: LoadPlan, stopped: Callable[[], bool] = bool) -> LoadResult:
+def run_load(plan: LoadPlan, stopped: Callable[[], bool] = lambda: False) -> LoadResult:
     """Sends the plan's requests, or until `stopped`, and waits for all answers or their time limits.
 
     Raises OSError where the plan's host has no address.
