@@ -152,7 +152,8 @@ class _Client:
         """Raises OSError where the plan's host has no address."""
         self._plan = plan
         found = socket.getaddrinfo(plan.host, plan.port, type=socket.SOCK_STREAM)
-        self._family, *_, self._address = min(found, key=lambda each: each[0] != socket.AF_INET)
+        family, _, _, _, address = min(found, key=lambda each: each[0] != socket.AF_INET)
+        self._family, self._address = family, address
         self._idle: list[socket.socket] = []
         connection = "keep-alive" if plan.keep_alive else "close"
         self._request = (
