@@ -19,7 +19,7 @@ from tests.system.test_survival import others
 
 DATABASE = "/var/lib/fairway/raft/cluster.sqlite"
 FAULT = "cannot be written"
-ATTACH_SECONDS_MAX = 60
+DETACH_SECONDS_MAX = 5.0
 MARKS = (b"first-mark-in-the-journal", b"second-mark-in-the-journal")
 
 
@@ -37,7 +37,10 @@ def failing_syncs(cluster: Cluster, host: str) -> Iterator[None]:
         yield
     finally:
         tracer.send_signal(signal.SIGINT)  # it lets the daemon go
-        tracer.wait(ATTACH_SECONDS_MAX)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            tracer.wait(DETACH_SECONDS_MAX)
+        tracer.kill()  # strace may hang while it detaches, and the daemon with it; the kernel does not
+        tracer.wait()
         if tracer.stderr is not None:
             tracer.stderr.close()
 
