@@ -29,8 +29,9 @@ SECOND_CLUSTER = """
 # `minutes` takes the shared cluster of any process, which stays up until a test of another folder follows.
 ALONE = "disaster growth mixed_versions released_state life_of_a_cluster host_trouble upgrade garbage minutes"
 GROUPS = dict.fromkeys(SECOND_CLUSTER.split(), "second") | {name: name for name in ALONE.split()}
-# Long groups first, and one that only computes beside those that also wait. The others are folders of tests/.
-ORDER = f"first second daemon ingress runtime volumes cli net packaging {ALONE} torture lab".split()
+# These folders of tests/ keep one process away from clusters: beside three other labs, a daemon restarts too slowly.
+PARTS = ("cli", "daemon", "lab", "net", "packaging")
+ORDER = f"first second parts ingress runtime volumes torture {ALONE}".split()
 
 
 def group(test: str) -> str:
@@ -38,6 +39,8 @@ def group(test: str) -> str:
     if module := re.match(r"tests/system/[a-z]+_(\w+)\.py", test):
         return GROUPS.get(module[1], "first")
     folder = test.split("/")[1]
+    if folder in PARTS:
+        return "parts"
     return folder if folder in ORDER else test.partition("::")[0]
 
 
