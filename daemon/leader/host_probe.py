@@ -7,55 +7,63 @@ answers neither way.
 
 from __future__ import annotations
 
+import errno
 import ipaddress
+import socket
 from collections.abc import Callable, Iterable
 
 import trio
 
 from proto import objects_pb2 as objects
 
-ANSWER_TIMEOUT_S = 1.0
-KNOCKS_AT_ONCE_MAX = 64  # the others have their turn at the next look
+ANSWER_TIMEOUT_S_MAX = 1.0
+KNOCKS_AT_ONCE_MAX = 512  # the others have their turn at the next look
 
 
 class Knocking:
-    """`answered_s`: node id -> when its kernel answered last, by the clock."""
+    """`answered_s`, `unanswered_s`: node id -> when its kernel last did so, by the clock. A host that is asked after
+    half of `down_s` has answered or failed to before `down_s` is over."""
 
-    def __init__(self, clock: Callable[[], float]) -> None:
+    def __init__(self, clock: Callable[[], float], down_s: float) -> None:
         self.answered_s: dict[str, float] = {}
+        self.unanswered_s: dict[str, float] = {}
         self._clock = clock
+        self._timeout_s = min(down_s / 3, ANSWER_TIMEOUT_S_MAX)
+        self._asked_s: dict[str, float] = {}
         self._under_way: set[str] = set()
 
     def knock(self, nursery: trio.Nursery, nodes: Iterable[objects.Node]) -> None:
-        """Begins to ask those that are not being asked already; returns at once."""
-        for node in nodes:
-            if len(self._under_way) >= KNOCKS_AT_ONCE_MAX:
-                return
-            if node.meta.id not in self._under_way:
-                self._under_way.add(node.meta.id)
-                nursery.start_soon(self._ask, node.meta.id, node.address, node.api_port)
+        """Begins to ask those that were not asked just now, the longest waiting first; returns at once."""
+        now_s = self._clock()
+
+        def waited_s(node: objects.Node) -> float:
+            return now_s - self._asked_s.get(node.meta.id, float("-inf"))
+
+        due = [node for node in nodes if node.meta.id not in self._under_way and waited_s(node) >= self._timeout_s]
+        for node in sorted(due, key=waited_s, reverse=True)[: KNOCKS_AT_ONCE_MAX - len(self._under_way)]:
+            self._asked_s[node.meta.id] = now_s
+            self._under_way.add(node.meta.id)
+            nursery.start_soon(self._ask, node.meta.id, node.address, node.api_port)
 
     async def _ask(self, node_id: str, address: str, port: int) -> None:
         try:
-            if await answers(address, port):
-                self.answered_s[node_id] = self._clock()
+            outcome = self.answered_s if await answers(address, port, self._timeout_s) else self.unanswered_s
+            outcome[node_id] = self._clock()
         finally:
             self._under_way.discard(node_id)
 
 
-async def answers(address: str, port: int) -> bool:
-    """Whether a kernel at the IP address accepts or refuses a connection within ANSWER_TIMEOUT_S."""
+async def answers(address: str, port: int, timeout_s: float) -> bool:
+    """Whether a kernel at the IP address accepts or refuses a connection in time. The socket is asked for the outcome
+    after the wait: an answer counts even if this process got no processor until then."""
     try:
-        version = ipaddress.ip_address(address).version
-    except ValueError:
+        family = socket.AF_INET6 if ipaddress.ip_address(address).version == 6 else socket.AF_INET
+        with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as connection:
+            code = connection.connect_ex((address, port))
+            if code == errno.EINPROGRESS:
+                with trio.move_on_after(timeout_s):
+                    await trio.lowlevel.wait_writable(connection)
+                code = connection.connect_ex((address, port))
+    except (ValueError, OSError):
         return False
-    family = trio.socket.AF_INET6 if version == 6 else trio.socket.AF_INET
-    with trio.move_on_after(ANSWER_TIMEOUT_S), trio.socket.socket(family, trio.socket.SOCK_STREAM) as connection:
-        try:
-            await connection.connect((address, port))
-        except ConnectionRefusedError:
-            return True
-        except OSError:  # no route, no neighbour
-            return False
-        return True
-    return False
+    return code in (0, errno.ECONNREFUSED, errno.ECONNRESET)

@@ -20,11 +20,11 @@ from daemon.leader.autoscaler import Autoscaler, scaled
 from daemon.leader.canary import RolloutChecks
 from daemon.leader.encryption_plan import is_settled, plan_encryption
 from daemon.leader.feature_level import may_rise, raise_feature_level
-from daemon.leader.host_probe import Knocking
 from daemon.leader.image_age import keep_image_ages
-from daemon.leader.liveness_plan import Limits, Signs, calm_s, falling_silent, plan_liveness
+from daemon.leader.liveness import Liveness
+from daemon.leader.liveness_plan import Limits
 from daemon.leader.load_weights_plan import is_weighed, plan_weights
-from daemon.leader.loops import Failure, Loop, Loops, any_of, changes_to
+from daemon.leader.loops import CLOSE_LOOK_S, Failure, Loop, Loops, any_of, changes_to
 from daemon.leader.rebalancer import Rebalancer, in_trouble
 from daemon.leader.sessions import Sessions
 from daemon.leader.shutdown_plan import plan_shutdowns
@@ -42,7 +42,6 @@ logger = logging.getLogger(__name__)
 
 BARRIER_TIMEOUT_S = 5.0
 RESTART_BACK_OFF_S = 0.5
-CLOSE_LOOK_S = 0.25  # while hosts are waited for
 
 
 @dataclass(frozen=True)
@@ -145,7 +144,7 @@ class Leadership:
         able = sum(node.role == NODE_ROLE_VOTER for node in writer.store.table(Node))
         recovered = len(self._member.status().voters) == 1 < wanted_count(able)
         first = former is None and not self._has_led and not recovered
-        self._has_led = True
+        self._has_led, self._former = True, None
         logger.info("this host leads the cluster now")
         loops = Loops(writer.store, now_unix_ms)
         leases = VolumeLeases(writer, waking.now, sessions.last_heard_s)
@@ -169,19 +168,7 @@ class Leadership:
         rebalancer = Rebalancer(writer, now_unix_ms)
         voters = Voters(self._member, writer, now_unix_ms, self._voter_replace_ms)
         orchestrator = Orchestrator(writer, now_unix_ms)
-        knocking = Knocking(clock)
-        signs = Signs(sessions.last_heard_s, clock(), knocking.answered_s, sessions.too_old, first)
-
-        judged = -1  # the store's revision at the last plan
-
-        async def judge_hosts() -> float:
-            nonlocal judged
-            if judged != writer.store.revision or not calm_s(writer.store, signs, self._limits, clock()):
-                revision = writer.store.revision
-                knocking.knock(nursery, falling_silent(writer.store, signs, self._limits, clock()))
-                await commit(lambda store, now: plan_liveness(store, signs, self._limits, clock(), now))
-                judged = revision
-            return max(calm_s(writer.store, signs, self._limits, clock()), CLOSE_LOOK_S)
+        liveness = Liveness(writer, self._limits, clock, nursery, sessions.last_heard_s, sessions.too_old, first)
 
         async def encrypt() -> float | None:
             await commit(lambda store, now: plan_encryption(store, sessions.cluster_network_revision(), now))
@@ -197,7 +184,7 @@ class Leadership:
         return [
             Loop("host reports", 0, sessions.commit_reports),
             Loop("host assignments", 0, sessions.distribute),
-            Loop("host liveness", 0, judge_hosts, wakes=changes_to("nodes"), settle_s=0.1, vital=True),
+            Loop("host liveness", 0, liveness.work, wakes=changes_to("nodes"), settle_s=0.1, vital=True),
             Loop("orchestrator", 30, orchestrator.work, wakes=relevant, share_max=SHARE_MAX, vital=True),
             Loop("volume leases", 30, leading.leases.work, wakes=changes_to("volumes"), share_max=SHARE_MAX),
             Loop("voters", 1, voters.work, wakes=changes_to("nodes", "clusters"), settle_s=0.25),

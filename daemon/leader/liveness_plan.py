@@ -7,7 +7,8 @@ its own: it keeps its tasks and gets no new ones.
 
 Times named `_s` are seconds of this leader's waking time. A fresh leader has heard of nobody yet, so every host
 has the whole limit from the leader's start; only of the leader before it is it known when it was last heard
-(as a voter), and that one gets no more than its limit from then.
+(as a voter), so its kernel is asked sooner. No host is down for its silence alone: a probe must have failed, or its
+daemon must have had the whole `restart_s` to report to this leader.
 
 After a power cut of all hosts they come back one by one. The first leader after that waits for those that were up
 before: for a bounded time their tasks are not placed elsewhere, or all would end up on the host that starts first.
@@ -49,17 +50,24 @@ class Limits:
 class Signs:
     """What there is of hosts, by node id: `last_heard_s` a report, `answered_s` an answer of the kernel. `started_s`:
     when this leader took office; `kept_out`: why the host's session is refused, in words; `first`: nobody is known
-    to have led before this leader, so the whole cluster had stopped."""
+    to have led before this leader, so the whole cluster had stopped; `unanswered_s`: when a probe last failed."""
 
     last_heard_s: Mapping[str, float]
     started_s: float
     answered_s: Mapping[str, float] = field(default_factory=dict)
     kept_out: Mapping[str, str] = field(default_factory=dict)
     first: bool = False
+    unanswered_s: Mapping[str, float] = field(default_factory=dict)
 
     def silent_s(self, node_id: str, now_s: float) -> float:
         """For how long the host has not reported."""
         return now_s - self.last_heard_s.get(node_id, self.started_s)
+
+    def probe_failed(self, node_id: str) -> bool:
+        """Whether a probe has failed since the last sign of life."""
+        never_s = float("-inf")
+        alive_s = max(self.last_heard_s.get(node_id, never_s), self.answered_s.get(node_id, never_s))
+        return self.unanswered_s.get(node_id, never_s) > alive_s
 
     def in_session(self, node_id: str) -> bool:
         """Heard in this leader's time in office. Before it: as a voter, which says that the host was up but not
@@ -130,11 +138,13 @@ def _judged(node: objects.Node, signs: Signs, limits: Limits, now_s: float) -> t
         return objects.NODE_STATE_DOWN, signs.kept_out[node_id]
     answered = now_s - signs.answered_s.get(node_id, float("-inf")) <= limits.down_s
     said = "" if node.life.upgrading else _STOPPED.get(node.life.stop, "")
-    if not answered or not host_is_up(node):
+    if not host_is_up(node) or (not answered and signs.probe_failed(node_id)):
         return objects.NODE_STATE_DOWN, said or f"not heard of for more than {limits.down_s:g} s"
+    if not answered:  # its probe is under way
+        return node.state, node.state_message
     if node.life.upgrading and silent_s <= UPGRADE_S_MAX:
         return objects.NODE_STATE_SILENT, "its fairwayd is being upgraded"
-    if silent_s > limits.restart_s:
+    if min(silent_s, now_s - signs.started_s) > limits.restart_s:
         why = said or f"the host answers, its fairwayd does not for more than {limits.restart_s:g} s"
         return objects.NODE_STATE_DOWN, why
     return objects.NODE_STATE_SILENT, said or "the host answers, its fairwayd does not"

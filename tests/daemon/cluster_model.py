@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from daemon.deploying.deploy import plan_deploy
+from daemon.leader.liveness_plan import Signs
 from daemon.leader.report_plan import plan_reports
 from daemon.leader.status_plan import StatusMerge
 from daemon.orchestration.plan import Plan, plan
@@ -96,6 +97,11 @@ class ClusterModel:
         reply, builder, _ = plan_deploy(self.store, app, self.now_unix_ms, self.new_id, origin=origin)
         self.apply(builder)
         return reply
+
+    def heard(self, last_heard_s: dict[str, float], now_s: float, first: bool = False) -> Signs:
+        """What a leader knows that took office at 0, and whose probes have all failed just now."""
+        unanswered_s = {node.meta.id: now_s for node in self.store.table(objects.Node)}
+        return Signs(last_heard_s, 0.0, first=first, unanswered_s=unanswered_s)
 
     def plan(self) -> Plan:
         """One pass of the orchestrator, applied."""

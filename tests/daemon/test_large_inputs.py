@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from cli.compose.project import load
-from daemon.leader.liveness_plan import Limits, Signs, plan_liveness
+from daemon.leader.liveness_plan import Limits, plan_liveness
 from daemon.leader.report_plan import plan_some
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -104,7 +104,7 @@ def test_many_tasks_with_much_environment_come_and_go_in_several_transactions() 
     assert transactions > 3 and all(task.status.message for task in model.serving())
 
     heard = {"node-host-1": 10.0, "node-host-2": 10.0}
-    model.apply(plan_liveness(model.store, Signs(heard, 0.0), Limits(3.0, 10.0), 10.0, model.now_unix_ms))
+    model.apply(plan_liveness(model.store, model.heard(heard, 10.0), Limits(3.0, 10.0), 10.0, model.now_unix_ms))
     model.settle()
     assert set(model.hosts()) == {"host-1", "host-2"} and len(model.alive()) == 400
     model.deploy(app_spec(web=large_service(1)))

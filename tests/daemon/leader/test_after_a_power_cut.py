@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from daemon.doctor.cluster_findings_plan import ClusterFacts, cluster_findings
-from daemon.leader.liveness_plan import Limits, Signs, plan_liveness
+from daemon.leader.liveness_plan import Limits, plan_liveness
 from daemon.leader.status_plan import StatusMerge
 from daemon.orchestration.balancing.rebalance import AFTER_MS, Round, plan_rebalancing
 from daemon.orchestration.state.endpoints import endpoints
@@ -55,7 +55,7 @@ class PowerCut:
 
     def judge(self, first: bool = True) -> None:
         now_s = self.seconds
-        signs = Signs({f"node-{host}": now_s for host in self.up}, 0.0, first=first)
+        signs = self.model.heard({f"node-{host}": now_s for host in self.up}, now_s, first)
         builder = plan_liveness(self.model.store, signs, LIMITS, now_s, self.model.now_unix_ms)
         if len(builder):
             self.model.apply(builder)

@@ -23,7 +23,7 @@ def test_a_leader_that_slept_takes_nobody_down_and_one_that_ran_does() -> None:
     time = WakingTime(clock)
     started_s = time.now()
     heard = {node.meta.id: started_s for node in model.store.table(objects.Node)}
-    signs = Signs(heard, started_s)
+    signs = Signs(heard, started_s, unanswered_s=dict.fromkeys(heard, started_s + 0.1))
     clock.now_s += 60  # reports have come meanwhile, and are read after this
     assert not len(plan_liveness(model.store, signs, LIMITS, time.now(), 0))
     for _ in range(3):

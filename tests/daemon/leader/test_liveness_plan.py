@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import dataclasses
+
 import pytest
 
 from daemon.leader.liveness_plan import Limits, Signs, calm_s, falling_silent, plan_liveness
@@ -46,7 +48,8 @@ def test_states_follow_what_was_heard(state: int, heard_s: float | None, now_s: 
     model = ClusterModel(0)
     one_node(model, state)
     heard = {} if heard_s is None else {"node-a": heard_s}
-    builder = plan_liveness(model.store, Signs(heard, 100.0), LIMITS, now_s, model.now_unix_ms)
+    signs = Signs(heard, 100.0, unanswered_s={"node-a": now_s})
+    builder = plan_liveness(model.store, signs, LIMITS, now_s, model.now_unix_ms)
     assert len(builder) == (0 if expected == state else 1)
     if len(builder):
         model.apply(builder)
@@ -60,7 +63,7 @@ def test_states_follow_what_was_heard(state: int, heard_s: float | None, now_s: 
         (READY, 106.9, 106.9, 110.0, DOWN),  # answered, and for longer than the limit not any more
         (SILENT, 104.0, 110.0, 110.0, SILENT),
         (SILENT, 104.0, 106.0, 110.0, DOWN),  # it lost its power meanwhile
-        (SILENT, 99.0, 109.0, 110.0, DOWN),  # fairwayd does not come back
+        (SILENT, 100.0, 109.0, 110.1, DOWN),  # fairwayd does not come back
         (SILENT, 109.0, 108.0, 110.0, READY),
         (SILENT, None, 110.0, 103.1, SILENT),  # a fresh leader
         (DOWN, 104.0, 110.0, 110.0, DOWN),  # its tasks are lost already
@@ -73,8 +76,16 @@ def test_a_host_whose_kernel_answers_has_longer(
     model = ClusterModel(0)
     one_node(model, state)
     signs = Signs({} if heard_s is None else {"node-a": heard_s}, 100.0, {"node-a": answered_s})
+    signs = dataclasses.replace(signs, unanswered_s={"node-a": now_s})
     model.apply(plan_liveness(model.store, signs, LIMITS, now_s, model.now_unix_ms))
     assert state_of(model) == expected
+
+
+def test_a_probe_that_failed_before_the_last_report_takes_no_host_down() -> None:
+    model = ClusterModel(0)
+    one_node(model, READY)
+    signs = Signs({"node-a": 105.0}, 100.0, unanswered_s={"node-a": 104.0})
+    assert len(plan_liveness(model.store, signs, LIMITS, 110.0, model.now_unix_ms)) == 0
 
 
 def test_the_tasks_of_a_silent_host_are_kept() -> None:
@@ -108,7 +119,7 @@ def test_the_tasks_of_a_host_are_lost_with_it_in_one_transaction() -> None:
     model = ClusterModel(1)
     model.deploy(app_spec(web=service_spec(2)))
     model.settle()
-    model.apply(plan_liveness(model.store, Signs({}, 0.0), LIMITS, 10.0, model.now_unix_ms))
+    model.apply(plan_liveness(model.store, model.heard({}, 10.0), LIMITS, 10.0, model.now_unix_ms))
     assert {task.status.state for task in model.tasks()} == {objects.TASK_STATE_LOST}
     assert not any(task.status.ready for task in model.tasks())
     (node,) = model.store.table(objects.Node)

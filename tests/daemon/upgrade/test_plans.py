@@ -100,7 +100,7 @@ def test_all_must_work_that_worked_before(before: Status | None, now: Status | N
 def test_a_host_has_time_to_go_back(upgrading: bool, silent_s: float, kernel_answers: bool, state: int) -> None:
     model = ClusterModel(1)
     report(model, DaemonLife(upgrading=upgrading, stop=DaemonLife.STOP_DAEMON))
-    signs = Signs({}, 0.0, {node_of(model).meta.id: silent_s} if kernel_answers else {})
+    signs = Signs({}, 0.0, {node_of(model).meta.id: silent_s}) if kernel_answers else model.heard({}, silent_s)
     model.apply(plan_liveness(model.store, signs, Limits(3, 10), silent_s, model.now_unix_ms))
     assert node_of(model).state == state
 
