@@ -29,7 +29,7 @@ SECOND_CLUSTER = """
 # `minutes` takes the shared cluster of any process, which stays up until a test of another folder follows.
 ALONE = "disaster growth mixed_versions released_state life_of_a_cluster host_trouble upgrade garbage minutes"
 GROUPS = dict.fromkeys(SECOND_CLUSTER.split(), "second") | {name: name for name in ALONE.split()}
-# These folders of tests/ keep one process away from clusters: beside three other labs, a daemon restarts too slowly.
+# These folders of tests/ keep one process away from clusters, so that at most three labs run at once.
 PARTS = ("cli", "daemon", "lab", "net", "packaging")
 ORDER = f"first second parts ingress runtime volumes torture {ALONE}".split()
 

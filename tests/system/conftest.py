@@ -22,6 +22,8 @@ COUNTS_ALL = frozenset(
 )
 SMALL_DISK_BYTES = 320 << 20
 SHARED_CLUSTERS = frozenset(["cluster", "lonely", "disaster", "grown", "mixed"])  # fixtures
+# Beside other labs on two processors, a daemon may need more than the 10 s after which its tasks are replaced.
+SLOW_RESTARTS = "[timing]\nhost_restart_ms = 30000\nwithdraw_wait_ms_max = 32000\n"
 
 _shared: list[Cluster] = []  # `cluster`, while it is up
 
@@ -34,7 +36,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         if up_already := os.environ.get("FAIRWAY_TEST_LAB"):
             lab = Lab.open(up_already)
         else:
-            lab = stack.enter_context(Lab.make(unique_name(), 3, progress=_log))
+            lab = stack.enter_context(make_lab(3))
         made = Cluster(lab, tmp_path_factory.mktemp("site"))
         for image in ("static-web", "shop-api"):
             made.load_image(image)
@@ -94,6 +96,12 @@ def _steady_for_module() -> None:
     """Nor do the fixtures of a module, which come before those of its first test."""
     for made in _shared:
         made.make_whole()
+
+
+def make_lab(hosts: int, build: Path | None = None) -> Lab:
+    """For tests that restart daemons, and expect their tasks to stay however busy the machine is."""
+    settings = {f"host-{number + 1}": SLOW_RESTARTS for number in range(hosts)}
+    return Lab.make(unique_name(), hosts, build=build, settings=settings, progress=_log)
 
 
 def unique_name() -> str:

@@ -9,12 +9,11 @@ from pathlib import Path
 import pytest
 
 from lab import formation
-from lab.cluster import Lab
 from lab.layout import LabError
 from raft.features import FEATURE_LEVEL
 from tests.system import next_build
 from tests.system.cluster import APP, Cluster, Failed, steady_load
-from tests.system.conftest import keep_logs, unique_name
+from tests.system.conftest import keep_logs, make_lab
 
 HOSTS = ("host-1", "host-2", "host-3")
 OLD_VERSION = importlib.metadata.version("fairway")
@@ -33,7 +32,7 @@ def build(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def mixed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Lab.make(unique_name(), len(HOSTS)) as lab:
+    with make_lab(len(HOSTS)) as lab:
         cluster = Cluster(lab, tmp_path_factory.mktemp("mixed"))
         cluster.load_image("static-web")
         lab.client()

@@ -97,10 +97,10 @@ def shares(cluster: Cluster, host: str, memory_percent: int, cpu_percent: int) -
     """So much of what the host has can be reserved by tasks."""
     file = cluster.lab.paths.host_state(host) / "etc/fairwayd.toml"
     before = file.read_text()
-    assert before.rpartition("[")[2].startswith("resources]")
     whole = reservable(cluster, host)
     parts = (whole[0] * memory_percent // 100, whole[1] * cpu_percent // 100)
-    file.write_text(f"{before}memory_percent = {memory_percent}\ncpu_percent = {cpu_percent}\n")
+    more = f"memory_percent = {memory_percent}\ncpu_percent = {cpu_percent}\n"
+    file.write_text(before.replace("[resources]\n", f"[resources]\n{more}"))
     try:
         cluster.lab.restart_daemon(host)
         cluster.wait(lambda: reservable(cluster, host) == parts, "the cluster knows what the host gives")

@@ -14,10 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from lab.cluster import Lab
 from raft.features import FEATURE_LEVEL
 from tests.system.cluster import ROOT, Cluster, run_in_task, steady_load
-from tests.system.conftest import keep_logs, unique_name
+from tests.system.conftest import keep_logs, make_lab
 from tests.system.test_mixed_versions import all_ready, let_lead
 
 DATABASE = "/var/lib/fairway/raft/cluster.sqlite"
@@ -71,7 +70,7 @@ def build(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def released(build: Path, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Hosts that run the release: one, unless the test asks for more."""
-    with Lab.make(unique_name(), getattr(request, "param", 1), build=build) as lab:
+    with make_lab(getattr(request, "param", 1), build=build) as lab:
         yield Cluster(lab, tmp_path)
         keep_logs(lab)
 
