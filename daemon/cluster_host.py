@@ -86,6 +86,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import ReadTaskFilesReply, RenewCertificateReply, RenewCertificateRequest
 from proto.process import beat
 from proto.process.grpc_trio import call
+from proto.process.side_loops import keep_running
 from proto.store_pb2 import Transaction
 from raft.member import Member
 from raft.settings import Peer
@@ -181,28 +182,15 @@ class ClusterHost:
             nursery.start_soon(parts.agent.run, host)
             nursery.start_soon(parts.proxy.run)
             nursery.start_soon(parts.keeper.run)
-            if parts.host_services.debugging is not None:
-                nursery.start_soon(parts.host_services.debugging.run)
             if parts.host_services.maintenance is not None:
-                nursery.start_soon(parts.host_services.maintenance.run)
                 nursery.start_soon(parts.host_services.maintenance.packages.run)
             devices = DeviceAgent(runtime.cdi, config.resources.shared_devices, reports)
             await devices.look()  # before the host is described: it would be one without devices for a while
-            nursery.start_soon(devices.run)
-            nursery.start_soon(watch_unchanged, volumes, view, reports)
-            nursery.start_soon(ConditionAgent(config, lambda: runtime.error, reports).run)
-            nursery.start_soon(DescriptionAgent(self._config, runtime, network, reports).run)
-            nursery.start_soon(parts.renewal.run)
-            nursery.start_soon(parts.doctor.run)
-            nursery.start_soon(parts.garbage.run)
+            for name, loop in self._side_loops(parts, network, volumes, devices).items():
+                nursery.start_soon(keep_running, name, loop)
             moved = partial(self._moved, peers, voter)
             nursery.start_soon(follow_own_address, self._address, network.wait_touched, moved)
-            nursery.start_soon(self._remember_nodes, view, voter.member if voter is not None else None)
             if voter is not None:
-                nursery.start_soon(parts.events.run, voter.store)
-                nursery.start_soon(WebhookSender(voter, parts.events).run)
-                assert parts.backups is not None
-                nursery.start_soon(parts.backups.run)
                 assert parts.pulls is not None
                 await nursery.start(parts.pulls.offers.run)
                 voter.leadership.pull_images = WantedPulls(voter.store, parts.pulls).work
@@ -216,6 +204,32 @@ class ClusterHost:
             nursery.cancel_scope.cancel()
         await unmount_all(parts.keeper.host.holds)
         return True
+
+    def _side_loops(
+        self, parts: Parts, network: Network, volumes: LocalVolumes, devices: DeviceAgent
+    ) -> dict[str, Callable[[], Awaitable[None]]]:
+        """By the name that the doctor gives one that keeps failing."""
+        config, runtime, reports, voter = self._config, parts.runtime, parts.reports, parts.voter
+        loops: dict[str, Callable[[], Awaitable[None]]] = {
+            "devices": devices.run,
+            "unchanged volumes": partial(watch_unchanged, volumes, self._view, reports),
+            "host conditions": ConditionAgent(config, lambda: runtime.error, reports).run,
+            "host description": DescriptionAgent(config, runtime, network, reports).run,
+            "certificate renewal": parts.renewal.run,
+            "path probes": parts.doctor.run,
+            "garbage collection": parts.garbage.run,
+            "known voters": partial(self._remember_nodes, self._view, voter.member if voter is not None else None),
+        }
+        if parts.host_services.debugging is not None:
+            loops["debug containers"] = parts.host_services.debugging.run
+        if parts.host_services.maintenance is not None:
+            loops["pending updates"] = parts.host_services.maintenance.run
+        if voter is not None:
+            assert parts.backups is not None
+            loops["events"] = partial(parts.events.run, voter.store)
+            loops["webhooks"] = WebhookSender(voter, parts.events).run
+            loops["scheduled backups"] = parts.backups.run
+        return loops
 
     async def _start_member(self, nursery: trio.Nursery, peers: Peers, first: Transaction | None) -> VoterContext:
         config, identity = self._config, self._identity

@@ -42,6 +42,7 @@ from net.tasks.networks import TaskNetworks
 from proto.doctor_pb2 import ObservePathRequest, PathObservation
 from proto.host_pb2 import ReadPolicyCountsReply
 from proto.process import beat
+from proto.process.side_loops import keep_running
 
 log = logging.getLogger(__name__)
 
@@ -112,14 +113,14 @@ class Network:
         async with trio.open_nursery() as nursery:
             await nursery.start(self._upstream.run)
             nursery.start_soon(self._serve_at_gateway, server)
-            nursery.start_soon(self._slow_checks.run)
+            nursery.start_soon(keep_running, "network checks", self._slow_checks.run)
             nursery.start_soon(self._serve_at_tunnel, server)
             nursery.start_soon(self._check_loop.run)
             nursery.start_soon(self._end_lingering)
             nursery.start_soon(self.probes.run)
-            nursery.start_soon(self.path_mtu.run)
+            nursery.start_soon(keep_running, "path MTU", self.path_mtu.run)
             nursery.start_soon(self._listen_to_policies)
-            nursery.start_soon(self._watch_listeners)
+            nursery.start_soon(keep_running, "listening ports", self._watch_listeners)
             task_status.started()
 
     async def apply(self, desired: DesiredNetwork) -> None:

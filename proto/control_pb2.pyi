@@ -371,6 +371,8 @@ class LocalStatusReply(_message.Message):
         PART_CONSENSUS: LocalStatusReply._Part.ValueType  # 2
         PART_CONTAINERS: LocalStatusReply._Part.ValueType  # 3
         PART_NETWORK: LocalStatusReply._Part.ValueType  # 4
+        PART_SIDE_LOOPS: LocalStatusReply._Part.ValueType  # 5
+        """such as garbage collection or webhooks; the doctor names the one that keeps failing"""
 
     class Part(_Part, metaclass=_PartEnumTypeWrapper): ...
     PART_UNSPECIFIED: LocalStatusReply.Part.ValueType  # 0
@@ -378,6 +380,8 @@ class LocalStatusReply(_message.Message):
     PART_CONSENSUS: LocalStatusReply.Part.ValueType  # 2
     PART_CONTAINERS: LocalStatusReply.Part.ValueType  # 3
     PART_NETWORK: LocalStatusReply.Part.ValueType  # 4
+    PART_SIDE_LOOPS: LocalStatusReply.Part.ValueType  # 5
+    """such as garbage collection or webhooks; the doctor names the one that keeps failing"""
 
     PHASE_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int

@@ -34,6 +34,7 @@ from daemon.watchdog import watched
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport, HostState
 from proto.process import beat
+from proto.process.side_loops import keep_running
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.logs import ids as log_ids
 from runtime.model import EventKind, ObservedContainer
@@ -209,9 +210,9 @@ class Agent:
             nursery.start_soon(self._images.run)
             nursery.start_soon(self._volumes.run)
             nursery.start_soon(self._floating.run)
-            nursery.start_soon(self._loads.run)
-            nursery.start_soon(self._logs.run)
-            nursery.start_soon(self._save)
+            nursery.start_soon(keep_running, "task load", self._loads.run)
+            nursery.start_soon(keep_running, "log removal", self._logs.run)
+            nursery.start_soon(keep_running, "saved host state", self._save)
             nursery.start_soon(self._follow_events)
             nursery.start_soon(self._list_regularly)
             self._view_changed(ALL_KINDS)

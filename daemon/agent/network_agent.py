@@ -13,6 +13,7 @@ from daemon.host.view import HostView
 from daemon.watchdog import watched
 from net.network import Network
 from proto import objects_pb2 as objects
+from proto.process.side_loops import keep_running
 
 logger = logging.getLogger(__name__)
 
@@ -44,7 +45,7 @@ class NetworkAgent:
     async def run(self) -> None:
         """Applies until cancelled; a kernel that refuses is asked again, and reported."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._encryption.run)
+            nursery.start_soon(keep_running, "WireGuard reports", self._encryption.run)
             await self._keep_applied()
 
     async def _keep_applied(self) -> None:

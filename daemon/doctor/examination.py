@@ -27,6 +27,7 @@ from net.overlay.address_conflict import interface_of, who_else_has
 from net.probes.observer import connection_count
 from proto.doctor_pb2 import ExamineReply
 from proto.objects_pb2 import NodeCondition
+from proto.process import side_loops
 
 
 @dataclass(frozen=True)
@@ -139,6 +140,7 @@ class Examiner:
             "may_go": self._may_go(),
             "backup_problem": subject.backups.problem if subject.backups is not None else "",
             "loops_failing": _loops_failing(subject.leadership),
+            "side_loops_failing": side_loops.failing(),
         }
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._ask_upstreams, upstreams, found)

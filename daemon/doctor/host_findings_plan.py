@@ -105,6 +105,7 @@ class HostFacts:
     may_go: Mapping[int, str] = field(default_factory=dict)  # device of a file system -> what frees room there
     backup_problem: str = ""
     loops_failing: Sequence[tuple[str, float, str]] = ()  # of the leader: name, for how many seconds, last error
+    side_loops_failing: Sequence[tuple[str, float, str]] = ()  # the same of this host
     member: bool = True
 
 
@@ -303,11 +304,12 @@ def _consensus(facts: HostFacts) -> Iterator[Finding]:
         )
     if facts.backup_problem:
         yield warning("backup", facts.backup_problem, "make the folder writable and large enough")
-    for name, seconds, last in facts.loops_failing:
-        if seconds >= LOOP_FAILING_S_MIN:
-            since = duration_text(int(seconds) * 1000)
-            yield error(
-                "leader",
-                f'the leader\'s loop "{name}" has been failing for {since}: {last}',
-                "the others go on; `journalctl -u fairwayd` on this host has more",
-            )
+    for check, whose, loops in (("leader", "leader", facts.loops_failing), ("loops", "host", facts.side_loops_failing)):
+        for name, seconds, last in loops:
+            if seconds >= LOOP_FAILING_S_MIN:
+                since = duration_text(int(seconds) * 1000)
+                yield error(
+                    check,
+                    f'the {whose}\'s loop "{name}" has been failing for {since}: {last}',
+                    "the others go on; `journalctl -u fairwayd` on this host has more",
+                )

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import traceback
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from pathlib import Path
 from typing import TypeVar
 
 import trio
@@ -16,6 +14,7 @@ from google.protobuf.message import Message
 from daemon.errors import Refused
 from daemon.watchdog import watched
 from proto.process import beat
+from proto.process.side_loops import innermost, kind_and_place
 from raft.errors import NotServed
 from raft.store import Store
 from raft.watch import ChangeBatch
@@ -130,12 +129,9 @@ class Loops:
 def _described(error: Exception) -> tuple[str, bool]:
     """In words, and whether it is one that happens where all is as it should be. The text of any other may hold
     secrets, so only its kind and place are told."""
-    frames = traceback.extract_tb(error.__traceback__)
-    while isinstance(error, ExceptionGroup):
-        error = error.exceptions[0]
-        frames = traceback.extract_tb(error.__traceback__) or frames
-    if isinstance(error, Refused | NotServed):
-        return str(error), True
-    if isinstance(error, trio.TooSlowError):
+    first = innermost(error)
+    if isinstance(first, Refused | NotServed):
+        return str(first), True
+    if isinstance(first, trio.TooSlowError):
         return "it took too long", True
-    return f"{type(error).__name__} in {Path(frames[-1].filename).name}, line {frames[-1].lineno}", False
+    return kind_and_place(error), False

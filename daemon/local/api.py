@@ -38,6 +38,7 @@ from proto import doctor_pb2 as doctor
 from proto import garbage_pb2 as garbage
 from proto import leaving_pb2 as leaving
 from proto import objects_pb2 as objects
+from proto.process import side_loops
 from proto.store_pb2 import Transaction
 from raft.features import FEATURE_LEVEL, level
 
@@ -292,6 +293,7 @@ def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
         reply.PART_CONSENSUS: reply.quorum,
         reply.PART_CONTAINERS: parts.agent.settled() and not parts.runtime.error,
         reply.PART_NETWORK: parts.agent.network_applied(),
+        reply.PART_SIDE_LOOPS: not side_loops.failing(),
     }
     reply.not_working.extend(part for part, well in works.items() if not well)
     problems = [reply.message, parts.connection.error, parts.runtime.error, parts.renewal.problem]

@@ -12,6 +12,7 @@ _WORDS = {
     Status.PART_CONSENSUS: "it takes no part in consensus",
     Status.PART_CONTAINERS: "it has not taken over the containers",
     Status.PART_NETWORK: "it has not set up the network",
+    Status.PART_SIDE_LOOPS: "one of its loops keeps failing",
 }
 
 

@@ -13,6 +13,7 @@ from net.dns.udp import UdpService
 from net.dns.upstream import Upstream
 from net.dns_ports import DNS_PORT
 from net.model import Counters
+from proto.process.side_loops import innermost
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +42,7 @@ class NameServer:
             except* OSError as group:
                 if trio.current_time() - started > _REBIND_SECONDS_MAX:
                     wait_seconds = _REBIND_SECONDS_FIRST
-                error = _first_error(group)
+                error = innermost(group)
                 log.warning(
                     "serve names at %s port %d: %s; next try in %.1f s", address, self._port, error, wait_seconds
                 )
@@ -74,10 +75,3 @@ def _open(kind: int, address: str, port: int) -> plain_socket.socket:
         socket.close()
         raise
     return socket
-
-
-def _first_error(group: BaseExceptionGroup[OSError]) -> OSError:
-    error: BaseException = group
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error if isinstance(error, OSError) else OSError(str(error))

@@ -103,6 +103,7 @@ def test_a_host_that_is_well_has_no_findings() -> None:
         ({"filters_in_the_way": ["table ip x"], "member": False}, "INFO", "packet filters", "table ip x"),
         ({"raft_error": "the disk failed"}, "ERROR", "consensus", "the disk failed"),
         ({"loops_failing": [("encryption", 1, "x"), ("voters", 90, "no majority")]}, "ERROR", "leader", '"voters" has'),
+        ({"side_loops_failing": [("webhooks", 90, "KeyError")]}, "ERROR", "loops", 'host\'s loop "webhooks" has'),
         ({"backup_problem": "no space"}, "WARNING", "backup", "no space"),
     ],
 )
