@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
-
 import pytest
 
 from daemon.leader.liveness_plan import Limits, Signs, calm_s, falling_silent, plan_liveness
@@ -75,8 +73,8 @@ def test_a_host_whose_kernel_answers_has_longer(
 ) -> None:
     model = ClusterModel(0)
     one_node(model, state)
-    signs = Signs({} if heard_s is None else {"node-a": heard_s}, 100.0, {"node-a": answered_s})
-    signs = dataclasses.replace(signs, unanswered_s={"node-a": now_s})
+    heard = {} if heard_s is None else {"node-a": heard_s}
+    signs = Signs(heard, 100.0, {"node-a": answered_s}, unanswered_s={"node-a": now_s})
     model.apply(plan_liveness(model.store, signs, LIMITS, now_s, model.now_unix_ms))
     assert state_of(model) == expected
 
