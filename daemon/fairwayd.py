@@ -86,6 +86,7 @@ class Fairwayd:
         self._descriptors = DescriptorStore()
         self._nursery: trio.Nursery | None = None
         self._belonging: tuple[trio.CancelScope, trio.Event] | None = None  # to end it, and when it has ended
+        self._removal: trio.Event | None = None  # of the part that runs; set when it has heard that it is removed
         self._portal: Portal | None = None
         self._only: TextIO | None = None  # held for as long as this process lives
 
@@ -116,6 +117,11 @@ class Fairwayd:
         assert self._nursery is not None
         parts: Parts = await self._nursery.start(self._belong, identity, first)
         return parts
+
+    @property
+    def leaving(self) -> bool:
+        """Whether this host has heard that it is removed, and has not yet cleaned up."""
+        return self._removal is not None and self._removal.is_set()
 
     async def wait_left(self) -> None:
         """Returns when this host's part in its cluster has ended."""
@@ -195,7 +201,9 @@ class Fairwayd:
         try:
             await self._belong_until_ended(identity, first, ended, task_status)
         finally:
-            self._belonging = None
+            if self.leaving and not self._belongs:
+                self.phase = "removed"  # only now: whoever waits for it may join again at once
+            self._belonging = self._removal = None
             ended.set()
 
     async def _belong_until_ended(
@@ -213,6 +221,7 @@ class Fairwayd:
                     nursery.cancel_scope.cancel()
 
             parts: Parts = await nursery.start(run)
+            self._removal = parts.agent.removed_from_cluster
             await nursery.start(self.life.report, parts.reports)
             handlers = [
                 service_handler(CONTROL, _Control(self), self._portal, self._redirect),
@@ -236,7 +245,7 @@ class Fairwayd:
 
     def _leave(self, identity: Identity) -> None:
         """Forgets the cluster that removed this host; its raft state is kept once, for a person."""
-        self.phase, self._belongs = "removed", False
+        self._belongs = False
         identity.forget()
         raft = self._config.host.state_folder / "raft"
         kept = raft.with_name("raft.removed")

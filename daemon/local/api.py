@@ -52,6 +52,9 @@ class Membership(Protocol):
     @property
     def phase(self) -> str: ...
 
+    @property
+    def leaving(self) -> bool: ...
+
     async def wait_started(self) -> None:
         """Returns when no part in a cluster is being started from what is on disk."""
 
@@ -65,7 +68,7 @@ class Membership(Protocol):
         """Ends this host's part in the cluster, changes what is on disk, begins it again."""
 
 
-START_S_MAX = 20.0  # for the start that is under way, before one is told to try again
+START_S_MAX = 20.0  # for a start or a removal that is under way, before one is told to try again
 
 
 class LocalApi:
@@ -80,7 +83,7 @@ class LocalApi:
 
     async def initialise(self, request: control.InitialiseRequest, caller: Caller) -> control.InitialiseReply:
         async with self._changing:
-            await self._require_started("initialise")
+            await self._require_settled("initialise")
             self._require_new("initialise")
             await self._require_free_ports("initialise")
             await self._require_overlay_port(request.network.vxlan_port or VXLAN_PORT)
@@ -94,7 +97,7 @@ class LocalApi:
 
     async def join(self, request: control.JoinClusterRequest, caller: Caller) -> control.JoinClusterReply:
         async with self._changing:
-            await self._require_started("join")
+            await self._require_settled("join")
             if self._may_join_again(request.token):
                 parts = await self._membership.reenter(lambda: self._join_again(request))
                 return _joined(parts.identity, [])
@@ -126,13 +129,13 @@ class LocalApi:
 
     async def restore(self, receive: Receive, caller: Caller) -> control.RestoreReply:
         async with self._changing:
-            await self._require_started("restore")
+            await self._require_settled("restore")
             self._require_new("restore")
             return await self._disaster.restore(receive)
 
     async def recover(self, request: control.RecoverRequest, caller: Caller) -> control.RecoverReply:
         async with self._changing:
-            await self._require_started("recover")
+            await self._require_settled("recover")
             return await self._disaster.recover(request)
 
     async def examine_host(self, _request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
@@ -145,7 +148,7 @@ class LocalApi:
 
     async def leave(self, request: leaving.LeaveRequest, caller: Caller) -> leaving.LeaveReply:
         async with self._changing:
-            await self._require_started("leave")
+            await self._require_settled("leave")
             parts = self._membership.parts
             if parts is None:
                 raise Refused("this host belongs to no cluster", Kind.NOT_POSSIBLE)
@@ -188,11 +191,19 @@ class LocalApi:
                 Kind.CONFLICT,
             )
 
-    async def _require_started(self, what: str) -> None:
+    async def _require_settled(self, what: str) -> None:
         """A member that is just starting has no part in its cluster yet, and is no new host for that: what begins
-        anew would take away the state that is being read."""
+        anew would take away the state that is being read. Nor is a removed host, until it has cleaned up."""
         with trio.move_on_after(START_S_MAX):
             await self._membership.wait_started()
+            if self._membership.leaving:
+                await self._membership.wait_left()
+        if self._membership.leaving:
+            raise Refused(
+                f"cannot {what}: this host was removed from its cluster and is still stopping its tasks; "
+                "nothing was changed: try again in a moment",
+                Kind.NOT_POSSIBLE,
+            )
         if self._membership.phase == "starting":
             raise Refused(
                 f"cannot {what}: this host belongs to a cluster, and its fairwayd has not yet started its part in it; "
