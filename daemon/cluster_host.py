@@ -348,6 +348,7 @@ class ClusterHost:
             peers,
             identity.node_id,
         )
+        agent.followers.append(forwarder.leader_heard)
 
         async def ask_renewal(request: RenewCertificateRequest) -> RenewCertificateReply:
             if has_expired(identity, now_unix_ms()):

@@ -12,7 +12,7 @@ import trio
 
 from daemon.agent.session.connection import Leader
 from daemon.config import Config
-from daemon.errors import Kind, Refused
+from daemon.errors import Kind, NotLeading, Refused
 from daemon.identity.identity import Identity
 from daemon.leader.leadership import Leadership, Leading
 from daemon.rpc.errors import NO_LEADER
@@ -53,7 +53,7 @@ class VoterContext:
         """The leader's services. Raises Refused where this host does not lead."""
         current = self.leadership.current
         if current is None:
-            raise Refused(NO_LEADER, Kind.UNAVAILABLE)
+            raise NotLeading(NO_LEADER)
         return current
 
     async def serve_own_session(self, receive: Receive, send: Send) -> None:
@@ -65,7 +65,7 @@ class VoterContext:
         try:
             await self.member.read_barrier(READ_TIMEOUT_S)
         except NotServed as error:
-            raise Refused(NO_LEADER, Kind.UNAVAILABLE) from error
+            raise NotLeading(NO_LEADER) from error
         return self.store
 
     async def is_up_to_date(self) -> bool:

@@ -26,3 +26,10 @@ class Refused(Exception):
         self.message = message
         self.kind = kind
         self.code = code
+
+
+class NotLeading(Refused):
+    """This host does not lead, or no majority confirms that it does: the next leader may be asked instead."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, Kind.UNAVAILABLE)

@@ -25,10 +25,9 @@ from daemon.rpc.relay import relay
 from daemon.rpc.service import Context, Method, Receive, Send
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest
 from proto.process.grpc_trio import call
-from proto.rules.callers import rule_of
 
 CALL_TIMEOUT_S = 60.0
-ELECTION_S_MAX = 3.0  # nobody leads for less than that, where a majority is up
+ELECTION_S_MAX = 4.5  # where a majority is up: the first round may end in a split vote
 LOOK_S = 0.05
 WATCH_S = 0.25  # between looks at who leads while a call is under way
 ANSWER_S_MAX = 2.0  # of a host that works
@@ -59,6 +58,10 @@ class Forwarder:
         self._node_id = node_id
         self._lost_s: float | None = None  # since when nobody is known to lead
 
+    def leader_heard(self) -> None:
+        """The next time without a leader is another one, also if no call has come in between."""
+        self._lost_s = None
+
     async def redirect(
         self, method: Method, caller: Caller, context: Context, receive: Receive, send: Send, request: Any
     ) -> bool:
@@ -66,7 +69,7 @@ class Forwarder:
         failed_s: float | None = None  # when the first try did
         patient_until_s = trio.current_time() + ELECTION_S_MAX
         while (leader := await self._awaited_leader(_was_forwarded(context))) is not None:
-            once = not _is_repeatable(method, request)
+            once = not method.is_repeatable(request)
             if once and trio.current_time() < patient_until_s and not await self._still_leads(leader):
                 await trio.sleep(LOOK_S)
                 continue
@@ -178,12 +181,6 @@ class Forwarder:
             if fault or self._lost_s is None or now_s >= self._lost_s + ELECTION_S_MAX:
                 raise Refused(STOPPED.format(fault=fault) if fault else NO_LEADER, Kind.UNAVAILABLE)
             await trio.sleep(LOOK_S)
-
-
-def _is_repeatable(method: Method, request: Any) -> bool:
-    """Whether a second call does no harm."""
-    changes_once = not rule_of(method.path).changes or bool(getattr(request, "request_id", ""))
-    return changes_once and not method.descriptor.server_streaming
 
 
 def _was_forwarded(context: Context) -> bool:

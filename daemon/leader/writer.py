@@ -20,7 +20,7 @@ from typing import Any, Generic, TypeVar, cast
 
 import trio
 
-from daemon.errors import Kind, Refused
+from daemon.errors import Kind, NotLeading, Refused
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.cluster_level import too_early
 from raft.errors import Ambiguous, NotLeader, NotServed, Unavailable
@@ -227,5 +227,5 @@ class Writer:
                 open_outcome, proposal = True, None  # the request id makes the repeat harmless
             except (NotLeader, Unavailable) as error:
                 # Only of this try is it known that nothing came of it.
-                raise Refused(UNKNOWN if open_outcome else NO_LEADER, Kind.UNAVAILABLE) from error
+                raise NotLeading(UNKNOWN if open_outcome else NO_LEADER) from error
         raise Refused(UNKNOWN, Kind.UNAVAILABLE)

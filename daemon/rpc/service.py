@@ -13,24 +13,31 @@ A service class has one method per rpc, named in snake case:
 
 from __future__ import annotations
 
+import copy
 import logging
+import math
 import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
 import grpc
+import trio
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from daemon.errors import Refused
+from daemon.errors import NotLeading, Refused
 from daemon.rpc.access import admitted_caller
 from daemon.rpc.caller import Caller
 from daemon.rpc.errors import abort, abort_as
 from proto.process.grpc_trio import Portal, call
+from proto.rules.callers import rule_of
 
 logger = logging.getLogger(__name__)
+
+STEP_DOWN_S_MAX = 3.0  # from a leader's first refusal until it knows that it leads no more
+STEP_DOWN_LOOK_S = 0.05
 
 Context = Any  # grpc.aio.ServicerContext, whose type parameters nothing here depends on
 Receive = Callable[[], Awaitable[Any]]
@@ -56,21 +63,21 @@ class Method:
     def reply_class(self) -> type[Message]:
         return GetMessageClass(self.descriptor.output_type)
 
+    def is_repeatable(self, request: Any) -> bool:
+        """Whether a second call does no harm."""
+        changes_once = not rule_of(self.path).changes or bool(getattr(request, "request_id", ""))
+        return changes_once and not self.descriptor.server_streaming and not self.descriptor.client_streaming
+
 
 # Runs one rpc instead of the service class (to pass it on to the leader): returns False to run it here.
 Redirect = Callable[[Method, Caller, Context, Receive, Send, Any], Awaitable[bool]]
-
-
-async def run_here(*_: Any) -> bool:
-    """The redirect of a service that every host answers by itself."""
-    return False
 
 
 def service_handler(
     service: ServiceDescriptor,
     implementation: object,
     portal: Portal,
-    redirect: Redirect = run_here,
+    redirect: Redirect | None = None,
 ) -> grpc.GenericRpcHandler:
     """The generic handler of all methods of `service`, for a server with a `Gate` (access.py). AttributeError where one
     is not implemented."""
@@ -83,7 +90,7 @@ def service_handler(
 
 
 def _handler(
-    method: Method, function: Callable[..., Any], portal: Portal, redirect: Redirect
+    method: Method, function: Callable[..., Any], portal: Portal, redirect: Redirect | None
 ) -> grpc.RpcMethodHandler[Any, Any]:
     streams_in = method.descriptor.client_streaming
     streams_out = method.descriptor.server_streaming
@@ -130,7 +137,7 @@ async def _run(
     method: Method,
     function: Callable[..., Any],
     caller: Caller,
-    redirect: Redirect,
+    redirect: Redirect | None,
     request: Any,
     context: Context,
 ) -> Any:
@@ -148,9 +155,23 @@ async def _run(
         else:
             replies.append(message)
 
-    if await redirect(method, caller, context, receive, send, None if streams_in else request):
-        return replies[0] if replies else None
     arguments: list[Any] = [receive if streams_in else request, caller]
     if streams_out:
         arguments.append(send)
-    return await function(*arguments)
+    if redirect is None:
+        return await function(*arguments)
+    until_s, repeatable = math.inf, method.is_repeatable(request)
+    while True:  # a leader that was stalled learns from this very call that another one leads
+        began = False
+        try:
+            if await redirect(method, caller, context, receive, send, None if streams_in else request):
+                return replies[0] if replies else None
+            began = True
+            if repeatable:
+                arguments[0] = copy.deepcopy(request)  # the method may change it
+            return await function(*arguments)
+        except NotLeading:
+            until_s = min(until_s, trio.current_time() + STEP_DOWN_S_MAX)
+            if trio.current_time() >= until_s or (began and not repeatable):
+                raise
+        await trio.sleep(STEP_DOWN_LOOK_S)

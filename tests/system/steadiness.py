@@ -19,7 +19,7 @@ CALL_SECONDS_MAX = 20.0
 
 def is_steady(lab: Lab) -> bool:
     """To be waited for: LabError says what is missing."""
-    with _channel(lab, "host-1") as channel:
+    with channel_to(lab, "host-1") as channel:
         voters = _voters(channel)
         return len({_leader_of(lab, host) for host in voters}) == 1 and _voters(channel) == voters
 
@@ -34,7 +34,7 @@ def _voters(channel: grpc.Channel) -> set[str]:
 
 def _leader_of(lab: Lab, host: str) -> str:
     """LabError where a part of this voter does not work, or it does not reach all others."""
-    with _channel(lab, host) as channel:
+    with channel_to(lab, host) as channel:
         own = LocalStub(channel).Status(control.LocalStatusRequest(), timeout=CALL_SECONDS_MAX)
         raft = ControlStub(channel).RaftStatus(control.RaftStatusRequest(), timeout=CALL_SECONDS_MAX)
     if not own.quorum or own.not_working or raft.voters_up != raft.voter_count:
@@ -43,7 +43,7 @@ def _leader_of(lab: Lab, host: str) -> str:
 
 
 @contextlib.contextmanager
-def _channel(lab: Lab, host: str) -> Iterator[grpc.Channel]:
+def channel_to(lab: Lab, host: str) -> Iterator[grpc.Channel]:
     options = [("grpc.default_authority", "localhost"), ("grpc.use_local_subchannel_pool", 1)]
     try:
         with grpc.insecure_channel(f"unix:{lab.socket(host)}", options) as channel:

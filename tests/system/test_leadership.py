@@ -9,7 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from cli.failure import EXIT_OK
-from tests.system.cluster import Cluster
+from proto.control_pb2 import ListNodesRequest
+from proto.control_pb2_grpc import ControlStub
+from tests.system import steadiness
+from tests.system.cluster import COMMAND_SECONDS_MAX, Cluster
 
 RECEIVER = """
 import http.server, sys
@@ -79,6 +82,22 @@ def test_what_a_frozen_leader_was_asked_is_asked_of_the_next_one(cluster: Cluste
     )
     if said.returncode == EXIT_OK or "frozen" in labels:  # in doubt, it may have been done or not
         cluster.fairway("node", "label", other, "frozen-", host=asked)
+
+
+def test_a_leader_that_was_frozen_passes_on_the_reads_that_waited_for_it(cluster: Cluster) -> None:
+    former = cluster.leader()
+    other = next(host for host in cluster.lab.hosts() if host != former)
+    with steadiness.channel_to(cluster.lab, former) as channel:
+        ask, request = ControlStub(channel).ListNodes, ListNodesRequest()
+        process = cluster.lab.process_ids(former)["fairwayd"]
+        waiting = [ask.future(request, timeout=COMMAND_SECONDS_MAX) for _ in range(200)]
+        waiting[0].result()
+        os.kill(process, signal.SIGSTOP)
+        try:
+            cluster.wait(lambda: cluster.leader(other) != former, "another host leads")
+        finally:
+            os.kill(process, signal.SIGCONT)
+        assert {len(each.result().nodes) for each in waiting} == {3}
 
 
 def test_reads_go_on_while_the_leader_is_lost(cluster: Cluster) -> None:

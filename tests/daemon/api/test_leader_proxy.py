@@ -74,6 +74,8 @@ def test_who_has_waited_for_an_election_in_vain_waits_no_more() -> None:
         assert await host.runs_here()
         host.leads = False
         assert await refused(host) >= ELECTION_S_MAX  # the next time is another one
+        host.forwarder.leader_heard()
+        assert await refused(host) >= ELECTION_S_MAX
 
     run(body)
 
