@@ -31,6 +31,7 @@ from raft.store import Store
 READ_TIMEOUT_S = 5.0
 CATCH_UP_S_MAX = 2.0
 CONNECT_S_MAX = 2.0
+SILENT_S_MAX = 8.0  # until a daemon that restarts or has stalled is back
 
 
 @dataclass(frozen=True)
@@ -104,7 +105,10 @@ class VoterContext:
         return node
 
     async def pass_on(self, node_id: str, method: str, asked: Any, send: Send | None = None, **options: Any) -> Any:
-        """Calls a method of the host-to-host service of a task's node, as `relay` does. Raises Refused, AioRpcError."""
+        """Calls a method of the host-to-host service of a task's node, as `relay` does. A call without a timeout waits
+        for a node that is silent. Raises Refused, AioRpcError."""
+        if "timeout" not in options:
+            await self._wait_while_silent(node_id)
         node = self.node(node_id)
         channel = self.peers.channel(node.meta.id, node.address, node.api_port)
         # A change cannot be repeated, so a read finds a dead connection first. Between two tries to connect, as after
@@ -114,6 +118,11 @@ class VoterContext:
                 read = self.host(node).ReadRaft(ReadRaftRequest(), timeout=CONNECT_S_MAX, wait_for_ready=True)
                 await call(read)  # type: ignore[arg-type]
         return await relay(channel, host_method(method), asked, send, **options)
+
+    async def _wait_while_silent(self, node_id: str) -> None:
+        with trio.move_on_after(SILENT_S_MAX):
+            while (node := self.store.get(objects.Node, node_id)) and node.state == objects.NODE_STATE_SILENT:
+                await self.store.changed(self.store.revision)
 
     def host(self, node: objects.Node) -> HostStub:
         """The host-to-host service of a node."""

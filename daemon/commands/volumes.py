@@ -115,7 +115,7 @@ def _check_open(draft: Draft, volume: Volume) -> Node:
     if not volume.created:
         raise _not_now(volume, "has no data yet")
     if node is None or node.state != objects.NODE_STATE_READY:
-        raise _not_now(volume, "is on a host that is down")
+        raise _not_now(volume, "is on a host that does not answer")
     if volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move") or volume.HasField("restore"):
         raise _not_now(volume, f"is not ready: {state_words(volume)}")
     return node

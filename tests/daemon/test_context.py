@@ -1,4 +1,4 @@
-"""Which voters answer for the cluster without leading it."""
+"""Which voters answer for the cluster without leading it, and when they ask a task's host."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ import trio.testing
 
 from daemon import context
 from daemon.agent.session.connection import Leader
-from daemon.context import CATCH_UP_S_MAX, VoterContext
+from daemon.context import CATCH_UP_S_MAX, SILENT_S_MAX, VoterContext
+from daemon.errors import Refused
 from proto import objects_pb2 as objects
 from proto.host_pb2 import RaftMember
 from raft.store import Store
@@ -84,3 +85,41 @@ def test_the_leader_answers_where_a_follower_may_be_behind(monkeypatch: pytest.M
     assert answers(monkeypatch, catches_up=False) == (False, pytest.approx(CATCH_UP_S_MAX))
     for changes in ({"leader": None}, {"leader": SELF}, {"voters": ("other",)}, {"seen": silent}):
         assert answers(monkeypatch, **cast(Any, changes)) == (False, pytest.approx(0)), changes
+
+
+@pytest.mark.parametrize(
+    ("then", "options", "outcome", "seconds"),
+    [
+        (objects.NODE_STATE_READY, {}, "passed on", 1),
+        (objects.NODE_STATE_DOWN, {}, "host web is down; it cannot be asked", 1),
+        (objects.NODE_STATE_SILENT, {}, "host web is silent; it cannot be asked", SILENT_S_MAX),
+        (objects.NODE_STATE_READY, {"timeout": 2}, "host web is silent; it cannot be asked", 0),
+    ],
+)
+def test_a_call_waits_for_a_silent_host(
+    monkeypatch: pytest.MonkeyPatch, then: Any, options: dict[str, Any], outcome: str, seconds: float
+) -> None:
+    store = Store()
+    channel = SimpleNamespace(get_state=lambda: grpc.ChannelConnectivity.READY)
+    member, peers = SimpleNamespace(store=store), SimpleNamespace(channel=lambda *_: channel)
+    voter = VoterContext(*cast(Any, (None, None, member, None, peers, None)))
+
+    async def become(state: Any, after_s: float) -> None:
+        await trio.sleep(after_s)
+        node = objects.Node(meta=objects.Meta(id="n", name="web", version=store.revision), state=state)
+        store.apply(TransactionBuilder().put(node).build(f"r{after_s}", "test", 1), store.revision + 1)
+
+    async def relay(*_: Any, **_options: Any) -> str:
+        return "passed on"
+
+    async def main() -> tuple[str, float]:
+        await become(objects.NODE_STATE_SILENT, 0)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(become, then, 1)
+            try:
+                return await voter.pass_on("n", "ListProcesses", None, **options), trio.current_time()
+            except Refused as refused:
+                return refused.message, trio.current_time()
+
+    monkeypatch.setattr(context, "relay", relay)
+    assert trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0)) == (outcome, seconds)
