@@ -6,6 +6,8 @@ import argparse
 import sys
 import time
 
+from cli.commands.inspect import fetch
+from cli.commands.stored import list_nodes
 from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import Cluster, connect
@@ -23,7 +25,9 @@ from cli.origin import origin_of
 from cli.printing import output, words
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.targets import full_name, list_services
-from proto import control_pb2
+from proto import control_pb2, objects_pb2
+
+VOLUMES_LOOK_S = 0.2
 
 
 def rm(options: argparse.Namespace) -> int:
@@ -120,12 +124,15 @@ def down(options: argparse.Namespace) -> int:
         print(f"Removing {spec.name}: {', '.join(removed)}" if removed else f"{spec.name} is not running.")
     if not removed or options.detach:
         return EXIT_OK
+    deadline_s = started + timeout_ms / 1000
     try:
-        for listing in watch_tasks(
-            cluster, asked, control_pb2.ListTasksRequest(app=spec.name), started + timeout_ms / 1000
-        ):
+        for listing in watch_tasks(cluster, asked, control_pb2.ListTasksRequest(app=spec.name), deadline_s):
             if not listing.services and not listing.tasks:
                 break
+        while options.volumes and _deletes_volumes(cluster, spec.name):
+            if time.monotonic() > deadline_s:
+                raise WaitedTooLong
+            time.sleep(VOLUMES_LOOK_S)
     except WaitedTooLong:
         message = f"not done after {words.duration(timeout_ms)}; it continues: fairway ps {spec.name}"
         raise CommandFailed(asked, message, EXIT_TIMED_OUT) from None
@@ -135,3 +142,10 @@ def down(options: argparse.Namespace) -> int:
     if not as_json:
         print(f"Removed {spec.name} in {time.monotonic() - started:.1f}s.")
     return EXIT_OK
+
+
+def _deletes_volumes(cluster: Cluster, app: str) -> bool:
+    """A deploy is refused until they are gone. Not those with data on a host that is down: it may never return."""
+    down = {node.meta.id for node in list_nodes(cluster) if node.state == objects_pb2.NODE_STATE_DOWN}
+    going = [volume for volume in fetch(cluster, "volume", "").volumes if volume.app == app and volume.removing]
+    return any(down.isdisjoint([volume.node_id, *(copy.node_id for copy in volume.copies)]) for volume in going)

@@ -302,7 +302,15 @@ def test_down_removes_the_app_of_this_folder_and_no_other(
 ) -> None:
     shop.on("RemoveApp", control_pb2.RemoveAppReply(services=["db", "web"]))
     shop.on("WatchTasks", stream_of(listing([service("web", 2)], []), control_pb2.ListTasksReply()))
+    shop.on(
+        "ListNodes", control_pb2.ListNodesReply(nodes=[{"node": {"meta": {"id": "lost"}, "state": "NODE_STATE_DOWN"}}])
+    )
+    going = {"app": "shop", "removing": True}
+    staying = [{"app": "shop"}, going | {"app": "blog"}, going | {"copies": [{"node_id": "lost"}]}]
+    volumes = [[going], staying]
+    shop.on("Inspect", lambda *_: control_pb2.InspectReply(volumes=volumes.pop(0)))
     ended = fairway("down", "-v")
+    assert not volumes, "it waits until the data are deleted"
     assert (ended.code, "Removing shop: shop/db, shop/web\nRemoved shop in" in ended.out) == (0, True)
     assert [(request.app, request.volumes) for request in shop.asked("RemoveApp")] == [("shop", True)]
     Path("compose.yaml").write_text("services: {other: {image: 'web:1'}}\n")

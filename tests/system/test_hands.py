@@ -222,5 +222,5 @@ def test_habits_of_compose_and_swarm_lead_from_a_deploy_to_its_removal(cluster: 
         assert f"`fairway scale {app}/odd=0` stops the service" in said
     finally:
         cluster.fairway("down", "-v", "-f", str(file), "-p", app)
-    assert app not in cluster.fairway("ls", "-q").stdout.split()
     assert app not in cluster.fairway("volume", "ls", "-q").stdout
+    cluster.wait(lambda: app not in cluster.fairway("ls", "-q").stdout.split(), "the app is gone")
