@@ -343,7 +343,8 @@ def _look(draft: Draft, cluster: objects.Cluster, round_: Round, out_of_time: Ou
             return now + pause_ms, Round(round_.after, True)
         if out_of_time():
             return now, Round(name_key(service), round_.moved)
-    if (state.asked or state.after_return) and not moving and not round_.moved:
+    silent = any(node.state == objects.NODE_STATE_SILENT for node in nodes.values())  # it may be back with room
+    if (state.asked or state.after_return) and not (moving or round_.moved or silent):
         edited = draft.edit(cluster).rebalancing
         if not state.service_id:
             edited.after_return = False

@@ -103,6 +103,16 @@ def test_a_host_that_was_lost_with_its_tasks_gets_its_share_when_it_is_back() ->
     assert Counter(model.hosts()) == {"host-1": 2, "host-2": 2, "host-3": 2}
 
 
+def test_a_rebalance_does_not_end_while_a_host_is_silent() -> None:
+    model = piled_up(service_spec(6))
+    ask(model)
+    model.change_node("host-3", state=objects.NODE_STATE_SILENT)
+    assert not look(model)
+    model.change_node("host-3", state=READY)
+    run(model)
+    assert Counter(model.hosts()) == {"host-1": 2, "host-2": 2, "host-3": 2}
+
+
 def test_a_task_that_has_moved_may_move_again() -> None:
     model = ClusterModel(2)
     model.change_node("host-1", state=DOWN)
