@@ -35,6 +35,8 @@ class Consultation:
 
     async def ask(self) -> doctor.DoctorReply:
         context, store = self._context, self._context.store
+        if context.leadership.current is None:
+            await context.is_up_to_date()  # with the change that the caller has just made, if a leader answers
         known = list(store.table(objects.Node)) or self._own.known_nodes()  # empty where it takes no part in consensus
         nodes = sorted(known, key=lambda node: node.meta.name)
         own_id = context.identity.node_id
