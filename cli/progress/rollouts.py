@@ -93,7 +93,7 @@ class Following:
             except WaitedTooLong:
                 if settles_s is None or settles_s > deadline_s:
                     raise
-                return
+                settles_s = None  # one more listing: this process may have stalled, or lost its watch
 
     def _is_hopeless(self, progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
         """A service has failed that was changed now, or that one depends on which is under way. What failed before, and
