@@ -12,7 +12,7 @@ from pathlib import Path
 from net.netlink.namespaces import within_namespace
 
 PORT = 9999
-_STOP_SECONDS = 0.3  # for what is under way
+_STOP_SECONDS_MAX = 10.0  # for what is under way
 _SO_RCVBUFFORCE = 33  # asm-generic/socket.h
 _RECEIVE_BUFFER_BYTES = 8 << 20  # seconds of datagrams: what a receiver that stands still loses is no loss on the way
 
@@ -52,12 +52,17 @@ class Traffic:
 
     def stop(self) -> None:
         self._stopping.set()
-        time.sleep(_STOP_SECONDS)
+        sending, _, _, conversing = self._threads
+        sending.join(_STOP_SECONDS_MAX)
+        conversing.join(_STOP_SECONDS_MAX)
+        deadline = time.monotonic() + _STOP_SECONDS_MAX
+        while self.lost and time.monotonic() < deadline:
+            time.sleep(0.01)
         self._stop_receiving.set()
         with contextlib.suppress(OSError):
             self._accepted.shutdown(socket.SHUT_RDWR)
         for thread in self._threads:
-            thread.join(10)
+            thread.join(_STOP_SECONDS_MAX)
         for each in (self._in, self._listener, self._out, self._connection, self._accepted):
             each.close()
 

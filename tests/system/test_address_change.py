@@ -86,9 +86,18 @@ def voter_address(cluster: Cluster, host: str, seen_by: str) -> str:
     return str(next(member["address"] for member in members if member["name"] == host))
 
 
-def moves(cluster: Cluster, host: str, old: str, new: str, tasks: dict[str, str]) -> list[float]:
-    """Changes the address under traffic; the longest times without an answer, of the host and of the others."""
+def moves(cluster: Cluster, app: str, host: str, old: str, new: str) -> list[float]:
+    """Changes the address under traffic; the longest times without an answer, of the host and of the others. Endless
+    where it took so long that the host counted as down, and its task was replaced."""
     other, third = [name for name in cluster.lab.hosts() if name != host][:2]
+    cluster.wait_steady()
+    cluster.wait(lambda: cluster.ready(app, 3, other), "each host has its task")
+
+    def addresses() -> dict[str, str]:
+        ready = [task for task in cluster.tasks(app, other) if task["status"]["ready"] and task["desired"] == "running"]
+        return {task["service"].removeprefix("on-"): task["address"] for task in ready}
+
+    tasks = addresses()
     with (
         probing(cluster, host, tasks[other]) as outward,
         probing(cluster, other, tasks[host]) as inward,
@@ -99,10 +108,12 @@ def moves(cluster: Cluster, host: str, old: str, new: str, tasks: dict[str, str]
         change_address(cluster, host, old, new)
         changed = time.monotonic()
         cluster.wait(lambda: node_address(cluster, host, other) == new, "the cluster knows the new address")
-        cluster.wait(
-            lambda: all(answers()[-1][0] > changed + GAP_SECONDS_MAX for answers in ways), "traffic flows all the time"
-        )
-        return [gap_seconds(answers()) for answers in ways]
+
+        def flows() -> bool:
+            return all(answers()[-1][0] > changed + GAP_SECONDS_MAX for answers in ways)
+
+        cluster.wait(lambda: flows() or addresses() != tasks, "traffic flows all the time")
+        return [gap_seconds(answers()) for answers in ways] if flows() else [math.inf]
 
 
 @pytest.mark.parametrize("part", ["follower", "leader"])
@@ -110,7 +121,6 @@ def test_traffic_over_the_overlay_flows_again_within_two_seconds(
     cluster: Cluster, deployed: Callable[[str], str], part: str
 ) -> None:
     app = deployed("services:\n" + "".join(SERVICE.format(host=host) for host in cluster.lab.hosts()))
-    tasks = {host: cluster.tasks(f"{app}/on-{host}")[0]["address"] for host in cluster.lab.hosts()}
     leader = cluster.leader()
     host = leader if part == "leader" else next(name for name in cluster.lab.hosts() if name != leader)
     other = next(name for name in cluster.lab.hosts() if name != host)
@@ -119,7 +129,7 @@ def test_traffic_over_the_overlay_flows_again_within_two_seconds(
     try:
         for _ in range(TRIES_MAX):
             for before, after in ((old, new), (new, old)):
-                gaps = moves(cluster, host, before, after, tasks)
+                gaps = moves(cluster, app, host, before, after)
                 logging.info("%s, the %s, from %s to %s: %s", host, part, before, after, gaps)
                 shortest[after] = min(shortest[after], max(gaps))
                 cluster.wait(lambda at=after: voter_address(cluster, host, other) == f"{at}:7444", "its vote is there")  # type: ignore[misc]

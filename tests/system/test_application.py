@@ -153,7 +153,7 @@ def test_a_failing_health_check_takes_traffic_away_and_replaces_the_task(cluster
 services:
   web:{WEB.partition(":")[2]}
     expose: ["8000"]
-    healthcheck: {{test: ["CMD", "test", "!", "-e", "/tmp/sick"], interval: 300ms, timeout: 1s, retries: 2}}
+    healthcheck: {{test: ["CMD", "test", "!", "-e", "/tmp/sick"], interval: 300ms, timeout: 20s, retries: 2}}
     deploy: {{replicas: 2}}
 """)
     sick = cluster.tasks(f"{app}/web")[0]

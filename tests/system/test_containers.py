@@ -158,6 +158,7 @@ def test_a_run_at_a_terminal_ends_with_its_client(cluster: Cluster) -> None:
         assert terminal.child.wait(timeout=20) == 9
     finally:
         terminal.close()
+    cluster.wait(lambda: not cluster.json("ls"), "the first run is gone")
     terminal = Terminal(cluster, "run", "-it", "static-web:1", "--", "sh")
     try:
         terminal.expect("# ")

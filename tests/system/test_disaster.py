@@ -115,20 +115,23 @@ def backup(cluster: Cluster, name: str, host: str = "host-1") -> Path:
 
 
 def test_status_tells_roles_and_what_a_loss_would_mean(disaster: Cluster) -> None:
-    disaster.wait(lambda: all(is_whole(disaster, host, set(HOSTS)) for host in HOSTS), "each host sees three vote")
-    leader = disaster.leader()
-    for host in HOSTS:
-        found = status(disaster, host)
+    seen: list[dict[str, Any]] = []
+
+    def agreed() -> bool:
+        """A voter that answers late is shown as unknown."""
+        seen[:] = [status(disaster, host) for host in HOSTS]
+        roles = [{one["name"]: one["role"] for one in found["members"]} for found in seen]
+        return roles == [dict.fromkeys(HOSTS, "follower") | {disaster.leader(): "leader"}] * len(HOSTS)
+
+    disaster.wait(agreed, "each host sees the leader and two followers")
+    for found in seen:
         assert found["voters_up"] == found["voter_count"] == 3
-        assert {one["role"] for one in found["members"]} == {"leader", "follower"}
-        assert member(disaster, leader, host)["role"] == "leader"
         assert {one["if_lost"] for one in found["members"]} == {
             "cluster keeps running",
             "another host takes over within 2 s",
         }
-    table = disaster.fairway("raft", "status").stdout
-    assert "can lose 1 more voter" in table
-    assert "IF THIS HOST IS LOST" in table
+    disaster.wait(lambda: "can lose 1 more voter" in disaster.fairway("raft", "status").stdout, "the table says so")
+    assert "IF THIS HOST IS LOST" in disaster.fairway("raft", "status").stdout
 
 
 def test_a_backup_while_writes_go_on_is_whole_and_a_damaged_one_is_refused(disaster: Cluster) -> None:

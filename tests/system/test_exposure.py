@@ -151,6 +151,17 @@ def holders(cluster: Cluster, last: str = "") -> list[str]:
     return found
 
 
+def only_holder(cluster: Cluster) -> str:
+    found: list[str] = []
+
+    def look() -> bool:
+        found[:] = holders(cluster)
+        return len(found) == 1
+
+    cluster.wait(look, "one host holds the address")
+    return found[0]
+
+
 def test_a_floating_address_moves_with_a_healthy_host(deployed: Deploy, whole: Cluster) -> None:
     app = deployed(f"""
 services:
@@ -159,9 +170,8 @@ services:
     x-fairway: {{floating_addresses: [{FLOATING}]}}
 """)
     client = whole.lab.address("client")
-    whole.wait(lambda: len(holders(whole)) == 1, "one host holds the address")
     whole.wait(lambda: (ask(whole, FLOATING, 8095) or ("", ""))[0] == client, "it answers, and sees the client")
-    (first,) = holders(whole)
+    first = only_holder(whole)
     whole.lab.kill(first)
     left = next(host for host in whole.lab.hosts() if host != first)
     gone = whole.wait(lambda: ask(whole, FLOATING, 8095) is not None, "another host answers")
@@ -170,8 +180,7 @@ services:
     whole.make_whole()
     whole.wait(lambda: whole.ready(f"{app}/who", 3, left), "all tasks are ready")
     # A host that is cut off gives it up by itself, before another has it.
-    whole.wait(lambda: len(holders(whole)) == 1, "one host holds the address")
-    (second,) = holders(whole)
+    second = only_holder(whole)
     if second == whole.leader(left):
         return
     whole.lab.partition([second])

@@ -48,7 +48,9 @@ def test_probes_decide_who_gets_traffic_and_who_is_replaced(cluster: Cluster, de
     assert cluster.serving(web) == {first["address"], second["address"]}
     assert cluster.serving(f"{app}/plain")
     for task in (first, second):  # the start probe held them back
-        assert int(task["status"]["reported_unix_ms"]) - int(task["status"]["started_unix_ms"]) > 500
+        look = ["stat", "-c", "%.3Y", f"/proc/{task['status']['pid']}/root/tmp/w/start"]
+        made_unix_seconds = float(cluster.lab.run_in(names[task["node_id"]], look).stdout)
+        assert int(task["status"]["reported_unix_ms"]) / 1000 >= made_unix_seconds
 
     run_in_task(cluster, f"{web}.1", "rm", "/tmp/w/ready")
     cluster.wait(lambda: cluster.serving(web) == {second["address"]}, "a task that is not ready gets no traffic")

@@ -18,6 +18,7 @@ from tests.system.conftest import keep_logs, make_lab
 HOSTS = ("host-1", "host-2", "host-3")
 OLD_VERSION = importlib.metadata.version("fairway")
 LOAD_SECONDS_MAX = 400
+SITE = APP.replace("static-web:1", "shop-api:1")  # the listen queue of busybox's httpd overflows on a busy machine
 DATABASE = "/var/lib/fairway/raft/cluster.sqlite"
 STOPPED = (
     f"this build knows feature level {FEATURE_LEVEL}, the cluster is at {next_build.LEVEL}: "
@@ -34,9 +35,9 @@ def build(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def mixed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with make_lab(len(HOSTS)) as lab:
         cluster = Cluster(lab, tmp_path_factory.mktemp("mixed"))
-        cluster.load_image("static-web")
+        cluster.load_image("shop-api")
         lab.client()
-        cluster.deploy(APP.format(replicas=3))
+        cluster.deploy(SITE.format(replicas=3))
         yield cluster
         keep_logs(lab)
 
@@ -87,10 +88,12 @@ def running_containers(cluster: Cluster, host: str) -> set[str]:
 def test_an_upgrade_host_by_host_fails_no_request_and_the_level_rises_at_its_end(mixed: Cluster, build: Path) -> None:
     assert set(versions(mixed).values()) == {OLD_VERSION}
     first = next(host for host in HOSTS if host != mixed.leader())
-    with steady_load(mixed, f"http://{mixed.vip('web')}:8000/", seconds=LOAD_SECONDS_MAX) as finish:
+    with steady_load(mixed, f"http://{mixed.vip('web')}:8000/healthz", seconds=LOAD_SECONDS_MAX) as finish:
         change_build(mixed, first, build, next_build.VERSION)
         assert sorted(versions(mixed).values()) == sorted([OLD_VERSION, OLD_VERSION, next_build.VERSION])
-        mixed.deploy(APP.format(replicas=4).replace("name: site", "name: second").replace('"8080:8000"', '"8081:8000"'))
+        mixed.deploy(
+            SITE.format(replicas=4).replace("name: site", "name: second").replace('"8080:8000"', '"8081:8000"')
+        )
 
         let_lead(mixed, first)  # a new leader of old hosts
         mixed.fairway("scale", "site/web=4")

@@ -64,7 +64,7 @@ def test_ports_of_the_host_s_own_programs_stay_theirs(cluster: Cluster, deployed
     cluster.wait(lambda: "HTTP/1" in ask(cluster, "host-1", 8094), "the service answers")
     with own_program(cluster, "host-1", 8094):
         cluster.wait(lambda: ask(cluster, "host-1", 8094) == "the host's own", "the host's program answers")
-        assert "HTTP/1" in ask(cluster, "host-2", 8094)
+        cluster.wait(lambda: "HTTP/1" in ask(cluster, "host-2", 8094), "other hosts lead to the service")
         cluster.wait(lambda: "listens on it on host-1" in refused(app, "8094:8000"), "the next deploy is refused")
         findings = cluster.json("doctor", codes=(0, 5, 6))["findings"]
         assert any(

@@ -88,7 +88,7 @@ def test_a_deploy_pulls_an_image_once_for_all_hosts_and_all_its_tasks_run_the_sa
         assert f"fairway registry set {registry.address} --insecure" in cluster.refused("image", "pull", image)
         cluster.json("registry", "set", registry.address, "--insecure")
         app = deployed(everywhere(image))
-        assert len(cluster.tasks(f"{app}/tool")) == 3
+        cluster.wait(lambda: cluster.ready(f"{app}/tool", 3, "host-1"), "it runs on every host")
         (first,) = digests(cluster, app)
         shown = cluster.json("image", "inspect", image)
         assert (shown["image"]["manifest_digest"], shown["services"]) == (first, [f"{app}/tool"])

@@ -188,14 +188,15 @@ def test_what_is_taken_away_by_hand_is_back_within_two_seconds(
     client = cluster.lab.client("narrow", via=[host])
     made, before = connections_made(cluster, client), kernel_object(cluster, host)
     assert before
-    with steady_load(cluster, steady.url, client, rate=RATE_PER_SECOND, seconds=5) as finish:
+    with steady_load(cluster, steady.url, client, rate=RATE_PER_SECOND) as finish:
         cluster.wait(lambda: connections_made(cluster, client) > made + RATE_PER_SECOND // 10, "requests are sent")
         cluster.lab.run_in(host, damage.split())
         damaged_unix_seconds = time.time()
         cluster.wait(lambda: kernel_object(cluster, host) not in (0, before), "it is there again")
+        time.sleep(max(0.0, damaged_unix_seconds + RECOVERY_SECONDS_MAX + 1 - time.time()))  # longer than it may fail
         result = finish()
     words = f"{result['failed']} of {result['sent']} failed: {result['reasons']}"
     assert result["failing_span_seconds"] < RECOVERY_SECONDS_MAX, words
-    assert result["longest_silence_seconds"] < RECOVERY_SECONDS_MAX, words
+    assert result["longest_silence_seconds"] - result["slept_seconds"] < RECOVERY_SECONDS_MAX, words
     until = result["started_unix_seconds"] + result["seconds"]
     assert until - damaged_unix_seconds > RECOVERY_SECONDS_MAX, "the load ended too soon to say"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter
 
 import pytest
@@ -65,9 +66,13 @@ def test_a_power_cut_loses_tasks_for_less_than_eight_seconds(site: Cluster, whic
     try:
         with steady_load(site, url) as finish:
             site.lab.kill(host)
-            seconds = site.wait(lambda: site.ready("web", REPLICAS, left), "the lost tasks run elsewhere")
+            cut_unix_seconds = time.time()
+            site.wait(lambda: site.ready("web", REPLICAS, left), "the lost tasks run elsewhere")
+            ready = [
+                int(task["status"]["reported_unix_ms"]) for task in site.tasks("web", left) if task["status"]["ready"]
+            ]
             result = finish()
-        assert seconds < BACK_SECONDS_MAX
+        assert max(ready) / 1000 - cut_unix_seconds < BACK_SECONDS_MAX
         assert result["longest_outage_seconds"] < BACK_SECONDS_MAX, result["reasons"]
         site.wait(lambda: serves(site, url, 2), "no request fails any more")
         assert site.ready("web", REPLICAS, left)

@@ -122,7 +122,7 @@ def test_rollouts_that_fail_late_or_are_held_and_undone_by_hand(cluster: Cluster
     app = deployed(text(1, "exec sleep 100000", "failure_action: pause"))
     web = f"{app}/web"
     # Stop first, all at once; both are ready for a moment and fail while the update is still watched.
-    late = text(2, "sleep 0.7; exit 3", "failure_action: rollback, monitor: 2s, max_failure_ratio: 0.5")
+    late = text(2, "sleep 0.7; exit 3", "failure_action: rollback, monitor: 30s, max_failure_ratio: 0.5")
     outcome(cluster.deploy(f"name: {app}\n{late}", ok=False), EXIT_ROLLED_BACK)
     cluster.wait(lambda: rounds() == ["1", "1"], "what was new has ended")
     canary = "{strategy: canary, steps: [{tasks: 1, wait: by hand}]}"
