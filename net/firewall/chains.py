@@ -231,8 +231,9 @@ def _mark(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
         rule(
             "remember which host a connection from outside came in by",
             nft.from_interface(tunnel),
-            nft.connection_has(nft.CT_STATE, nft.STATE_NEW),
             family.from_pool(family.host_pool, outside=True),
+            # At every packet: a UDP client keeps its port when it turns to another host, which may pick this task.
+            nft.connection_has(nft.CT_STATE, nft.STATE_NEW | nft.STATE_ESTABLISHED),
             nft.from_ethernet(),
             nft.ethernet_source(),
             nft.lookup("host_marks", nft.FIRST, nft.FIRST),

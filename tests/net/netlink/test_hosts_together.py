@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
+from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
@@ -26,6 +27,7 @@ from tests.net.world import (
     refused_at_once,
     resent,
     shell,
+    underlay_ipv6,
     wait_until,
 )
 
@@ -65,6 +67,20 @@ def test_a_published_port_shows_the_outside_client_on_every_host(world: World, n
     assert answers == {("web.1", CLIENT), ("web.2", CLIENT), ("web.3", CLIENT)}
     answers = {ask_by_udp(world.client, f"198.51.100.{number}", 8081) for _ in range(40)}
     assert answers == {("web.1", CLIENT), ("web.2", CLIENT), ("web.3", CLIENT)}
+
+
+@pytest.mark.parametrize(("family", "written"), [(socket.AF_INET, str), (socket.AF_INET6, underlay_ipv6)])
+def test_a_udp_client_that_turns_to_another_host_is_answered_by_that_one(
+    world: World, family: socket.AddressFamily, written: Callable[[str], str]
+) -> None:
+    """For one client in nine, two hosts choose the task on the third."""
+    for _ in range(60):
+        with within_namespace(world.client, lambda: socket.socket(family, socket.SOCK_DGRAM)) as datagrams:
+            datagrams.settimeout(DEADLINE_SECONDS)
+            for number in (1, 2, 3, 1):
+                asked = written(f"198.51.100.{number}")
+                datagrams.sendto(b"who?", (asked, 8081))
+                assert datagrams.recvfrom(4096)[1][:2] == (asked, 8081)
 
 
 @pytest.mark.parametrize("number", [1, 3])
