@@ -22,6 +22,7 @@ from pathlib import Path
 
 import trio
 
+from net.model import Encryption
 from net.probes import frame as frames
 
 log = logging.getLogger(__name__)
@@ -30,6 +31,7 @@ PROBE_PORT = 7447  # UDP, where nobody chose another
 PROBE_SECONDS_MAX = 1.0
 PROBES_OPEN_MAX = 256
 ANSWERS_PER_SECOND_MAX = 2_000
+_WIREGUARD_PORTS = (Encryption().port, Encryption().port + 1)  # by default, among those that the kernel hands out
 _ADDRESSES_KEPT_MAX = 256
 _DATAGRAMS_A_WAKE_MAX = 64
 _RECEIVE_BUFFER_BYTES = 1 << 20
@@ -227,6 +229,10 @@ def _asker(family: int, dont_fragment: bool) -> plain_socket.socket:
         asker.setsockopt(plain_socket.IPPROTO_IPV6, plain_socket.IPV6_V6ONLY, 1)
         asker.setsockopt(plain_socket.IPPROTO_IPV6, _IPV6_MTU_DISCOVER, discover)
         asker.setsockopt(plain_socket.IPPROTO_IPV6, _IPV6_DONTFRAG, int(dont_fragment))
+    asker.bind(("", 0))
+    if asker.getsockname()[1] in _WIREGUARD_PORTS:
+        with asker:  # held meanwhile, so the next one gets another port
+            return _asker(family, dont_fragment)
     return asker
 
 

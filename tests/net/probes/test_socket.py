@@ -5,13 +5,14 @@ from __future__ import annotations
 import socket
 import threading
 from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
 
 import pytest
 import trio
 
 from net.netlink.namespaces import within_namespace
 from net.probes import frame as frames
-from net.probes.socket import PROBE_PORT, ProbeSocket
+from net.probes.socket import PROBE_PORT, ProbeSocket, _asker
 from tests.net.pair import ADDRESSES, ADDRESSES_V6, Pair, running_pair
 
 SHORT_SECONDS = 0.3  # where no answer is expected
@@ -132,3 +133,16 @@ def test_a_note_gets_the_answer_of_the_other_daemon_or_none(pair: Pair, address:
         assert await probes.tell("no address", b"here", SHORT_SECONDS) is None
 
     probing(pair, work)
+
+
+def test_probes_leave_the_ports_of_wireguard_free() -> None:
+    def ports() -> set[int]:
+        Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("51871 51873")
+        found = set()
+        for _ in range(20):
+            with _asker(socket.AF_INET, dont_fragment=False) as asker:
+                found.add(asker.getsockname()[1])
+        return found
+
+    with running_pair() as own:
+        assert within_namespace(own.one, ports) == {51873}
