@@ -54,10 +54,10 @@ def test_other_urls_are_refused(url: str) -> None:
 
 class _Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
-    connections: set[int]
+    connections: set[socket.socket]
 
     def do_GET(self) -> None:
-        self.connections.add(self.client_address[1])
+        self.connections.add(self.connection)
         status, body = (200, b"fine") if self.path == "/" else (500, b"broken")
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
@@ -74,9 +74,9 @@ class _Server(http.server.ThreadingHTTPServer):
 
 
 @contextlib.contextmanager
-def _server() -> Iterator[tuple[int, set[int]]]:
-    """Port and the set of client ports seen."""
-    seen: set[int] = set()
+def _server() -> Iterator[tuple[int, set[socket.socket]]]:
+    """Port and the connections seen."""
+    seen: set[socket.socket] = set()
     handler = type("Handler", (_Handler,), {"connections": seen})
     server = _Server(("127.0.0.1", 0), handler)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.02})

@@ -19,6 +19,7 @@ from tests.raft.certificates import Authority
 
 LOOPBACK = "127.0.0.1"
 PORTS = range(10_000, 32_000)  # below those that the kernel gives to connections
+_UNUSED = iter(random.SystemRandom().sample(PORTS, len(PORTS)))  # ports are drawn before anyone listens
 # Elections are over in a moment; and they happen by themselves where a busy machine lets a thread stand still.
 QUICK = {"heartbeat_ms": 50, "election_ms_min": 300, "election_ms_max": 600, "leader_silence_ms_max": 500}
 # Who leads goes on leading for as long as its majority is there, also on a busy machine.
@@ -37,7 +38,7 @@ T = TypeVar("T")
 def free_port() -> int:
     """A TCP port of loopback that nobody has, and that no connection is given before it is listened on."""
     while True:
-        port = random.SystemRandom().choice(PORTS)
+        port = next(_UNUSED)
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.bind((LOOPBACK, port))
             return port

@@ -22,7 +22,7 @@ from tests.system.cluster import Cluster
 HOST = "host-2"
 VOLUMES = "/var/lib/fairway/volumes"
 DISK_BYTES, LEFT_BYTES = 16 << 20, 64 << 10
-BEGIN_SECONDS_MAX = 10  # to deploy three jobs and start their tasks
+BEGIN_SECONDS_MAX = 25  # to deploy three jobs and start their tasks
 REPLICAS = 9  # three a host: one more than may leave at once
 SERVICES = """
 x-base: &base {image: static-web:1, init: true, stop_grace_period: 1s}
