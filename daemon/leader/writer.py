@@ -226,6 +226,7 @@ class Writer:
             except Ambiguous:
                 open_outcome, proposal = True, None  # the request id makes the repeat harmless
             except (NotLeader, Unavailable) as error:
-                # Only of this try is it known that nothing came of it.
-                raise NotLeading(UNKNOWN if open_outcome else NO_LEADER) from error
+                if open_outcome:  # only of this try is it known that nothing came of it
+                    raise Refused(UNKNOWN, Kind.UNAVAILABLE) from error
+                raise NotLeading(NO_LEADER) from error
         raise Refused(UNKNOWN, Kind.UNAVAILABLE)

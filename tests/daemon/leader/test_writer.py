@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.errors import Kind, Refused
+from daemon.errors import Kind, NotLeading, Refused
 from daemon.leader.writer import NO_LEADER, UNKNOWN, Writer
 from proto import objects_pb2 as objects
 from proto.store_pb2 import Transaction, TransactionResult
@@ -50,7 +50,7 @@ OK = TransactionResult(code=TransactionResult.OK, revision=1)
 
 
 def test_a_change_that_was_not_proposed_changed_nothing() -> None:
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(NotLeading) as refused:
         commit(NotLeader(None))
     assert refused.value.message == NO_LEADER
 
@@ -61,6 +61,7 @@ def test_a_change_that_may_be_in_the_log_is_never_called_unchanged(then: NotServ
         commit(Ambiguous("leadership was lost"), then)
     assert refused.value.message == UNKNOWN
     assert "nothing was changed" not in UNKNOWN
+    assert not isinstance(refused.value, NotLeading), "a second try could end in a refusal that hides the doubt"
 
 
 def test_a_repeat_has_the_request_id_of_the_first_try() -> None:
