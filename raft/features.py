@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 WORKLOADS_LEVEL = 2  # kinds of services that a leader who knows none would run all the time; secrets and configs
 COMPOSE_LEVEL = 3  # files that travel with a deploy, further keys of Compose files
 STORAGE_LEVEL = 4  # drivers, claims and copies of volumes
-FEATURE_LEVEL = 4
+DATA_LEVEL = 5  # hosts know which volumes have held data, and promise each other not to take one over
+FEATURE_LEVEL = 5
 CLUSTERS = "clusters"
 
 
