@@ -10,7 +10,8 @@ import socket
 import subprocess
 from pathlib import Path
 
-from spec.volumes.remotes import CEPH, FLAGS, GLUSTER, GLUSTER_BACKUPS, PROTOCOLS, servers_in, split_source
+from spec.volumes.remote_options import FLAGS, read_options
+from spec.volumes.remotes import CEPH, GLUSTER, GLUSTER_BACKUPS, PROTOCOLS, SMB, servers_in, split_source
 from storage.errors import NotFound, StorageFailure
 from storage.mount_plan import RemoteNeed
 from storage.mounting import mount
@@ -24,7 +25,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 def restrictions(need: RemoteNeed) -> tuple[str, ...]:
     """Flags of mount(8). What is there is nobody's of this host."""
-    return "nosuid", "nodev", *({"noexec"} & {*need.options})
+    return "nosuid", "nodev", *({"noexec"} & read_options(need.source, need.options).flags)
 
 
 def mount_remote(folder: Path, task_id: str, need: RemoteNeed) -> Path:
@@ -33,17 +34,16 @@ def mount_remote(folder: Path, task_id: str, need: RemoteNeed) -> Path:
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     if os.path.ismount(path):
         return path
-    flags = sorted(FLAGS.keys() & {*need.options, *restrictions(need)})
-    options = [option for option in need.options if option not in FLAGS]
+    options = read_options(need.source, need.options)
+    flags = sorted({*options.flags, *restrictions(need)})
     try:
         if need.file_system == GLUSTER:
-            _mount_gluster(need.source, path, options, flags)
+            _mount_gluster(options.source, path, [*options.client], flags)
         else:
-            source, options = _resolved(need.file_system, need.source, options)
-            mount(source, path, need.file_system, ",".join(options), sum(FLAGS[flag] for flag in flags))
+            _mount_in_kernel(need.file_system, options.source, path, [*options.client], flags)
     except StorageFailure as error:
         _detach(path)
-        raise type(error)(f"mount {need.target}: {need.source} ({need.file_system}): {error}") from None
+        raise type(error)(f"mount {need.target}: {options.source} ({need.file_system}): {error}") from None
     return path
 
 
@@ -65,6 +65,19 @@ def _detach(path: Path) -> None:
         path.rmdir()
 
 
+def _mount_in_kernel(file_system: str, source: str, path: Path, options: list[str], flags: list[str]) -> None:
+    source, options = _resolved(file_system, source, options)
+    if PROTOCOLS.get(file_system) is SMB and "guest" in options:  # mount.cifs turns it into an empty user name
+        options = [option for option in options if option != "guest"]
+        if not any(option.startswith(("user=", "username=")) for option in options):
+            options.append("username=")
+    text = ",".join(option.replace(",", ",,") for option in options)  # how SMB takes a comma in a password
+    try:
+        mount(source, path, file_system, text, sum(FLAGS[flag] for flag in flags))
+    except StorageFailure as error:
+        raise StorageFailure(f"{error}; `dmesg` on this host may say more, such as which option is wrong") from None
+
+
 def _mount_gluster(source: str, path: Path, options: list[str], flags: list[str]) -> None:
     """The client goes into the background once the volume answers, and ends with the mount."""
     if not _FUSE.exists():
@@ -76,7 +89,7 @@ def _mount_gluster(source: str, path: Path, options: list[str], flags: list[str]
         f"volfile-id={volume}",
         *([f"subdir-mount=/{below}"] if below else []),
         *(option for option in options if not option.startswith(GLUSTER_BACKUPS)),
-        f"fuse-mountopts={','.join(flag for flag in flags if FLAGS[flag])}",
+        f"fuse-mountopts={','.join(flags)}",
         f"log-file={GLUSTER_LOG}",
         "log-level=WARNING",
     ]

@@ -28,6 +28,7 @@ from proto import objects_pb2 as objects
 from proto.rules.container_rules import UNCONFINED
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
+from spec.volumes.remotes import remote_warnings
 from storage.bind_mounts import is_docker_socket, is_harmless
 
 SHOWN_MAX = 50
@@ -111,6 +112,8 @@ def unlimited_warnings(store: Store, spec: objects.ServiceSpec, asker: Asker) ->
 def permission_warnings(spec: objects.ServiceSpec) -> Iterator[str]:
     """What is not quite as the file says."""
     for mount in spec.container.mounts:
+        if mount.kind == objects.Mount.KIND_REMOTE:
+            yield from remote_warnings(mount)
         if mount.kind == objects.Mount.KIND_BIND and is_harmless(mount.source) and not mount.read_only:
             yield f"{mount.source} of its host is mounted read-only"
         if mount.kind == objects.Mount.KIND_BIND and is_docker_socket(mount.source):

@@ -112,7 +112,10 @@ def tmpfs_option_problem(option: str) -> str:
 
 def remote_option_problem(option: str) -> str:
     """Of an option of mount(8) for a file system of another machine."""
-    return "" if re.fullmatch(r"[!-+\--~]{1,256}", option) else f"{option!r} is not an option of mount(8)"
+    if re.fullmatch(r"[!-+\--~]{1,256}", option):
+        return ""
+    name = option.partition("=")[0][:40]  # the value may be a password
+    return f"{name!r} is not an option of mount(8): use at most 256 ASCII characters, without spaces or commas"
 
 
 def ipc_sysctl(name: str) -> bool:

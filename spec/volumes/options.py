@@ -13,6 +13,7 @@ from proto.rules.container_rules import REMOTE_FILE_SYSTEMS, remote_option_probl
 from spec.kinds import one_of
 from spec.problems import At
 from spec.volumes.mounts import tmpfs_option
+from spec.volumes.remote_options import read_options, with_option
 from spec.volumes.remotes import remote_problem
 
 BIND, TMPFS = "bind", "tmpfs"
@@ -50,7 +51,7 @@ def mount_of(said: Mapping[str, str]) -> objects.Mount:
         file_system=kind,
         source=device,
         options=options,
-        read_only="ro" in options,
+        read_only="ro" in read_options(device, options).flags,
     )
     if problem := remote_problem(mount):
         raise ValueError(problem)
@@ -103,3 +104,5 @@ def _replace(mount: objects.Mount, other: objects.Mount) -> None:
     mount.target, mount.read_only = target, read_only
     if subpath and other.source:
         mount.source = f"{other.source.rstrip('/')}/{subpath}"
+        if (source := read_options(other.source, other.options).source) != other.source:
+            mount.options[:] = with_option(other.options, f"source={source.rstrip('/')}/{subpath}")

@@ -7,29 +7,16 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from proto.objects_pb2 import Mount
 from proto.rules.container_rules import remote_option_problem
 from spec.kinds import one_of
+from spec.volumes.remote_options import FOLDER_OPTION, RemoteOptions, read_options
 
 CEPH, GLUSTER = "ceph", "glusterfs"
 GLUSTER_BACKUPS = "backup-volfile-servers"
-# Options of mount(8) that are flags of the system call, with their bits in <sys/mount.h>.
-FLAGS = {
-    "ro": 0x1,
-    "nosuid": 0x2,
-    "nodev": 0x4,
-    "noexec": 0x8,
-    "sync": 0x10,
-    "noatime": 0x400,
-    "nodiratime": 0x800,
-    "relatime": 0x200000,
-    "rw": 0,
-    "defaults": 0,
-    "_netdev": 0,
-}
 # Its client is a program that runs as root, and many of its other options name files of the host.
 _GLUSTER_OPTIONS = {
     GLUSTER_BACKUPS: "=.+",
@@ -39,7 +26,7 @@ _GLUSTER_OPTIONS = {
     "entry-timeout": "=[0-9.]+",
     "negative-timeout": "=[0-9.]+",
 }
-_ELSEWHERE = frozenset(["source", "unc", "path", "target", "prefixpath", "sep", "mon_addr"])
+_HELPER_OPTIONS = frozenset(["cred", "credentials"])  # the kernel accepts and ignores them
 _HOST_FILES = frozenset(["secretfile", "conf"])
 _HOST = r"(?:\w[\w.-]*|\[[\w:.%-]+\])"
 _ADDRESS = r"[\w:][\w:.%-]*"
@@ -56,12 +43,12 @@ class Protocol:
 
 
 _NFS = Protocol("nfs", "SERVER:/PATH, or :/PATH with addr=SERVER", rf"({_HOST}?):(.*)", ("addr",), ("mountaddr",))
-_SMB = Protocol("cifs", "//SERVER/SHARE", r"//([^/]+)(/.+)", ("addr", "ip"))
+SMB = Protocol("cifs", "//SERVER/SHARE", r"//([^/]+)(/.+)", ("addr", "ip"))
 PROTOCOLS = {
     "nfs": _NFS,
     "nfs4": _NFS,
-    "cifs": _SMB,
-    "smb3": _SMB,
+    "cifs": SMB,
+    "smb3": SMB,
     CEPH: Protocol(CEPH, "MONITOR[:PORT],...:/PATH", rf"({_MONITOR}(?:,{_MONITOR})*):(/.*)"),
     GLUSTER: Protocol(GLUSTER, "SERVER:/VOLUME[/PATH]", rf"({_HOST}):(/?\w[\w-]*(?:/[^,]*)?)", (), (GLUSTER_BACKUPS,)),
 }
@@ -70,7 +57,7 @@ PROTOCOLS = {
 def split_source(file_system: str, source: str) -> tuple[list[tuple[str, str]], str]:
     """Each server with its ":PORT" or nothing, and the path. Raises ValueError."""
     protocol = PROTOCOLS[file_system]
-    found = re.fullmatch(protocol.source, source.replace("\\", "/") if protocol is _SMB else source)
+    found = re.fullmatch(protocol.source, source.replace("\\", "/") if protocol is SMB else source)
     if not found or "\0" in source or ".." in found[2].split("/"):
         raise ValueError(f"has the device {source!r}; {file_system} needs {protocol.form}, without '..'")
     servers = re.findall(rf"({_HOST})(:[0-9]+)?", found[1]) if file_system == CEPH else [(found[1], "")]
@@ -89,42 +76,84 @@ def servers_in(options: Iterable[str], names: tuple[str, ...]) -> list[str]:
 def remote_names(mount: Mount) -> list[str]:
     """What must be allowed: "nfs://192.0.2.1/export" for each server. Parts stand for all below them, as in paths."""
     try:
-        servers, path = _reached(mount)
+        return _names(mount.file_system, read_options(mount.source, mount.options))
     except ValueError:  # no host mounts it
         return [f"{mount.file_system}://"]
-    return [f"{PROTOCOLS[mount.file_system].scheme}://{server}{path}".rstrip("/") for server in servers]
 
 
 def remote_problem(mount: Mount) -> str:
     """Empty where it reaches nothing but its `remote_names`."""
+    options = read_options(mount.source, mount.options)
     try:
-        _reached(mount)
+        _names(mount.file_system, options)
     except ValueError as error:
         return str(error)
-    problems = (remote_option_problem(each) or _option_problem(mount.file_system, each) for each in mount.options)
+    problems = [*map(remote_option_problem, mount.options)]
+    problems += [_option_problem(mount.file_system, each) for each in options.client]
     return next((f"has in o: {problem}" for problem in problems if problem), "")
 
 
-def _reached(mount: Mount) -> tuple[list[str], str]:
-    protocol = PROTOCOLS.get(mount.file_system)
+def remote_warnings(mount: Mount) -> Iterator[str]:
+    """Options that do not have the effect that they suggest."""
+    options = read_options(mount.source, mount.options)
+    differs = bool(options.ignored)
+    if PROTOCOLS.get(mount.file_system) is SMB:
+        mounted = _smb_path(options.source)
+        differs = any(not f"{mounted}/".startswith(f"{_smb_path(each)}/") for each in _ignored_shares(options))
+    if differs:
+        names = " and ".join(dict.fromkeys(name for name, _ in options.ignored))
+        yield f"{mount.target} mounts {options.source}: Linux ignores {names}; put the share and folder into device"
+    for name in sorted(_HELPER_OPTIONS & {each.partition("=")[0] for each in options.client}):
+        yield f"{mount.target} is mounted without {name}, which only mount.cifs reads; use username and password"
+
+
+def _names(file_system: str, options: RemoteOptions) -> list[str]:
+    """Of what is mounted, and of the shares that the ignored options name. Raises ValueError."""
+    protocol = PROTOCOLS.get(file_system)
     if protocol is None:
-        raise ValueError(f"has the file system {mount.file_system!r}, which is not {one_of(PROTOCOLS)}")
-    named, path = split_source(mount.file_system, mount.source)
-    servers = servers_in(mount.options, protocol.instead) or [host for host, _ in named]
-    servers += servers_in(mount.options, protocol.besides)
-    for server in servers:
-        if not re.fullmatch(_ADDRESS, server):
-            raise ValueError(f"has the server {server!r}, which is no name or address; write {protocol.form}")
-    return list(dict.fromkeys(servers)), path
+        raise ValueError(f"has the file system {file_system!r}, which is not {one_of(PROTOCOLS)}")
+    found = []
+    for source in [options.source, *(_ignored_shares(options) if protocol is SMB else ())]:
+        named, path = split_source(file_system, source)
+        servers = servers_in(options.client, protocol.instead) or [host for host, _ in named]
+        for server in servers + servers_in(options.client, protocol.besides):
+            if not re.fullmatch(_ADDRESS, server):
+                raise ValueError(f"has the server {server!r}, which is no name or address; write {protocol.form}")
+            found.append(f"{protocol.scheme}://{server}{path}".rstrip("/"))
+    return list(dict.fromkeys(found))
+
+
+def _ignored_shares(options: RemoteOptions) -> Iterator[str]:
+    """As sources. `unc` stands for the server and share of the source, and `prefixpath` for its folder."""
+    parts = _smb_path(options.source).split("/")
+    shares, folders = [], []
+    for name, value in options.ignored:
+        if name != FOLDER_OPTION and value.replace("\\", "/").startswith("//"):
+            shares.append(value)
+        else:
+            folders.append(value)
+    for share in shares or ["//" + "/".join(parts[:2])]:
+        depth = _smb_path(share).count("/")
+        if depth == 0:  # no share, which split_source refuses
+            yield share
+        else:
+            yield from (f"{share}/{folder}" for folder in folders[-1:] or ["/".join(parts[2:]) if depth == 1 else ""])
+
+
+def _smb_path(source: str) -> str:
+    """ "server/share/folder" """
+    return "/".join(filter(None, source.replace("\\", "/").split("/")))
 
 
 def _option_problem(file_system: str, option: str) -> str:
     name = option.partition("=")[0]
-    if name in _ELSEWHERE:
+    if name == "mon_addr":
         return f"{name} could change what is mounted; say that in device"
+    if "," in option and PROTOCOLS[file_system] is not SMB:
+        return f"{name} has a comma, which only SMB takes"
     if name in _HOST_FILES:
         return f"{name} names a file of the host, which Fairway does not read"
-    if file_system != GLUSTER or option in FLAGS:
+    if file_system != GLUSTER:
         return ""
     if name not in _GLUSTER_OPTIONS:
         return f"{name} is not {one_of(_GLUSTER_OPTIONS)}"

@@ -7,12 +7,15 @@ from pathlib import Path
 import pytest
 
 from daemon.deploying.compose_level import says_storage
+from daemon.deploying.permission_checks import permission_warnings
 from daemon.orchestration.state.permissions import asks
+from proto.control_pb2 import AppSpec
 from proto.objects_pb2 import ContainerSpec, Mount, ServiceSpec
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from runtime.model import BindMount
 from runtime.oci.mounts import task_mounts
-from spec.volumes.options import mount_of, volume_options_problem
+from spec.problems import At, Findings
+from spec.volumes.options import mount_of, settle_volume_options, volume_options_problem
 from spec.volumes.remotes import PROTOCOLS
 from storage import mount_plan, remote_mounts
 from storage.errors import InvalidMount, StorageFailure
@@ -32,6 +35,22 @@ def test_every_file_system_has_a_protocol() -> None:
         ("smb3", r"//a\y/x", "addr=b", "cifs://b/y/x"),
         ("ceph", "a:3300,[2001:db8::1]:/x", "name=n,addr=c", "ceph://a/x ceph://2001:db8::1/x"),
         ("glusterfs", "a:v/x", "ro,acl,backup-volfile-servers=b:a", "glusterfs://a/v/x glusterfs://b/v/x"),
+        ("nfs", "a:/x", "source=b:/y", "nfs://b/y"),
+        ("nfs", ":/x", "addr=a,source=:/y,source=:/z", "nfs://a/z"),
+        ("nfs", "a:/x", "sloppy,path=/y,target=/y,prefixpath=y", "nfs://a/x"),
+        ("ceph", "a:/x", "source=b:/y,name=n", "ceph://b/y"),
+        ("cifs", "//a/x", r"source=\\b\y\z", "cifs://b/y/z"),
+        ("cifs", "//a/x", "source=//b/y,ip=c", "cifs://c/y"),
+        ("cifs", "//a/x/y", r"unc=\\a\x,prefixpath=y", "cifs://a/x/y"),
+        ("cifs", "//a/x/y", "unc=//a/x", "cifs://a/x/y"),
+        ("smb3", "//a/x", "unc=//b/y", "cifs://a/x cifs://b/y"),
+        ("cifs", "//a/x", "path=//a/y,target=//a/z,UNC=//b/x", "cifs://a/x cifs://a/y cifs://a/z cifs://b/x"),
+        ("cifs", "//a/x/y", r"prefixpath=\z", "cifs://a/x/y cifs://a/x/z"),
+        ("cifs", "//a/x", "path=/y", "cifs://a/x cifs://a/x/y"),
+        ("cifs", "//a/x", "sep=;ip=b", "cifs://b/x"),
+        ("cifs", "//a/x", "ro,sep=#user=u#source=//b/y,addr=c", "cifs://c/y"),
+        ("cifs", "//a/x", "sep=;password=p,ip=b", "cifs://a/x"),
+        ("cifs", "//a/x", "sep=,IP=b", "cifs://b/x"),
     ],
 )
 def test_every_server_needs_a_permission(kind: str, device: str, options: str, names: str) -> None:
@@ -46,10 +65,13 @@ def test_every_server_needs_a_permission(kind: str, device: str, options: str, n
         ("nfs", ":/x", "rw", "addr=SERVER"),
         ("nfs", "//a/allowed/b:/other", "addr=a", "needs SERVER:/PATH"),
         ("nfs", ":/other", "addr=a/allowed", "no name or address"),
-        ("nfs", "a:/x", "source=b:/y", "say that in device"),
+        ("nfs", "a:/x", "source=b:/y/../z", "without '..'"),
         ("cifs", r"//a/x/y\..\..", "rw", "without '..'"),
-        ("cifs", "//a/x", "sep=;ip=b", "say that in device"),
-        ("smb3", "//a/x", "unc=//a/y", "say that in device"),
+        ("cifs", "//a/x", "sep=;ip=b/y", "no name or address"),
+        ("cifs", "//a/x", r"prefixpath=..\y", "without '..'"),
+        ("smb3", "//a/x", "unc=//a", "needs //SERVER/SHARE"),
+        ("ceph", "a:/x", "sep=;mon_addr=b", "say that in device"),
+        ("glusterfs", "a:/v", "sep=;log-file=/file", "log-file is not"),
         ("ceph", "a:/x", "mon_addr=b", "say that in device"),
         ("ceph", "a:/x", "secretfile=/key", "file of the host"),
         ("glusterfs", "/a.vol", "rw", "needs SERVER:/VOLUME"),
@@ -70,6 +92,14 @@ def test_deploy_and_host_refuse_what_could_reach_further(kind: str, device: str,
         ("nfs", "192.0.2.1:/x", "soft,ro,_netdev", ("192.0.2.1:/x", "soft,addr=192.0.2.1", 7)),
         ("smb3", "//a/x", "ip=192.0.2.1,password=a=b", ("//a/x", "ip=192.0.2.1,password=a=b", 6)),
         ("ceph", "a..b,192.0.2.1,[2001:db8::1]:3300:/x", "name=n", ("192.0.2.1,[2001:db8::1]:3300:/x", "name=n", 6)),
+        ("nfs", "a:/x", "source=192.0.2.1:/y,path=/z", ("192.0.2.1:/y", "addr=192.0.2.1", 6)),
+        ("cifs", "//192.0.2.1/x", "unc=//b/y,prefixpath=z,target=//b/y", ("//192.0.2.1/x", "addr=192.0.2.1", 6)),
+        ("cifs", "//a/x", "sep=;ip=192.0.2.1;ro;pass=p,ip=b", ("//a/x", "ip=192.0.2.1,pass=p,,ip=b", 7)),
+        ("nfs", ":/x", "addr=192.0.2.1,exec,nofail,auto,x-systemd.automount,user,bg", (":/x", "addr=192.0.2.1", 6)),
+        ("nfs", ":/x", "addr=192.0.2.1,noexec,exec,suid,dev,async,retry=2,comment=a", (":/x", "addr=192.0.2.1", 6)),
+        ("nfs", ":/x", "addr=192.0.2.1,exec,noexec,lazytime", (":/x", "addr=192.0.2.1", 0x200000E)),
+        ("cifs", "//a/x", "guest,ip=192.0.2.1", ("//a/x", "ip=192.0.2.1,username=", 6)),
+        ("cifs", "//a/x", "guest,user=u,ip=192.0.2.1,users,noauto", ("//a/x", "user=u,ip=192.0.2.1", 6)),
     ],
 )
 def test_what_the_kernel_is_given(
@@ -79,6 +109,40 @@ def test_what_the_kernel_is_given(
     monkeypatch.setattr(remote_mounts, "mount", lambda *arguments: calls.append(arguments))
     path = remote_mounts.mount_remote(tmp_path, "t", mount_plan.RemoteNeed(device, "/t", kind, (*options.split(","),)))
     assert calls == [(given[0], path, kind, *given[1:])]
+
+
+@pytest.mark.parametrize(
+    ("kind", "options", "says"),
+    [
+        ("cifs", "unc=//a/x,prefixpath=y,nofail,sep=;", ""),
+        ("cifs", "unc=//b/x", "/t mounts //a/x/y: Linux ignores unc; put the share and folder into device"),
+        ("cifs", "credentials=/file", "/t is mounted without credentials, which only mount.cifs reads"),
+        ("nfs", "path=/z", "/t mounts a:/x/y: Linux ignores path"),
+    ],
+)
+def test_a_deploy_warns_of_options_without_effect(kind: str, options: str, says: str) -> None:
+    mount = mount_of({"type": kind, "device": "//a/x/y" if kind == "cifs" else "a:/x/y", "o": options})
+    mount.target = "/t"
+    warnings = list(permission_warnings(ServiceSpec(container=ContainerSpec(mounts=[mount]))))
+    assert [each[: len(says)] for each in warnings] == ([says] if says else [])
+
+
+@pytest.mark.parametrize("options", ["source=//b/y", "sep=;source=//b/y;password=p"])
+def test_a_subpath_is_below_the_source_option(options: str) -> None:
+    app = AppSpec(volumes={"v": {"driver_options": {"type": "cifs", "device": "//a/x", "o": options}}})
+    app.services["s"].container.mounts.add(kind=Mount.KIND_VOLUME, source="v", target="/t", subpath="z")
+    settled = settle_volume_options(app, At(Findings()))
+    assert [ask.value for ask in asks(settled.services["s"].container)] == ["cifs://b/y/z"]
+
+
+def test_a_refused_option_is_named_without_its_value() -> None:
+    problem = volume_options_problem({"type": "cifs", "device": "//a/x", "o": "password=open sesame"})
+    assert "password" in problem and "sesame" not in problem
+
+
+def test_a_failed_mount_points_to_the_log_of_the_kernel(tmp_path: Path) -> None:
+    with pytest.raises(StorageFailure, match=r"Invalid argument; .*dmesg"):
+        remote_mounts.mount_remote(tmp_path, "t", mount_plan.RemoteNeed("none", "/t", "tmpfs", ("unknown",)))
 
 
 def test_the_runtime_is_told_the_restrictions() -> None:

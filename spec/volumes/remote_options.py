@@ -1,0 +1,102 @@
+"""The options of a network volume, as in an fstab line: sorted into flags, source and the client's own options. Pure.
+
+The kernel only gets what this module returns. So it mounts the same on every version of Linux, although they differ in
+how they read `source`, `sep` and `unc`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+# Options of mount(8) that are flags of the system call, with their bits in <sys/mount.h>.
+FLAGS = {
+    "ro": 0x1,
+    "nosuid": 0x2,
+    "nodev": 0x4,
+    "noexec": 0x8,
+    "sync": 0x10,
+    "dirsync": 0x80,
+    "nosymfollow": 0x100,
+    "noatime": 0x400,
+    "nodiratime": 0x800,
+    "relatime": 0x200000,
+    "strictatime": 0x1000000,
+    "lazytime": 0x2000000,
+}
+SHARE_OPTIONS, FOLDER_OPTION = ("unc", "path", "target"), "prefixpath"  # of SMB; Linux has ignored them since 3.11
+# Each clears an earlier flag.
+_OPPOSITES = {
+    "exec": "noexec",
+    "async": "sync",
+    "symfollow": "nosymfollow",
+    "atime": "noatime",
+    "diratime": "nodiratime",
+    "norelatime": "relatime",
+    "nostrictatime": "strictatime",
+    "nolazytime": "lazytime",
+}
+# These say when and by whom a line of fstab is mounted, or ask for the default. `suid` and `dev` are never granted.
+_DROPPED = frozenset(
+    {"defaults", "rw", "suid", "dev", "auto", "noauto", "nofail", "_netdev", "bg", "fg"}
+    | {"user", "nouser", "users", "nousers", "owner", "noowner", "group", "nogroup"}
+    | {"mand", "nomand", "iversion", "noiversion", "silent", "loud"}
+)
+_DROPPED_PREFIXES = ("x-", "X-", "comment=", "retry=")
+_ANY_CASE = frozenset(["source", "addr", "ip", "mountaddr", *SHARE_OPTIONS, FOLDER_OPTION])
+_PASSWORDS = ("pass=", "password=")
+_SEPARATOR = "sep="
+
+
+@dataclass(frozen=True)
+class RemoteOptions:
+    source: str  # the last `source` option, or else the device
+    flags: frozenset[str]  # keys of FLAGS
+    client: tuple[str, ...]  # for the file system's client; only a password can contain a comma
+    ignored: tuple[tuple[str, str], ...]  # names and values of SHARE_OPTIONS and FOLDER_OPTION
+
+
+def read_options(device: str, options: Sequence[str]) -> RemoteOptions:
+    """`options`: the text of `o`, split at its commas."""
+    source, flags = device, set[str]()
+    client: list[str] = []
+    ignored: list[tuple[str, str]] = []
+    for option in _split(options):
+        name, equals, value = option.partition("=")
+        name = name.lower() if name.lower() in _ANY_CASE else name
+        if name == "source":
+            source = value
+        elif name in (*SHARE_OPTIONS, FOLDER_OPTION):
+            ignored.append((name, value))
+        elif option in FLAGS:
+            flags.add(option)
+        elif option in _OPPOSITES:
+            flags.discard(_OPPOSITES[option])
+        elif option not in _DROPPED and not option.startswith(_DROPPED_PREFIXES):
+            client.append(name + equals + value)
+    return RemoteOptions(source, frozenset(flags), tuple(client), tuple(ignored))
+
+
+def with_option(options: Sequence[str], option: str) -> list[str]:
+    """`options` with one more at the end."""
+    return f"{','.join(options)}{_separator(options)[1]}{option}".split(",")
+
+
+def _separator(options: Sequence[str]) -> tuple[int, str]:
+    """The index of the `sep` option and its character; a comma if there is none."""
+    for index, option in enumerate(options):
+        if option.startswith(_SEPARATOR):
+            return index, option.removeprefix(_SEPARATOR)[:1] or ","
+    return len(options), ","
+
+
+def _split(options: Sequence[str]) -> Iterator[str]:
+    """After `sep=;`, a semicolon ends an option too, and nothing else ends a password."""
+    index, separator = _separator(options)
+    yield from filter(None, options[:index])
+    for part in ",".join(options[index:])[len(_SEPARATOR) + 1 :].split(separator):
+        rest = part
+        while rest:
+            option, _, rest = (rest, "", "") if rest.startswith(_PASSWORDS) else rest.partition(",")
+            if option:
+                yield option
