@@ -1371,16 +1371,20 @@ class Stateful(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     UNORDERED_FIELD_NUMBER: _builtins.int
+    UNORDERED_RESTARTS_FIELD_NUMBER: _builtins.int
     unordered: _builtins.bool
     """slots start and stop at once, rather than one after the other"""
+    unordered_restarts: _builtins.bool
+    """a slot that has had a task does not wait for lower slots"""
     def __init__(
         self,
         *,
         unordered: _builtins.bool = ...,
+        unordered_restarts: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["unordered", b"unordered"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["unordered", b"unordered", "unordered_restarts", b"unordered_restarts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1891,6 +1895,8 @@ class Volume(_message.Message):
     FAILOVER_FIELD_NUMBER: _builtins.int
     KEPT_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     GROW_PROBLEM_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    FULL_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     node_id: _builtins.str
     """host that holds it; empty until a task needs it"""
@@ -1916,6 +1922,8 @@ class Volume(_message.Message):
     """of what a failover has set aside"""
     grow_problem: _builtins.str
     """why it is smaller than asked; tried again when a task stops"""
+    full: _builtins.bool
+    """its file system had no space left when it was last mounted"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
@@ -1954,6 +1962,10 @@ class Volume(_message.Message):
     def failover(self) -> _storage_pb2.Failover:
         """the last one"""
 
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedCompositeFieldContainer[_storage_pb2.VolumeProblem]:
+        """as the leader last found them, the worst first"""
+
     def __init__(
         self,
         *,
@@ -1982,10 +1994,12 @@ class Volume(_message.Message):
         failover: _storage_pb2.Failover | None = ...,
         kept_until_unix_ms: _builtins.int = ...,
         grow_problem: _builtins.str = ...,
+        problems: _abc.Iterable[_storage_pb2.VolumeProblem] | None = ...,
+        full: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["claim", b"claim", "csi", b"csi", "failover", b"failover", "failure", b"failure", "meta", b"meta", "move", b"move", "restore", b"restore", "source", b"source", "storage", b"storage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "claim", b"claim", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "removing", b"removing", "restore", b"restore", "seeded", b"seeded", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "unchanged", b"unchanged"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "claim", b"claim", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "problems", b"problems", "removing", b"removing", "restore", b"restore", "seeded", b"seeded", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "unchanged", b"unchanged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2022,6 +2036,7 @@ class Task(_message.Message):
     INHERITS_FIELD_NUMBER: _builtins.int
     INTERRUPTED_FIELD_NUMBER: _builtins.int
     FENCED_FIELD_NUMBER: _builtins.int
+    ABSENCE_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     service_id: _builtins.str
     service: _builtins.str
@@ -2078,6 +2093,10 @@ class Task(_message.Message):
     def devices(self) -> _containers.RepeatedCompositeFieldContainer[_devices_pb2.AllottedDevice]:
         """of its host, as its spec's resources ask for"""
 
+    @_builtins.property
+    def absence(self) -> Global___Absence:
+        """of a lost task that may still be running"""
+
     def __init__(
         self,
         *,
@@ -2106,16 +2125,56 @@ class Task(_message.Message):
         inherits: _builtins.str = ...,
         interrupted: _builtins.bool | None = ...,
         fenced: _builtins.bool = ...,
+        absence: Global___Absence | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "preempted", b"preempted", "spec", b"spec", "status", b"status"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "preempted", b"preempted", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "preempted", b"preempted", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "status", b"status", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "preempted", b"preempted", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "status", b"status", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__interrupted: _TypeAlias = _typing.Literal["interrupted"]  # noqa: Y015
     _WhichOneofArgType__interrupted: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__interrupted) -> _WhichOneofReturnType__interrupted | None: ...
 
 Global___Task: _TypeAlias = Task  # noqa: Y015
+
+@_typing.final
+class Absence(_message.Message):
+    """see daemon/orchestration/services/absences.py"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESUMABLE_FIELD_NUMBER: _builtins.int
+    WAS_READY_FIELD_NUMBER: _builtins.int
+    REACHABLE_FIELD_NUMBER: _builtins.int
+    RELIEVED_FIELD_NUMBER: _builtins.int
+    REPORTED_FIELD_NUMBER: _builtins.int
+    resumable: _builtins.bool
+    """nothing has taken its place: its host is not told to stop it"""
+    was_ready: _builtins.bool
+    reachable: _builtins.bool
+    """its host answers and only fairwayd does not: it stays an endpoint"""
+    relieved: _builtins.bool
+    """other tasks of its service are ready, so it gets no new connections"""
+    @_builtins.property
+    def reported(self) -> Global___TaskStatus:
+        """by its host since it is back"""
+
+    def __init__(
+        self,
+        *,
+        resumable: _builtins.bool = ...,
+        was_ready: _builtins.bool = ...,
+        reachable: _builtins.bool = ...,
+        relieved: _builtins.bool = ...,
+        reported: Global___TaskStatus | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["reported", b"reported"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["reachable", b"reachable", "relieved", b"relieved", "reported", b"reported", "resumable", b"resumable", "was_ready", b"was_ready"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Absence: _TypeAlias = Absence  # noqa: Y015
 
 @_typing.final
 class TaskStatus(_message.Message):

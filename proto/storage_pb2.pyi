@@ -588,6 +588,59 @@ class Failover(_message.Message):
 Global___Failover: _TypeAlias = Failover  # noqa: Y015
 
 @_typing.final
+class VolumeProblem(_message.Message):
+    """something that a volume lacks; see daemon/orchestration/placement/volume_problems.py"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Level:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _LevelEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[VolumeProblem._Level.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        LEVEL_NOTE: VolumeProblem._Level.ValueType  # 0
+        """no event"""
+        LEVEL_WARNING: VolumeProblem._Level.ValueType  # 1
+        LEVEL_ERROR: VolumeProblem._Level.ValueType  # 2
+
+    class Level(_Level, metaclass=_LevelEnumTypeWrapper): ...
+    LEVEL_NOTE: VolumeProblem.Level.ValueType  # 0
+    """no event"""
+    LEVEL_WARNING: VolumeProblem.Level.ValueType  # 1
+    LEVEL_ERROR: VolumeProblem.Level.ValueType  # 2
+
+    KIND_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    """such as "copy-lags"; the same for as long as the problem lasts"""
+    level: Global___VolumeProblem.Level.ValueType
+    message: _builtins.str
+    advice: _builtins.str
+    """empty: see `volume why`"""
+    failure: _builtins.bool
+    """its event is "failed" rather than "degraded" """
+    def __init__(
+        self,
+        *,
+        kind: _builtins.str = ...,
+        level: Global___VolumeProblem.Level.ValueType = ...,
+        message: _builtins.str = ...,
+        advice: _builtins.str = ...,
+        failure: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "failure", b"failure", "kind", b"kind", "level", b"level", "message", b"message"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VolumeProblem: _TypeAlias = VolumeProblem  # noqa: Y015
+
+@_typing.final
 class VolumeFailure(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -665,6 +718,7 @@ class VolumeReport(_message.Message):
     DONE_FIELD_NUMBER: _builtins.int
     FAILED_FIELD_NUMBER: _builtins.int
     CSI_FIELD_NUMBER: _builtins.int
+    FULL_FIELD_NUMBER: _builtins.int
     volume_id: _builtins.str
     claim: _builtins.int
     """its number"""
@@ -674,6 +728,8 @@ class VolumeReport(_message.Message):
     """id of the volume or copy whose data are gone from here"""
     problem: _builtins.str
     """why the volume cannot be used"""
+    full: _builtins.bool
+    """its file system has no space left; absent: not measured under this claim"""
     @_builtins.property
     def copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeCopy]: ...
     @_builtins.property
@@ -699,12 +755,15 @@ class VolumeReport(_message.Message):
         done: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         failed: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         csi: Global___CsiVolume | None = ...,
+        full: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["csi", b"csi"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_full", b"_full", "csi", b"csi", "full", b"full"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "claim", b"claim", "copies", b"copies", "csi", b"csi", "discarded", b"discarded", "done", b"done", "failed", b"failed", "problem", b"problem", "released", b"released", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_full", b"_full", "active", b"active", "claim", b"claim", "copies", b"copies", "csi", b"csi", "discarded", b"discarded", "done", b"done", "failed", b"failed", "full", b"full", "problem", b"problem", "released", b"released", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__full: _TypeAlias = _typing.Literal["full"]  # noqa: Y015
+    _WhichOneofArgType__full: _TypeAlias = _typing.Literal["_full", b"_full"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__full) -> _WhichOneofReturnType__full | None: ...
 
 Global___VolumeReport: _TypeAlias = VolumeReport  # noqa: Y015
 

@@ -15,6 +15,7 @@ from raft.schema import CREATED, REMOVED, UPDATED, kind_of_table
 from raft.store import Change, ChangeBatch
 from spec.stored import WORD_OF
 
+RECOVERED = "recovered"  # the action that ends a warning
 Words = tuple[str, str, bool]  # action, message, warning
 
 _TASK_ACTIONS = {
@@ -92,15 +93,20 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Words
 
 
 def _volume(before: objects.Volume, after: objects.Volume) -> list[Words]:
+    words: list[Words] = []
     if after.failover != before.failover:
-        return [("failed-over", failover_words(after.failover), True)]
-    if before.HasField("move") and after.node_id == before.move.node_id:
-        return [("moved", "", False)]
-
-    def troubles(volume: objects.Volume) -> set[str]:
-        return {volume.problem, volume.grow_problem, volume.failure.message, *(each.problem for each in volume.copies)}
-
-    return [("failed", each, True) for each in sorted(troubles(after) - troubles(before)) if each]
+        words.append(("failed-over", failover_words(after.failover), True))
+    elif before.HasField("move") and after.node_id == before.move.node_id:
+        words.append(("moved", "", False))
+    elif after.failure.message not in ("", before.failure.message):
+        words.append(("failed", after.failure.message, True))
+    was, now = ({each.kind: each for each in side.problems if each.level} for side in (before, after))
+    for kind, problem in now.items():
+        if kind not in was:
+            words.append(("failed" if problem.failure else "degraded", problem.message, True))
+    if not after.removing:
+        words += [(RECOVERED, f"resolved: {each.message}", False) for kind, each in was.items() if kind not in now]
+    return words
 
 
 def _node(before: objects.Node | None, after: objects.Node | None) -> list[Words]:

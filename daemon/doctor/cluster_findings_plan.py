@@ -12,7 +12,6 @@ from daemon.doctor.finding_words import error, note, several, warning
 from daemon.host.conditions import BARRING, CPU, FAILING_ROUTES, PROXY, REBOOT_NEEDED, SECURITY_UPDATES
 from daemon.host.disk_space import CONDITION as DISK_USE
 from daemon.leader.conditions_plan import PATH_KINDS
-from daemon.orchestration.state.claims import is_lost, whole_copies
 from daemon.orchestration.state.misfits import misplaced
 from daemon.orchestration.state.services import is_job, serving_wanted
 from daemon.orchestration.state.tasks import alive
@@ -20,9 +19,10 @@ from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
 from proto.doctor_pb2 import ExamineReply, Finding
 from proto.http_pb2 import Certificate
+from proto.storage_pb2 import VolumeProblem
 from proto.webhooks_pb2 import Webhook
 from spec.pages import Page
-from spec.volumes.storage import full_name, state_words
+from spec.volumes.storage import full_name
 from spec.words import names_text
 
 CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000
@@ -87,7 +87,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *_encryption(facts),
         *_webhooks(facts),
         *_certificates(facts),
-        *islice(_volumes(facts), SERVICES_MAX),
+        *_volumes(facts),
     ]
     for finding in found:
         finding.where = finding.where or CLUSTER
@@ -120,11 +120,12 @@ def _certificates(facts: ClusterFacts) -> Iterator[Finding]:
 
 
 def _volumes(facts: ClusterFacts) -> Iterator[Finding]:
-    for each in facts.volumes:
-        unsafe = each.created and sum(not copy.problem for copy in whole_copies(each)) < each.storage.copies
-        if (each.problem or each.grow_problem or unsafe or is_lost(each)) and not each.removing:
-            make, name = error if each.problem else note if is_lost(each) else warning, full_name(each)
-            yield make("volumes", f"volume {name}: {state_words(each)}", f"see `fairway volume why {name}`")
+    makers = {VolumeProblem.LEVEL_ERROR: error, VolumeProblem.LEVEL_WARNING: warning}
+    for volume in facts.volumes:
+        name = full_name(volume)
+        for each in volume.problems:
+            advice = each.advice or f"see `fairway volume why {name}`"
+            yield makers.get(each.level, note)("volumes", f"volume {name}: {each.message}", advice)
 
 
 def _webhooks(facts: ClusterFacts) -> list[Finding]:

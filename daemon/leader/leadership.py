@@ -29,6 +29,7 @@ from daemon.leader.rebalancer import Rebalancer, in_trouble
 from daemon.leader.sessions import Sessions
 from daemon.leader.shutdown_plan import plan_shutdowns
 from daemon.leader.volume_leases import VolumeLeases
+from daemon.leader.volume_problems import VolumeProblems
 from daemon.leader.voters import Voters
 from daemon.leader.voters_plan import wanted_count
 from daemon.leader.writer import Writer
@@ -168,6 +169,7 @@ class Leadership:
         rebalancer = Rebalancer(writer, now_unix_ms)
         voters = Voters(self._member, writer, now_unix_ms, self._voter_replace_ms)
         orchestrator = Orchestrator(writer, now_unix_ms)
+        problems = VolumeProblems(writer, clock)
         liveness = Liveness(writer, self._limits, clock, nursery, sessions.last_heard_s, sessions.too_old, first)
 
         async def encrypt() -> float | None:
@@ -187,6 +189,7 @@ class Leadership:
             Loop("host liveness", 0, liveness.work, wakes=changes_to("nodes"), settle_s=0.1, vital=True),
             Loop("orchestrator", 30, orchestrator.work, wakes=relevant, share_max=SHARE_MAX, vital=True),
             Loop("volume leases", 30, leading.leases.work, wakes=changes_to("volumes"), share_max=SHARE_MAX),
+            Loop("volume problems", 5, problems.work, wakes=changes_to("volumes"), settle_s=0.1, share_max=SHARE_MAX),
             Loop("voters", 1, voters.work, wakes=changes_to("nodes", "clusters"), settle_s=0.25),
             Loop("shutdowns", 10, drain_for_shutdowns, wakes=changes_to("nodes"), settle_s=0.25),
             Loop("encryption", 10, encrypt, wakes=changes_to("clusters")),

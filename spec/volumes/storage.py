@@ -196,7 +196,11 @@ def lag_ms(copy: VolumeCopy, now_unix_ms: int) -> int | None:
 
 
 def state_words(volume: Volume) -> str:
-    """Empty where there is nothing to note."""
+    """What it is busy with, and its problems; empty where there is nothing to note."""
+    return "; ".join(filter(None, dict.fromkeys([_phase_words(volume), *(each.message for each in volume.problems)])))
+
+
+def _phase_words(volume: Volume) -> str:
     granted = volume.HasField("claim") and volume.claim.state == Claim.STATE_GRANTED
     copies = [copy for copy in volume.copies if not copy.discard]
     whole, failing = sum(bool(copy.taken_unix_ms) for copy in copies), [each.problem for each in copies if each.problem]

@@ -1,0 +1,56 @@
+"""The leader's loop that stores with each volume what it lacks. Events follow from the changes."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Callable
+
+import trio
+
+from daemon.leader.writer import Writer
+from daemon.orchestration.state.draft import Draft
+from proto.objects_pb2 import Volume
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+SETTLE_S = 10.0  # how long a transient problem must last
+
+
+class VolumeProblems:
+    """Of one time in office. What an earlier leader has stored counts as having lasted."""
+
+    def __init__(self, writer: Writer, clock: Callable[[], float]) -> None:
+        self._writer = writer
+        self._clock = clock
+        self._seen_since_s: dict[tuple[str, str], float] = {}  # by volume id and kind
+
+    async def work(self) -> None:
+        """One look at all volumes."""
+        if len(self._writer.store.table(Volume)):
+            # It needs NumPy, which is slow to load.
+            await trio.to_thread.run_sync(importlib.import_module, "daemon.orchestration.placement.volume_problems")
+            await self._writer.carry_out(self.plan)
+
+    def plan(self, store: Store, now_unix_ms: int) -> TransactionBuilder:
+        """No operations while no problem begins, changes or ends."""
+        from daemon.orchestration.placement.volume_problems import TRANSIENT_KINDS, Surroundings, problems_of
+
+        around, now_s = Surroundings(store, now_unix_ms), self._clock()
+        changes, seen_since_s = Draft(store, now_unix_ms, str), {}
+        for volume in store.table(Volume):
+            stored, lasting = {each.kind for each in volume.problems}, []
+            for problem in problems_of(volume, around):
+                key = volume.meta.id, problem.kind
+                seen_since_s[key] = self._seen_since_s.get(key, now_s)
+                if (
+                    problem.kind in stored
+                    or problem.kind not in TRANSIENT_KINDS
+                    or now_s - seen_since_s[key] >= SETTLE_S
+                ):
+                    lasting.append(problem)
+            if lasting != [*volume.problems] and not changes.full:
+                edited = changes.edit(volume)
+                edited.ClearField("problems")
+                edited.problems.extend(lasting)
+        self._seen_since_s = seen_since_s
+        return changes.builder()

@@ -1,0 +1,140 @@
+"""What a volume lacks of what its file asks for. Pure.
+
+`problems_of` is the only source: the leader stores its result with the volume (daemon/leader/volume_problems.py), and
+`doctor`, `volume ls`, `volume why` and events show what is stored. To add a kind of problem, add a check to `_CHECKS`.
+A message must not contain an age or anything else that changes while the problem lasts: each change is a write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import cached_property
+
+from daemon.orchestration.placement.volumes import VolumePlacement
+from daemon.orchestration.state import claims
+from daemon.orchestration.state.draft import Draft
+from daemon.orchestration.state.volume_group import Group
+from daemon.orchestration.state.voters import why_no_majority_without
+from proto import objects_pb2 as objects
+from proto.objects_pb2 import Node, Volume
+from proto.storage_pb2 import Claim, VolumeProblem
+from raft.store import Store
+from spec.volumes.storage import DEFAULT_POOL, INTERVAL_MS_DEFAULT, LOCAL, driver_of, full_name, lag_ms
+from spec.words import bytes_text, duration_text
+
+NOTE, WARNING, ERROR = VolumeProblem.LEVEL_NOTE, VolumeProblem.LEVEL_WARNING, VolumeProblem.LEVEL_ERROR
+LAG_INTERVALS_MAX = 1.5  # the problem begins above this lag and ends within one interval, so it does not flap
+# Sound volumes have these for a moment, as after a deploy or a move. They count only when they last.
+TRANSIENT_KINDS = frozenset({"copies-missing", "copy-lags", "no-takeover"})
+
+
+class Surroundings:
+    """The cluster at one moment, shared by the checks of all volumes."""
+
+    def __init__(self, store: Store, now_unix_ms: int) -> None:
+        self.draft = Draft(store, now_unix_ms, str)
+        self.nodes: Mapping[str, Node] = {node.meta.id: node for node in store.table(Node)}
+
+    @cached_property
+    def placement(self) -> VolumePlacement:
+        return VolumePlacement(self.draft, self.nodes)
+
+    def name_of(self, node_id: str) -> str:
+        return self.nodes[node_id].meta.name if node_id in self.nodes else "a removed host"
+
+
+def problems_of(volume: Volume, around: Surroundings) -> list[VolumeProblem]:
+    """At most one of each kind, the worst first; none for a sound volume."""
+    if volume.removing:
+        return []
+    return sorted((each for check in _CHECKS for each in check(volume, around)), key=lambda each: -each.level)
+
+
+def _has(volume: Volume, kind: str) -> bool:
+    return any(each.kind == kind for each in volume.problems)
+
+
+def _failures(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+    if volume.problem:
+        yield VolumeProblem(kind="unusable", level=ERROR, message=volume.problem, failure=True)
+    if volume.grow_problem:
+        yield VolumeProblem(kind="not-grown", level=WARNING, message=volume.grow_problem, failure=True)
+    if failing := [each for each in claims.live_copies(volume) if each.problem]:
+        message = f"a copy fails: {failing[0].problem}"
+        yield VolumeProblem(kind="copy-fails", level=WARNING, message=message, failure=True)
+    if claims.is_lost(volume):
+        yield VolumeProblem(kind="set-aside", level=NOTE, message="set aside by a failover")
+
+
+def _space(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+    home = around.nodes.get(volume.node_id)
+    if home is None or claims.is_lost(volume):
+        return
+    if volume.full:
+        yield VolumeProblem(
+            kind="full",
+            level=ERROR,
+            message=f"no space left in its {bytes_text(volume.size_bytes)}",
+            advice=f"delete files or snapshots, or enlarge it: `fairway volume grow {full_name(volume)} SIZE`",
+        )
+    elif driver_of(volume.storage) == LOCAL and not volume.driver_options:
+        name = volume.pool or DEFAULT_POOL
+        pools = home.description.storage.pools
+        if any(pool.name == name and pool.size_bytes and not pool.free_bytes and not pool.problem for pool in pools):
+            yield VolumeProblem(
+                kind="full",
+                level=WARNING,
+                message=f"almost no space left in pool {name} of {home.meta.name}",
+                advice=f"free space on {home.meta.name} (`fairway df -v`), or move the volume: `fairway volume move`",
+            )
+
+
+def _copies(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+    whole, wanted = claims.whole_copies(volume), volume.storage.copies
+    if not wanted or not volume.created:
+        return
+    if len(whole) < wanted:
+        yield VolumeProblem(kind="copies-missing", level=WARNING, message=f"{len(whole)} of {wanted} copies")
+    interval_ms = volume.storage.interval_ms or INTERVAL_MS_DEFAULT
+    limit_ms = interval_ms * (1 if _has(volume, "copy-lags") else LAG_INTERVALS_MAX)
+    late = [each for each in whole if (lag_ms(each, around.draft.now_unix_ms) or 0) > limit_ms]
+    if late and len(whole) - len(late) < wanted:
+        hosts = " and ".join(sorted(around.name_of(each.node_id) for each in late))
+        lag = f"copies on {hosts} lag" if len(late) > 1 else f"copy on {hosts} lags"
+        yield VolumeProblem(
+            kind="copy-lags",
+            level=WARNING,
+            message=f"the {lag} by more than the interval of {duration_text(interval_ms)}",
+            advice=f"a failover would lose more than that; `fairway volume why {full_name(volume)}` shows how much. "
+            "Check the hosts and the network between them, or raise `interval`",
+        )
+
+
+def _takeover(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+    if not volume.storage.copies or not volume.node_id or not claims.whole_copies(volume):
+        return
+    if why := why_no_takeover(Group(around.draft, volume, around.nodes), volume, around):
+        home = around.nodes.get(volume.node_id)
+        lost = volume.claim.state == Claim.STATE_EXPIRED and (home is None or home.state == objects.NODE_STATE_DOWN)
+        yield VolumeProblem(
+            kind="no-takeover", level=ERROR if lost else WARNING, message=f"no copy can take over: {why}"
+        )
+
+
+def why_no_takeover(group: Group, volume: Volume, around: Surroundings) -> str:
+    """Why the volume would not fail over if its host were lost now; empty if it would."""
+    if why := group.why_pinned(by_itself=True) or why_no_majority_without(volume.node_id, around.nodes):
+        return why
+    refusals = around.placement.refusals(group, failover=True)
+    if "" in refusals.values():
+        return ""
+    hosts = (each.node_id for each in claims.whole_copies(volume))
+    return "; ".join(sorted(f"{around.name_of(each)} {refusals[each]}" for each in hosts if each in refusals))
+
+
+_CHECKS: tuple[Callable[[Volume, Surroundings], Iterator[VolumeProblem]], ...] = (
+    _failures,
+    _space,
+    _copies,
+    _takeover,
+)
