@@ -104,6 +104,7 @@ class HostReport(_message.Message):
     VOLUMES_UNCHANGED_KNOWN_FIELD_NUMBER: _builtins.int
     VOLUMES_DISCARDED_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
+    FINDS_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """counts up within a session, from 1"""
     network_revision: _builtins.int
@@ -158,6 +159,10 @@ class HostReport(_message.Message):
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[_storage_pb2.VolumeReport]:
         """those that changed; all in the first report"""
 
+    @_builtins.property
+    def finds(self) -> _containers.RepeatedCompositeFieldContainer[_storage_pb2.VolumeFind]:
+        """the same"""
+
     def __init__(
         self,
         *,
@@ -179,10 +184,11 @@ class HostReport(_message.Message):
         volumes_unchanged_known: _builtins.bool = ...,
         volumes_discarded: _abc.Iterable[_builtins.str] | None = ...,
         volumes: _abc.Iterable[_storage_pb2.VolumeReport] | None = ...,
+        finds: _abc.Iterable[_storage_pb2.VolumeFind] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "encryption", b"encryption", "life", b"life"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "encryption", b"encryption", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "tasks", b"tasks", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "encryption", b"encryption", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "finds", b"finds", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "tasks", b"tasks", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -430,7 +436,7 @@ class HostItem(_message.Message):
 
     @_builtins.property
     def volume(self) -> _objects_pb2.Volume:
-        """the host's own, and under "copy/ID" those that it has a copy of"""
+        """the host's own, and under "copy/ID" those that it has a copy of; "sought/ID": see VolumeSearch"""
 
     @_builtins.property
     def image(self) -> _objects_pb2.Image: ...

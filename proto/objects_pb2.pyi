@@ -1895,6 +1895,9 @@ class Volume(_message.Message):
     FAILOVER_FIELD_NUMBER: _builtins.int
     KEPT_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     GROW_PROBLEM_FIELD_NUMBER: _builtins.int
+    FRESH_FIELD_NUMBER: _builtins.int
+    SEARCH_FIELD_NUMBER: _builtins.int
+    CONVERSION_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
     FULL_FIELD_NUMBER: _builtins.int
     app: _builtins.str
@@ -1922,6 +1925,10 @@ class Volume(_message.Message):
     """of what a failover has set aside"""
     grow_problem: _builtins.str
     """why it is smaller than asked; tried again when a task stops"""
+    fresh: _builtins.bool
+    """70 and above need feature level 5.
+    of a folder without a claim: its host has yet to create it
+    """
     full: _builtins.bool
     """its file system had no space left when it was last mounted"""
     @_builtins.property
@@ -1963,6 +1970,14 @@ class Volume(_message.Message):
         """the last one"""
 
     @_builtins.property
+    def search(self) -> _storage_pb2.VolumeSearch:
+        """its data are missing, or may be; no task gets it"""
+
+    @_builtins.property
+    def conversion(self) -> _storage_pb2.VolumeConversion:
+        """under way"""
+
+    @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[_storage_pb2.VolumeProblem]:
         """as the leader last found them, the worst first"""
 
@@ -1994,12 +2009,15 @@ class Volume(_message.Message):
         failover: _storage_pb2.Failover | None = ...,
         kept_until_unix_ms: _builtins.int = ...,
         grow_problem: _builtins.str = ...,
+        fresh: _builtins.bool = ...,
+        search: _storage_pb2.VolumeSearch | None = ...,
+        conversion: _storage_pb2.VolumeConversion | None = ...,
         problems: _abc.Iterable[_storage_pb2.VolumeProblem] | None = ...,
         full: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["claim", b"claim", "csi", b"csi", "failover", b"failover", "failure", b"failure", "meta", b"meta", "move", b"move", "restore", b"restore", "source", b"source", "storage", b"storage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["claim", b"claim", "conversion", b"conversion", "csi", b"csi", "failover", b"failover", "failure", b"failure", "meta", b"meta", "move", b"move", "restore", b"restore", "search", b"search", "source", b"source", "storage", b"storage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "claim", b"claim", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "problems", b"problems", "removing", b"removing", "restore", b"restore", "seeded", b"seeded", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "unchanged", b"unchanged"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "claim", b"claim", "conversion", b"conversion", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "fresh", b"fresh", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "problems", b"problems", "removing", b"removing", "restore", b"restore", "search", b"search", "seeded", b"seeded", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "unchanged", b"unchanged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -641,6 +641,152 @@ class VolumeProblem(_message.Message):
 Global___VolumeProblem: _TypeAlias = VolumeProblem  # noqa: Y015
 
 @_typing.final
+class VolumeSearch(_message.Message):
+    """for the data of a volume; see daemon/orchestration/placement/volume_search.py"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class FindsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___VolumeFind: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___VolumeFind | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
+    RESTORED_FIELD_NUMBER: _builtins.int
+    FINDS_FIELD_NUMBER: _builtins.int
+    since_unix_ms: _builtins.int
+    restored: _builtins.bool
+    """the volume comes from a backup, and nothing is done with it until it is found"""
+    @_builtins.property
+    def finds(self) -> _containers.MessageMap[_builtins.str, Global___VolumeFind]:
+        """by node id, of the hosts that have answered"""
+
+    def __init__(
+        self,
+        *,
+        since_unix_ms: _builtins.int = ...,
+        restored: _builtins.bool = ...,
+        finds: _abc.Mapping[_builtins.str, Global___VolumeFind] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["finds", b"finds", "restored", b"restored", "since_unix_ms", b"since_unix_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VolumeSearch: _TypeAlias = VolumeSearch  # noqa: Y015
+
+@_typing.final
+class VolumeFind(_message.Message):
+    """what a host has of a volume that is searched for"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Kind:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[VolumeFind._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        KIND_NOTHING: VolumeFind._Kind.ValueType  # 0
+        """or only a copy"""
+        KIND_RELEASED: VolumeFind._Kind.ValueType  # 1
+        """data that it has handed over to another host"""
+        KIND_DATA: VolumeFind._Kind.ValueType  # 2
+
+    class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
+    KIND_NOTHING: VolumeFind.Kind.ValueType  # 0
+    """or only a copy"""
+    KIND_RELEASED: VolumeFind.Kind.ValueType  # 1
+    """data that it has handed over to another host"""
+    KIND_DATA: VolumeFind.Kind.ValueType  # 2
+
+    VOLUME_ID_FIELD_NUMBER: _builtins.int
+    SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    POOL_FIELD_NUMBER: _builtins.int
+    CLAIM_FIELD_NUMBER: _builtins.int
+    STORAGE_FIELD_NUMBER: _builtins.int
+    volume_id: _builtins.str
+    """in a report"""
+    since_unix_ms: _builtins.int
+    """in a report: of the search"""
+    kind: Global___VolumeFind.Kind.ValueType
+    pool: _builtins.str
+    claim: _builtins.int
+    """under which it wrote last"""
+    @_builtins.property
+    def storage(self) -> Global___Storage:
+        """at that time; absent: not known"""
+
+    def __init__(
+        self,
+        *,
+        volume_id: _builtins.str = ...,
+        since_unix_ms: _builtins.int = ...,
+        kind: Global___VolumeFind.Kind.ValueType = ...,
+        pool: _builtins.str = ...,
+        claim: _builtins.int = ...,
+        storage: Global___Storage | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["storage", b"storage"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim", b"claim", "kind", b"kind", "pool", b"pool", "since_unix_ms", b"since_unix_ms", "storage", b"storage", "volume_id", b"volume_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VolumeFind: _TypeAlias = VolumeFind  # noqa: Y015
+
+@_typing.final
+class VolumeConversion(_message.Message):
+    """to another driver, file system or pool of the same host"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    STORAGE_FIELD_NUMBER: _builtins.int
+    POOL_FIELD_NUMBER: _builtins.int
+    COPIED_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    pool: _builtins.str
+    """of the new data; once `copied`, of the old"""
+    copied: _builtins.bool
+    """the volume has the new storage, and its host replaces the old data"""
+    @_builtins.property
+    def storage(self) -> Global___Storage: ...
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        storage: Global___Storage | None = ...,
+        pool: _builtins.str = ...,
+        copied: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["storage", b"storage"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "id", b"id", "pool", b"pool", "storage", b"storage"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VolumeConversion: _TypeAlias = VolumeConversion  # noqa: Y015
+
+@_typing.final
 class VolumeFailure(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -718,16 +864,20 @@ class VolumeReport(_message.Message):
     DONE_FIELD_NUMBER: _builtins.int
     FAILED_FIELD_NUMBER: _builtins.int
     CSI_FIELD_NUMBER: _builtins.int
+    MISSING_FIELD_NUMBER: _builtins.int
+    UNKNOWN_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     FULL_FIELD_NUMBER: _builtins.int
     volume_id: _builtins.str
     claim: _builtins.int
-    """its number"""
+    """its number; 0: a folder without one"""
     active: _builtins.bool
     released: _builtins.bool
     discarded: _builtins.str
     """id of the volume or copy whose data are gone from here"""
     problem: _builtins.str
     """why the volume cannot be used"""
+    missing: _builtins.bool
+    """the problem is that its data are not on this host"""
     full: _builtins.bool
     """its file system has no space left; absent: not measured under this claim"""
     @_builtins.property
@@ -742,6 +892,10 @@ class VolumeReport(_message.Message):
 
     @_builtins.property
     def csi(self) -> Global___CsiVolume: ...
+    @_builtins.property
+    def unknown_snapshots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """ids of those that it has and the cluster does not know"""
+
     def __init__(
         self,
         *,
@@ -755,11 +909,13 @@ class VolumeReport(_message.Message):
         done: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         failed: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         csi: Global___CsiVolume | None = ...,
+        missing: _builtins.bool = ...,
+        unknown_snapshots: _abc.Iterable[_builtins.str] | None = ...,
         full: _builtins.bool | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_full", b"_full", "csi", b"csi", "full", b"full"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_full", b"_full", "active", b"active", "claim", b"claim", "copies", b"copies", "csi", b"csi", "discarded", b"discarded", "done", b"done", "failed", b"failed", "full", b"full", "problem", b"problem", "released", b"released", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_full", b"_full", "active", b"active", "claim", b"claim", "copies", b"copies", "csi", b"csi", "discarded", b"discarded", "done", b"done", "failed", b"failed", "full", b"full", "missing", b"missing", "problem", b"problem", "released", b"released", "unknown_snapshots", b"unknown_snapshots", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__full: _TypeAlias = _typing.Literal["full"]  # noqa: Y015
     _WhichOneofArgType__full: _TypeAlias = _typing.Literal["_full", b"_full"]  # noqa: Y015
@@ -960,6 +1116,8 @@ class ChangeVolumeRequest(_message.Message):
     CLONE_FIELD_NUMBER: _builtins.int
     MOVE_FIELD_NUMBER: _builtins.int
     REMOVE_FIELD_NUMBER: _builtins.int
+    RESET_FIELD_NUMBER: _builtins.int
+    CONVERT_FIELD_NUMBER: _builtins.int
     FROM_SNAPSHOT_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
@@ -974,9 +1132,12 @@ class ChangeVolumeRequest(_message.Message):
     move: _builtins.str
     """to this node"""
     remove: _builtins.bool
+    reset: _builtins.bool
     from_snapshot: _builtins.str
     """of a clone"""
     force: _builtins.bool
+    @_builtins.property
+    def convert(self) -> Global___Storage: ...
     def __init__(
         self,
         *,
@@ -988,14 +1149,16 @@ class ChangeVolumeRequest(_message.Message):
         clone: _builtins.str = ...,
         move: _builtins.str = ...,
         remove: _builtins.bool = ...,
+        reset: _builtins.bool = ...,
+        convert: Global___Storage | None = ...,
         from_snapshot: _builtins.str = ...,
         force: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "clone", b"clone", "grow_bytes", b"grow_bytes", "move", b"move", "remove", b"remove", "remove_snapshot", b"remove_snapshot", "restore", b"restore", "snapshot", b"snapshot"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "clone", b"clone", "convert", b"convert", "grow_bytes", b"grow_bytes", "move", b"move", "remove", b"remove", "remove_snapshot", b"remove_snapshot", "reset", b"reset", "restore", b"restore", "snapshot", b"snapshot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "clone", b"clone", "force", b"force", "from_snapshot", b"from_snapshot", "grow_bytes", b"grow_bytes", "move", b"move", "remove", b"remove", "remove_snapshot", b"remove_snapshot", "restore", b"restore", "snapshot", b"snapshot", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "clone", b"clone", "convert", b"convert", "force", b"force", "from_snapshot", b"from_snapshot", "grow_bytes", b"grow_bytes", "move", b"move", "remove", b"remove", "remove_snapshot", b"remove_snapshot", "reset", b"reset", "restore", b"restore", "snapshot", b"snapshot", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["grow_bytes", "snapshot", "remove_snapshot", "restore", "clone", "move", "remove"]  # noqa: Y015
+    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["grow_bytes", "snapshot", "remove_snapshot", "restore", "clone", "move", "remove", "reset", "convert"]  # noqa: Y015
     _WhichOneofArgType_change: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_change) -> _WhichOneofReturnType_change | None: ...
 
