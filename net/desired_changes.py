@@ -17,7 +17,7 @@ class Change:
     """Names what is different; empty where nothing is."""
 
     settings: bool = False  # config or local host
-    hosts: bool = False
+    hosts: bool = False  # or the floating addresses
     networks: set[str] = field(default_factory=set)  # ids, removed ones included
     tasks: bool = False
     policies: bool = False
@@ -82,7 +82,9 @@ class DesiredIndex:
         old = self.desired
         change = Change(
             settings=old is None or old.config != desired.config or old.local != desired.local,
-            hosts=old is None or not _same(old.hosts, desired.hosts),
+            hosts=old is None
+            or not _same(old.hosts, desired.hosts)
+            or old.floating_addresses != desired.floating_addresses,
         )
         if old is None or old.endpoints is not desired.endpoints:
             self._advance_endpoints(old.endpoints if old is not None else (), desired.endpoints, change)

@@ -15,6 +15,7 @@ from net.policy import Policy
 
 # TCP, where the proxy listens on the tunnel address: for local members of the mesh, for other proxies, for rate limits.
 MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT = 7450, 7451, 7452
+PROBE_PORT = 7447  # UDP: probes of paths, and heartbeats
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +62,7 @@ class Host:
     zone: str = ""  # of the local host: who is near
     keys: tuple[tuple[int, bytes], ...] = ()  # (epoch, public key) that it receives by
     other_addresses: tuple[str, ...] = ()  # of its interfaces: its packets may come from them
+    daemon_ports: tuple[int, ...] = ()  # TCP, at which its fairwayd serves
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +160,7 @@ class DesiredNetwork:
     tasks: tuple[LocalTask, ...] = ()
     policies: tuple[Policy, ...] = ()
     mesh: Mesh | None = None  # None: the proxy of this host does not listen on the overlay
+    floating_addresses: tuple[str, ...] = ()  # any host may hold them
 
 
 @dataclass(slots=True)

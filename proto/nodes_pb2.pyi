@@ -759,7 +759,7 @@ class NodeDescription(_message.Message):
 
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """IP addresses of its interfaces, at most 16: how other hosts may see it"""
+        """IP addresses of its interfaces, at most 64: how other hosts may see it"""
 
     @_builtins.property
     def lacks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

@@ -1,5 +1,5 @@
 """Tells the cluster what this host is and has, at once where containerd ends, hangs or answers again, and soon where a
-program of the host begins to listen on a port."""
+program of the host begins to listen on a port or the host gets another address."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from daemon.host.listeners import HostListeners
 from net import features as network_features
 from net.firewall.host_ports import HostPorts
 from net.network import Network
+from net.overlay.host_addresses import wait_addresses_changed
 from net.tasks.listeners import Listener
 from proto import objects_pb2 as objects
 from proto.process import beat
@@ -32,6 +33,7 @@ class DescriptionAgent:
         self._listeners = HostListeners(config.containerd.cgroup_parent)
         self._reports = reports
         self._told: frozenset[Listener] = frozenset()
+        self._addresses: list[str] = []
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -50,7 +52,13 @@ class DescriptionAgent:
                 await self._network.wait_listeners(self._told)
                 nursery.cancel_scope.cancel()
 
+            async def addresses() -> None:
+                """Other hosts keep their tasks away from our ports only at the addresses that they know."""
+                await wait_addresses_changed(self._config.network.interface_prefix, self._addresses)
+                nursery.cancel_scope.cancel()
+
             nursery.start_soon(listeners)
+            nursery.start_soon(addresses)
             await self._runtime.wait_changed()
             nursery.cancel_scope.cancel()
 
@@ -61,7 +69,9 @@ class DescriptionAgent:
         missing += tuple(await runtime_features.check(runtime.version))
         if error:
             missing = (*missing, f"a containerd that answers ({error})")
-        self._reports.description(await trio.to_thread.run_sync(self._describe, missing))
+        description = await trio.to_thread.run_sync(self._describe, missing)
+        self._addresses = list(description.addresses)
+        self._reports.description(description)
         return missing
 
     def _describe(self, missing: tuple[str, ...]) -> objects.NodeDescription:

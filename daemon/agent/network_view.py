@@ -51,6 +51,7 @@ class NetworkView:
             tasks=self._all(view, "task", lambda item: _local_task(item.task)),
             policies=self._all(view, "policy", lambda item: policy_value(item.policy)),
             mesh=self._http.mesh(view),
+            floating_addresses=self._all(view, "floating", lambda item: _readable(item.key.partition("/")[2]) or None),
         )
 
     def _all(self, view: HostView, kind: str, make: Callable[[HostItem], Any]) -> tuple[Any, ...]:
@@ -124,6 +125,7 @@ def _host(node: objects.Node) -> model.Host | None:
         zone=node.meta.labels.get("zone", ""),
         keys=tuple((key.epoch, key.public_key) for key in node.network.keys),
         other_addresses=tuple(each for each in map(_readable, node.description.addresses) if each not in ("", address)),
+        daemon_ports=tuple(filter(None, (node.api_port, node.raft_port, node.join_port))),
     )
 
 

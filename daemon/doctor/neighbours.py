@@ -13,6 +13,7 @@ from daemon.identity.address_pools import HOST_POOL, VIP_POOL, cut_off, network_
 from daemon.identity.network_settings import VXLAN_PORT
 from net.dns_ports import PORT_BEHIND_RULES
 from net.errors import KernelRefused
+from net.model import PROBE_PORT
 from net.neighbours.firewalls import locked
 from net.neighbours.networks import host_networks
 from net.neighbours.port_owners import own_sockets
@@ -25,7 +26,6 @@ logger = logging.getLogger(__name__)
 SAVED_FIREWALLS = ("nftables.conf", "nftables.d/*", "nftables/*.nft", "sysconfig/nftables.conf")
 # A map of the tables that versions before 0.2 made, which nft cannot load.
 _UNLOADABLE = "type ipv4_addr . mark : ipv4_addr"
-_PROBE_PORT = 7447
 _ETC = Path("/etc")
 
 
@@ -78,7 +78,7 @@ def udp_port_owner(config: Config, port: int) -> str:
 def own_ports_taken(config: Config) -> tuple[str, ...]:
     """Ports that fairwayd is about to need, as "7443/tcp (nginx)". Raises KernelRefused."""
     wanted = {("tcp", port) for port in (config.api.port, config.raft.port, config.join.port)}
-    wanted |= {("udp", _PROBE_PORT), ("udp", PORT_BEHIND_RULES), ("tcp", PORT_BEHIND_RULES)}
+    wanted |= {("udp", PROBE_PORT), ("udp", PORT_BEHIND_RULES), ("tcp", PORT_BEHIND_RULES)}
     own = own_sockets()  # of a part in a cluster that is just ending
     found = [
         each

@@ -12,8 +12,8 @@ import struct
 from collections.abc import Callable
 
 from net.addresses import GATEWAY_ADDRESS, PEER_DNS_ADDRESS
-from net.firewall import vouching as vouch_plan
 from net.firewall.policy_chains import asked_outside
+from net.firewall.vouching import OWN_PORTS
 from net.host_marks import TAG_MASK, host_mark
 from net.model import MESH_OUT_PORT, Host, NetworkConfig
 from net.netlink.routes import pack_address
@@ -98,7 +98,10 @@ FIXED_SETS: dict[str, SetShape] = {
     "underlays": SetShape(TYPE_ADDRESS, 4),
     "underlays_ipv6": SetShape(TYPE_ADDRESS_IPV6, 16),
     "dns_peers": SetShape(TYPE_INTEGER, 4, TYPE_ADDRESS, 4),
-    vouch_plan.PORTS: vouch_plan.PORTS_SHAPE,
+    # Of net/firewall/own_ports.py: the ports of this host, and those of every host at each of its addresses.
+    OWN_PORTS: SetShape(_PORT_KEY, 8),
+    "cluster_ports": SetShape(concatenation(TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT), 12),
+    "cluster_ports_ipv6": SetShape(concatenation(TYPE_ADDRESS_IPV6, TYPE_PROTOCOL, TYPE_PORT), 24),
     "hairpins": SetShape(concatenation(TYPE_ADDRESS, TYPE_ADDRESS), 8, has_twin=True),
     "confined": ADDRESSES,
     "gone": ADDRESSES,
@@ -179,6 +182,11 @@ def port_key(family: Family, *, at: bool = False, register: int = nft.WORD_0) ->
         return nft.meta(nft.META_L4PROTO, register) + nft.destination_port(register + 1)
     word = register + family.address_bytes // 4
     return family.destination(register) + nft.meta(nft.META_L4PROTO, word) + nft.destination_port(word + 1)
+
+
+def from_own_port() -> bytes:
+    """Matches packets whose source port is that of the tunnel or of fairwayd."""
+    return nft.meta(nft.META_L4PROTO, nft.WORD_0) + nft.source_port(nft.WORD_1) + nft.lookup(OWN_PORTS)
 
 
 def at_suffix(family: Family) -> str:
@@ -475,6 +483,12 @@ def _postrouting(family: Family, tunnel: str) -> tuple[Rule, ...]:
     no_server = b""
     if not family.is_ipv6:
         no_server = family.original_destination() + nft.compare(pack_address(PEER_DNS_ADDRESS), unequal=True)
+    leaving = (
+        family.from_pool(family.block)
+        + family.to_pool(family.host_pool, outside=True)
+        + family.to_pool(family.vip_pool, outside=True)
+        + nft.to_interface(tunnel, unequal=True)
+    )
     return (
         rule("a task that reaches itself", family.to_itself(), as_tunnel),
         rule("from the host's loopback", family.from_pool(family.loopback), to_tasks, as_tunnel),
@@ -502,12 +516,7 @@ def _postrouting(family: Family, tunnel: str) -> tuple[Rule, ...]:
             nft.lookup(f"underlays{family.suffix}"),
             as_tunnel,
         ),
-        rule(
-            "tasks on their way out",
-            family.from_pool(family.block),
-            family.to_pool(family.host_pool, outside=True),
-            family.to_pool(family.vip_pool, outside=True),
-            nft.to_interface(tunnel, unequal=True),
-            nft.masquerade(),
-        ),
+        # Else what other hosts send to that port would count as the reply, and go to the task.
+        rule("tasks on their way out, from a port of ours", leaving, from_own_port(), nft.masquerade(random_port=True)),
+        rule("tasks on their way out", leaving, nft.masquerade()),
     )

@@ -24,6 +24,7 @@ from net.firewall.chains import (
 )
 from net.firewall.host_ports import PUBLISHED_SETS, host_port_elements
 from net.firewall.mesh import advance_mesh
+from net.firewall.own_ports import advance_own_ports, own_port_chains
 from net.firewall.policy_sets import PolicyElements
 from net.firewall.service_chains import balance_chain, group_chains
 from net.host_marks import earlier_mark, host_mark
@@ -74,9 +75,10 @@ class RulesetPlan:
             peers = len(dns_peers(desired))
             fixed = fixed_chains(desired.config, desired.local, self._tunnel, self._veths, peers)
             fixed[vouch_plan.CHAIN] = vouch_plan.vouch(both, self._tunnel, self._veths, self._wireguard)
-            steps.fixed_set(vouch_plan.PORTS, vouch_plan.port_elements(desired.config, self._ports))
+            fixed |= own_port_chains(desired.config, both, self._tunnel, self._veths)
+            advance_own_ports(desired, self._ports, steps)
             steps.fixed_set("names_at", name_elements(desired.local.tunnel_address))
-            fixed[tunnel_senders.CHAIN] = tunnel_senders.tunnel_senders(desired.config, self._wireguard)
+            fixed[tunnel_senders.CHAIN] = tunnel_senders.tunnel_senders(desired.config, both, self._wireguard)
             for name, chain in fixed.items():
                 steps.chain(name, chain)
         if change.mesh or change.settings:

@@ -11,26 +11,24 @@ from collections.abc import Iterable
 from net.addresses import GATEWAY_ADDRESS
 from net.dns_ports import PORT_BEHIND_RULES
 from net.host_marks import VOUCHED, VOUCHED_MASK
-from net.model import NetworkConfig
 from net.nftables import expressions as nft
 from net.nftables.families import Family
-from net.nftables.ruleset import INPUT, TYPE_PORT, Chain, Data, Hook, Rule, SetShape
+from net.nftables.ruleset import INPUT, Chain, Hook, Rule
 
 CHAIN = "vouch"
-PORTS, PORTS_SHAPE = "own_ports", SetShape(TYPE_PORT, 2)
+OWN_PORTS = "fairway_ports"  # protocols and ports of the tunnel and of fairwayd on this host (own_ports.py)
 BEFORE_FILTERS = -200  # whoever filters does so at 0, or at -150 where it marks as well
 MARK = (
     nft.meta(nft.META_MARK)
     + nft.mask(nft.host_word(0xFFFF_FFFF ^ VOUCHED_MASK), bits_set=nft.host_word(VOUCHED))
     + nft.set_mark()
 )
-_PROBE_PORT = 7447  # net/probes/socket.py
 
 
 def vouch(families: Iterable[Family], tunnel: str, veths: str, wireguard: str) -> Chain:
     """Names that tasks and hosts ask for, and what hosts of the cluster send each other."""
     to_names = nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", PORT_BEHIND_RULES))
-    to_us = nft.destination_port(nft.FIRST) + nft.lookup(PORTS)
+    to_us = nft.meta(nft.META_L4PROTO, nft.WORD_0) + nft.destination_port(nft.WORD_1) + nft.lookup(OWN_PORTS)
     rules = []
     for family in families:
         if not family.is_ipv6:
@@ -44,10 +42,3 @@ def vouch(families: Iterable[Family], tunnel: str, veths: str, wireguard: str) -
         Rule("hosts of the cluster, encrypted", nft.from_interface(wireguard) + to_us + MARK),
     ]
     return Chain(tuple(rules), Hook("filter", INPUT, BEFORE_FILTERS))
-
-
-def port_elements(config: NetworkConfig, ports: Iterable[int]) -> dict[bytes, Data]:
-    """Elements of PORTS; `ports`: at which fairwayd serves TCP."""
-    encryption = config.encryption
-    wireguard = (encryption.port, encryption.port + 1) if encryption.epochs else ()
-    return {struct.pack(">H", port): None for port in (config.vxlan_port, _PROBE_PORT, *wireguard, *ports)}

@@ -18,9 +18,11 @@ WORD_0, WORD_1, WORD_2, WORD_3, WORD_4 = 8, 9, 10, 11, 12
 LINK_LAYER, NETWORK, TRANSPORT = 0, 1, 2
 META_MARK, META_IIFNAME, META_OIFNAME, META_IIFTYPE, META_NFPROTO, META_L4PROTO = 3, 6, 7, 8, 15, 16
 _ARPHRD_ETHER = 1
-CT_STATE, CT_STATUS, CT_MARK, CT_DESTINATION_IP, CT_DESTINATION_IPV6 = 0, 2, 3, 20, 22
+CT_STATE, CT_DIRECTION, CT_STATUS, CT_MARK = 0, 1, 2, 3
+CT_SOURCE_IP, CT_DESTINATION_IP, CT_SOURCE_IPV6, CT_DESTINATION_IPV6 = 19, 20, 21, 22
 STATE_INVALID, STATE_ESTABLISHED, STATE_RELATED, STATE_NEW = 1, 2, 4, 8
-STATUS_DNAT = 1 << 5
+STATUS_SNAT, STATUS_DNAT = 1 << 4, 1 << 5
+_NAT_FULLY_RANDOM = 1 << 4
 DROP, ACCEPT, JUMP, GOTO, RETURN = 0, 1, -3, -4, -5
 TYPE_LOCAL = 2
 _HASH_SEED = 0x66776C62
@@ -55,6 +57,10 @@ def payload(register: int, base: int, offset: int, length: int) -> bytes:
         u32_network(3, offset),
         u32_network(4, length),
     )
+
+
+def source_port(register: int) -> bytes:
+    return payload(register, TRANSPORT, 0, 2)
 
 
 def destination_port(register: int) -> bytes:
@@ -110,6 +116,15 @@ def set_connection_mark(register: int = FIRST) -> bytes:
 def connection_has(key: int, bits: int, *, no: bool = False) -> bytes:
     """Matches where any of `bits` is set in the connection's state, status or mark; `no`: where none is."""
     return connection(key) + mask(host_word(bits)) + compare(bytes(4), unequal=not no)
+
+
+def is_reply(*, no: bool = False) -> bytes:
+    """Matches packets towards the end that began the connection; `no`: those from it."""
+    return connection(CT_DIRECTION) + compare(b"\0" if no else b"\1")
+
+
+def is_udp() -> bytes:
+    return meta(META_L4PROTO) + compare(b"\x11")
 
 
 def lookup(set_name: str, register: int = FIRST, into: int | None = None, *, absent: bool = False) -> bytes:
@@ -171,8 +186,9 @@ def source_nat(address: bytes, *, family: int) -> bytes:
     return load(address) + expression("nat", u32_network(1, 0), u32_network(2, family), u32_network(3, FIRST))
 
 
-def masquerade() -> bytes:
-    return expression("masq")
+def masquerade(*, random_port: bool = False) -> bytes:
+    """Keeps the source port if it is free, unless `random_port`."""
+    return expression("masq", u32_network(1, _NAT_FULLY_RANDOM) if random_port else b"")
 
 
 def reject_by_reset() -> bytes:

@@ -5,7 +5,8 @@ Sets that hold addresses of ours have a twin for IPv6 (`net/nftables/twins.py`),
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 
 from net.addresses import ipv6_block_of, ipv6_of
 from net.model import Host, NetworkConfig
@@ -72,6 +73,10 @@ class Family:
     def from_pool(self, cidr: str, *, outside: bool = False) -> bytes:
         return self.only() + self.source() + nft.within(cidr, outside=outside)
 
+    def original_source(self) -> bytes:
+        """Loads the address that a connection came from before it was masqueraded."""
+        return nft.of_original(nft.CT_SOURCE_IPV6 if self.is_ipv6 else nft.CT_SOURCE_IP)
+
     def original_destination(self) -> bytes:
         """Loads the address that a connection asked for before it was redirected."""
         return nft.of_original(self.original_destination_key)
@@ -130,3 +135,9 @@ def families(config: NetworkConfig, local: Host) -> tuple[Family, ...]:
         trusted=tuple(cidr for cidr in config.trusted_cidrs if ":" in cidr),
     )
     return (ipv4, ipv6)
+
+
+def underlay_families(of_tasks: Sequence[Family]) -> tuple[Family, Family]:
+    """Both families, since hosts may have IPv6 where tasks have none. Only for matching addresses of hosts: the pools
+    are those of IPv4."""
+    return of_tasks[0], replace(of_tasks[0], number=NFPROTO_IPV6, suffix="_ipv6", source_offset=8, address_bytes=16)

@@ -5,11 +5,17 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 import socket
+from collections.abc import Sequence
+
+import trio
 
 from net.netlink import addresses as messages
+from net.netlink.notifications import Notifications
+from net.netlink.pyroute2 import rtnl
 from net.netlink.socket import PROTOCOL_ROUTE, Netlink
 
-ADDRESSES_MAX = 16
+ADDRESSES_MAX = 64
+REST_S = 0.5  # between two looks: every task that starts adds an address
 
 
 def host_addresses(interface_prefix: str) -> list[str]:
@@ -28,3 +34,13 @@ def host_addresses(interface_prefix: str) -> list[str]:
         if name and not name.startswith((f"{interface_prefix}t", f"{interface_prefix}x", f"{interface_prefix}w")):
             found.add(address)
     return [str(address) for address in sorted(found, key=lambda each: (each.version, each))[:ADDRESSES_MAX]]
+
+
+async def wait_addresses_changed(interface_prefix: str, known: Sequence[str]) -> None:
+    """Until `host_addresses` are others than `known`. Raises KernelRefused."""
+    groups = rtnl.RTMGRP_IPV4_IFADDR | rtnl.RTMGRP_IPV6_IFADDR
+    with contextlib.closing(Notifications(PROTOCOL_ROUTE, groups, "listen to changes of addresses")) as told:
+        while await trio.to_thread.run_sync(host_addresses, interface_prefix) == list(known):
+            await trio.sleep(REST_S)
+            await told.wait()
+            list(told.read())

@@ -22,12 +22,11 @@ from pathlib import Path
 
 import trio
 
-from net.model import Encryption
+from net.model import PROBE_PORT, Encryption
 from net.probes import frame as frames
 
 log = logging.getLogger(__name__)
 
-PROBE_PORT = 7447  # UDP, where nobody chose another
 PROBE_SECONDS_MAX = 1.0
 PROBES_OPEN_MAX = 256
 ANSWERS_PER_SECOND_MAX = 2_000

@@ -16,6 +16,7 @@ import pytest
 
 from net.model import Encryption, Host
 from net.netlink.namespaces import within_namespace
+from net.overlay.wireguard_plan import inner_address
 from tests.net.traffic import running_traffic
 from tests.net.world import (
     CLIENT,
@@ -146,6 +147,13 @@ def test_vxlan_in_the_clear_is_dropped_while_hosts_encrypt(on: EncryptedWorld) -
         sender.sendto(forged(b"forged"), (HOSTS[1].address, CONFIG.vxlan_port))
         assert server.recv(100) == b"forged"
     on.step(3, 3)
+
+
+def test_tasks_reach_neither_wireguard_nor_the_tunnel_inside_it(on: EncryptedWorld) -> None:
+    port = CONFIG.encryption.port + 1  # of an odd epoch
+    for place in ((HOSTS[0].address, port), (HOSTS[1].address, port), (inner_address(HOSTS[1]), CONFIG.vxlan_port)):
+        with pytest.raises(ConnectionRefusedError):
+            ask_by_udp(on.world.tasks["web1"], *place, timeout=5)
 
 
 def processes(world: World, number: int) -> list[int]:

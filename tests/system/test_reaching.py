@@ -33,6 +33,16 @@ for thread in asking:
     thread.join()
 print(*(host for host in sys.argv[1:] if host in answered))
 """
+LATER = "10.99.0.202"
+ON_FIRST_HOST = "{constraints: [node.hostname == host-1]}"
+OPEN_PORTS = """
+import socket, sys
+for address in sys.argv[1:]:
+    for port in (7443, 7444, 7445, 8098):
+        with socket.socket() as asking:
+            if not asking.connect_ex((address, port)):
+                print(port)
+"""
 WHO = """
 services:
   who:
@@ -81,6 +91,24 @@ def test_apps_do_not_reach_each_other(cluster: Cluster, deployed: Deploy) -> Non
     )
     cluster.wait(lambda: reached(cluster, f"{first}/web", "web") == ["web"], "the other app reaches itself")
     assert reached(cluster, f"{first}/web", *places) == []
+
+
+def test_tasks_do_not_reach_the_ports_of_fairway(cluster: Cluster, deployed: Deploy) -> None:
+    app = deployed(f"services:\n  web:{WEB}    ports: ['8098:8000']\n    deploy: {{placement: {ON_FIRST_HOST}}}\n")
+
+    def open_ports(*addresses: str) -> list[str]:
+        return run_in_task(cluster, f"{app}/web", "python3", "-c", OPEN_PORTS, *addresses).split()
+
+    hosts = [cluster.lab.address(host) for host in ("host-1", "host-2")]
+    cluster.wait(lambda: open_ports(*hosts).count("8098") == 2, "the published port is open")
+    assert open_ports(*hosts, "169.254.77.1") == ["8098", "8098"]
+    cluster.lab.run_in("host-2", ["ip", "address", "add", f"{LATER}/32", "dev", "lo"])
+    cluster.lab.run_in("host-1", ["ip", "route", "add", LATER, "via", hosts[1]])
+    try:
+        cluster.wait(lambda: open_ports(LATER) == ["8098"], "an address that a host gets later is closed too")
+    finally:
+        cluster.lab.run_in("host-1", ["ip", "route", "del", LATER])
+        cluster.lab.run_in("host-2", ["ip", "address", "del", f"{LATER}/32", "dev", "lo"])
 
 
 def test_a_published_port_answers_on_every_host_and_sees_the_client(cluster: Cluster, deployed: Deploy) -> None:

@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from net.model import PROBE_PORT
 from net.netlink.namespaces import within_namespace
 from net.probes import frame as frames
-from net.probes.socket import PROBE_PORT, ProbeSocket, _asker
+from net.probes.socket import ProbeSocket, _asker
 from tests.net.pair import ADDRESSES, ADDRESSES_V6, Pair, running_pair
 
 SHORT_SECONDS = 0.3  # where no answer is expected

@@ -1,0 +1,117 @@
+"""The chains that keep tasks away from the tunnel and from the ports of fairwayd, on every host; pure.
+
+A task's packet leaves its host with the host's address as its source, and other hosts trust that address. Only the
+task's own host can tell the two apart, so it does most of the checks. They apply to every packet after destination NAT:
+neither a redirected address nor a flow that began before a host joined gets past them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
+
+from net.addresses import ipv6_of
+from net.firewall.balancing import packed, port_key_bytes
+from net.firewall.chains import FIXED_SETS, from_own_port, port_key, rule
+from net.firewall.tunnel_senders import tunnel_packet
+from net.firewall.vouching import BEFORE_FILTERS, OWN_PORTS
+from net.model import PROBE_PORT, DesiredNetwork, Host, NetworkConfig
+from net.nftables import expressions as nft
+from net.nftables.families import Family, underlay_families
+from net.nftables.ruleset import FORWARD, INPUT, POSTROUTING, Chain, Hook, Rule
+from net.nftables.steps import Steps
+from net.overlay.wireguard_plan import inner_address
+
+_BEFORE_VOUCHING, _BEFORE_POLICIES, _AFTER_SOURCE_NAT = BEFORE_FILTERS - 10, -3, 110
+_HOSTS_CACHED_MAX = 4096
+_ACCEPT, _DROP, _REFUSE = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP), nft.verdict(nft.GOTO, "refuse")
+_REPLIES = rule("replies", nft.is_reply(), _ACCEPT)
+
+
+def advance_own_ports(desired: DesiredNetwork, daemon_ports: Sequence[int], steps: Steps) -> None:
+    """Fills the sets. `daemon_ports`: at which this fairwayd serves TCP; the cluster may not have heard of them yet."""
+    config, local = desired.config, desired.local
+    steps.fixed_set(OWN_PORTS, dict.fromkeys(_port_keys(config, (*daemon_ports, *local.daemon_ports))))
+    hosts = (local, *desired.hosts)
+    keys = [key for host in hosts for key in _host_keys(config, host)]
+    of_any_host = _port_keys(config, {port for host in hosts for port in host.daemon_ports})
+    keys += [packed(address) + port for address in desired.floating_addresses for port in of_any_host]
+    for name in ("cluster_ports", "cluster_ports_ipv6"):
+        steps.fixed_set(name, dict.fromkeys(key for key in keys if len(key) == FIXED_SETS[name].key_bytes))
+
+
+def _port_keys(config: NetworkConfig, daemon_ports: Iterable[int]) -> list[bytes]:
+    encryption = config.encryption
+    wireguard = (encryption.port, encryption.port + 1) if encryption.epochs else ()
+    udp = [port_key_bytes("udp", port) for port in (config.vxlan_port, PROBE_PORT, *wireguard)]
+    return udp + [port_key_bytes("tcp", port) for port in daemon_ports]
+
+
+@lru_cache(maxsize=_HOSTS_CACHED_MAX)
+def _host_keys(config: NetworkConfig, host: Host) -> tuple[bytes, ...]:
+    addresses = [host.address, *host.other_addresses, host.tunnel_address]
+    if config.ipv6_prefix:
+        addresses.append(ipv6_of(config.ipv6_prefix, host.tunnel_address))
+    if config.encryption.epochs:
+        addresses.append(inner_address(host))
+    ports = _port_keys(config, host.daemon_ports)
+    return tuple(address + port for address in map(packed, addresses) for port in ports)
+
+
+def own_port_chains(config: NetworkConfig, families: Sequence[Family], tunnel: str, veths: str) -> dict[str, Chain]:
+    """`tunnel` is the name of the VXLAN device, `veths` the pattern of the tasks' interfaces."""
+    return {
+        "own_ports_input": Chain(tuple(_input(families, tunnel, veths)), Hook("filter", INPUT, _BEFORE_VOUCHING)),
+        "own_ports_forward": Chain(tuple(_forward(config, families, veths)), Hook("filter", FORWARD, _BEFORE_POLICIES)),
+        "own_ports_source": Chain(tuple(map(_source, families)), Hook("filter", POSTROUTING, _AFTER_SOURCE_NAT)),
+    }
+
+
+def _input(families: Sequence[Family], tunnel: str, veths: str) -> Iterator[Rule]:
+    yield _REPLIES
+    to_us = port_key(families[0]) + nft.lookup(OWN_PORTS)
+    yield rule("tasks of this host", nft.from_interface(veths), to_us, _REFUSE)
+    for family in families:
+        yield rule("hosts, over the overlay", nft.from_interface(tunnel), family.source_in("tunnels"), _ACCEPT)
+        yield rule(
+            "tasks of other hosts", nft.from_interface(tunnel), family.from_pool(family.host_pool), to_us, _REFUSE
+        )
+    # Not for TCP: after its address has changed, a host must be reachable before the cluster can record that.
+    for family in underlay_families(families):
+        yield rule(
+            "other hosts send datagrams to addresses that they know",
+            nft.from_interface("lo", unequal=True),
+            nft.is_udp(),
+            to_us,
+            family.source_in("underlays"),
+            _to_cluster_port(family, absent=True),
+            _DROP,
+        )
+
+
+def _forward(config: NetworkConfig, families: Sequence[Family], veths: str) -> Iterator[Rule]:
+    yield rule("not from a task of this host", nft.from_interface(veths, unequal=True), _ACCEPT)
+    yield _REPLIES
+    for family in underlay_families(families):
+        yield rule("ports of the cluster's hosts", _to_cluster_port(family), _REFUSE)
+    for family in families:
+        yield rule("to other tasks", family.to_pool(family.host_pool), _ACCEPT)
+    yield rule("the tunnel, at an address that this host does not know", tunnel_packet(config), _DROP)
+
+
+def _source(family: Family) -> Rule:
+    """`postrouting` gives such a flow a random source port, which may be one of ours again."""
+    return rule(
+        "tasks do not send from a port of their host",
+        nft.connection_has(nft.CT_STATUS, nft.STATUS_SNAT),
+        nft.is_reply(no=True),
+        from_own_port(),
+        family.to_pool(family.host_pool, outside=True),
+        family.original_source(),
+        nft.within(family.block),
+        _DROP,
+    )
+
+
+def _to_cluster_port(family: Family, *, absent: bool = False) -> bytes:
+    return family.only() + port_key(family, at=True) + nft.lookup(f"cluster_ports{family.suffix}", absent=absent)
