@@ -1039,6 +1039,7 @@ class DeployAppRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
     TAKE_OVER_FIELD_NUMBER: _builtins.int
+    IMAGES_TO_BUILD_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """makes a retry harmless"""
     take_over: _builtins.bool
@@ -1049,6 +1050,10 @@ class DeployAppRequest(_message.Message):
     def origin(self) -> _objects_pb2.Origin:
         """absent: no check of whose app it is"""
 
+    @_builtins.property
+    def images_to_build(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of a plan: what the client builds before a deploy"""
+
     def __init__(
         self,
         *,
@@ -1056,10 +1061,11 @@ class DeployAppRequest(_message.Message):
         request_id: _builtins.str = ...,
         origin: _objects_pb2.Origin | None = ...,
         take_over: _builtins.bool = ...,
+        images_to_build: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "origin", b"origin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "origin", b"origin", "request_id", b"request_id", "take_over", b"take_over"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "images_to_build", b"images_to_build", "origin", b"origin", "request_id", b"request_id", "take_over", b"take_over"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1130,6 +1136,8 @@ class PlanAppReply(_message.Message):
     NETWORKS_REMOVED_FIELD_NUMBER: _builtins.int
     VOLUMES_CREATED_FIELD_NUMBER: _builtins.int
     VOLUMES_CHANGED_FIELD_NUMBER: _builtins.int
+    IMAGES_TO_BUILD_FIELD_NUMBER: _builtins.int
+    IMAGES_TO_PULL_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     OTHER_PROJECT_FIELD_NUMBER: _builtins.int
     other_project: _builtins.bool
@@ -1145,6 +1153,12 @@ class PlanAppReply(_message.Message):
     @_builtins.property
     def volumes_changed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
+    def images_to_build(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def images_to_pull(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """those that the cluster lacks, and those with the pull policy `always`"""
+
+    @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """"service db is bound to the host that holds volume data" """
 
@@ -1156,12 +1170,14 @@ class PlanAppReply(_message.Message):
         networks_removed: _abc.Iterable[_builtins.str] | None = ...,
         volumes_created: _abc.Iterable[_builtins.str] | None = ...,
         volumes_changed: _abc.Iterable[_builtins.str] | None = ...,
+        images_to_build: _abc.Iterable[_builtins.str] | None = ...,
+        images_to_pull: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         other_project: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "networks_created", b"networks_created", "networks_removed", b"networks_removed", "other_project", b"other_project", "volumes_changed", b"volumes_changed", "volumes_created", b"volumes_created", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "images_to_build", b"images_to_build", "images_to_pull", b"images_to_pull", "networks_created", b"networks_created", "networks_removed", b"networks_removed", "other_project", b"other_project", "volumes_changed", b"volumes_changed", "volumes_created", b"volumes_created", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
