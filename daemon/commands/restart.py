@@ -123,6 +123,7 @@ def _restart_task(store: Store, target: str) -> tuple[control.RestartReply, Tran
     for task in found:  # two of them while one replaces the other
         edited = deepcopy(task)
         tell_to_stop(edited, RESTARTED)
+        edited.ClearField("absence")  # a lost task is not to be resumed
         builder.update(edited)
     name = f"{found[-1].app}/{found[-1].meta.name}"
     message = f"{name}: it is replaced"

@@ -17,7 +17,7 @@ from google.protobuf.message import Message
 from daemon.orchestration.state.endpoints import endpoint_of, endpoints_on, frontend_of
 from daemon.orchestration.state.leases import FLOATING_PREFIX
 from daemon.orchestration.state.reasons import ZONE_LABEL
-from daemon.orchestration.state.tasks import gone
+from daemon.orchestration.state.tasks import gone, resumable
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
 from raft.schema import KINDS, Kind, kind_of_table, meta_of, without_secrets
@@ -261,8 +261,21 @@ def _task_items(task_id: str, task: objects.Task | None) -> list[OwnItem]:
     key, log_key = f"task/{task_id}", f"log/{task_id}"
     if task is None or not task.node_id:
         return [(key, None, ""), (log_key, None, "")]
-    item = HostItem(key=key, task=task) if not gone(task) else None
+    item = HostItem(key=key, task=_as_its_host_sees(task)) if not gone(task) else None
     return [(key, item, task.node_id), (log_key, HostItem(key=log_key), task.node_id)]
+
+
+def _as_its_host_sees(task: objects.Task) -> objects.Task:
+    """A resumable task is what it was before it was lost: its host must neither stop it nor cut it off."""
+    if not resumable(task):
+        return task
+    kept = objects.Task()
+    kept.CopyFrom(task)
+    kept.desired, kept.desired_message = objects.DESIRED_STATE_RUNNING, ""
+    kept.status.state, kept.status.ready, kept.status.message = objects.TASK_STATE_RUNNING, task.absence.was_ready, ""
+    if task.absence.reported.state:
+        kept.status.CopyFrom(task.absence.reported)
+    return kept
 
 
 def _volume_items(volume: objects.Volume | None) -> list[OwnItem]:

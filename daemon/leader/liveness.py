@@ -45,6 +45,6 @@ class Liveness:
             self._judged = revision
             for before in silent:
                 node = writer.store.get(Node, before.meta.id)
-                if node is not None and node.state == NODE_STATE_DOWN:
+                if node is not None and node.state == NODE_STATE_DOWN != before.state:
                     logger.warning("host %s is down: %s", node.meta.name, node.state_message)
         return max(calm_s(writer.store, signs, limits, clock()), CLOSE_LOOK_S)

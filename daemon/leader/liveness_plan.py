@@ -3,7 +3,8 @@
 Silence of fairwayd is not yet that of its host. A host whose kernel still answers has lost its daemon only, to a
 crash, an upgrade or a lack of CPU: its containers run and its balancers work, and what would be gained by replacing
 all of its tasks is lost twice when the daemon is back a moment later. So it counts as silent first, for a limit of
-its own: it keeps its tasks and gets no new ones.
+its own: it keeps its tasks and gets no new ones. After that it is down, but its kernel is still asked for as long as
+lost tasks there are endpoints (daemon/orchestration/services/absences.py).
 
 Times named `_s` are seconds of this leader's waking time. A fresh leader has heard of nobody yet, so every host
 has the whole limit from the leader's start; only of the leader before it is it known when it was last heard
@@ -21,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from daemon.orchestration.state.task_steps import mark_lost, waits_for
+from daemon.orchestration.state.task_steps import lose_with_host, waits_for
 from daemon.orchestration.state.tasks import ended
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
@@ -69,6 +70,10 @@ class Signs:
         alive_s = max(self.last_heard_s.get(node_id, never_s), self.answered_s.get(node_id, never_s))
         return self.unanswered_s.get(node_id, never_s) > alive_s
 
+    def answers(self, node_id: str, now_s: float, limits: Limits) -> bool:
+        """Whether its kernel has answered lately."""
+        return now_s - self.answered_s.get(node_id, float("-inf")) <= limits.down_s
+
     def in_session(self, node_id: str) -> bool:
         """Heard in this leader's time in office. Before it: as a voter, which says that the host was up but not
         that its tasks are known, so it can make the host down and never ready."""
@@ -85,7 +90,10 @@ def plan_liveness(store: Store, signs: Signs, limits: Limits, now_s: float, now_
         if state == objects.NODE_STATE_DOWN and until_unix_ms:
             why = "not back since the whole cluster stopped; its tasks wait for it"
         same = state == node.state and until_unix_ms == node.awaited_until_unix_ms
+        answers = signs.answers(node.meta.id, now_s, limits)
         if same and (why == node.state_message or node.meta.id not in signs.kept_out):
+            if state == objects.NODE_STATE_DOWN and not answers and signs.probe_failed(node.meta.id):
+                _withdraw_absent_tasks(store, builder, node)
             continue
         after = objects.Node()
         after.CopyFrom(node)
@@ -94,7 +102,7 @@ def plan_liveness(store: Store, signs: Signs, limits: Limits, now_s: float, now_
             after.state, after.state_since_unix_ms = state, now_unix_ms
         if state == objects.NODE_STATE_DOWN:
             after.missed = node.missed or bool(node.awaited_until_unix_ms and not until_unix_ms)
-            _leave_tasks(store, builder, after, now_unix_ms)
+            _leave_tasks(store, builder, after, answers, now_unix_ms)
         elif state == objects.NODE_STATE_READY and node.missed:
             after.missed, missed = False, True
         builder.update(after)
@@ -104,11 +112,13 @@ def plan_liveness(store: Store, signs: Signs, limits: Limits, now_s: float, now_
 
 
 def falling_silent(store: Store, signs: Signs, limits: Limits, now_s: float) -> list[objects.Node]:
-    """Hosts that have been silent for half of what makes them down, and are not down: whose kernels are to be asked."""
+    """Hosts that have been silent for half of what makes them down, and are not down or still have endpoints:
+    whose kernels are to be asked."""
     return [
         node
         for node in store.table(objects.Node)
-        if host_is_up(node) and signs.silent_s(node.meta.id, now_s) > limits.down_s / 2
+        if signs.silent_s(node.meta.id, now_s) > limits.down_s / 2
+        and (host_is_up(node) or _reachable_tasks(store, node))
     ]
 
 
@@ -136,7 +146,7 @@ def _judged(node: objects.Node, signs: Signs, limits: Limits, now_s: float) -> t
         return node.state, node.state_message
     if node_id in signs.kept_out:
         return objects.NODE_STATE_DOWN, signs.kept_out[node_id]
-    answered = now_s - signs.answered_s.get(node_id, float("-inf")) <= limits.down_s
+    answered = signs.answers(node_id, now_s, limits)
     said = "" if node.life.upgrading else _STOPPED.get(node.life.stop, "")
     if not host_is_up(node) or (not answered and signs.probe_failed(node_id)):
         return objects.NODE_STATE_DOWN, said or f"not heard of for more than {limits.down_s:g} s"
@@ -161,7 +171,9 @@ def _awaited_until(node: objects.Node, signs: Signs, limits: Limits, now_unix_ms
     return latest_unix_ms if signs.first and host_is_up(node) and limits.return_s else 0
 
 
-def _leave_tasks(store: Store, builder: TransactionBuilder, node: objects.Node, now_unix_ms: int) -> None:
+def _leave_tasks(
+    store: Store, builder: TransactionBuilder, node: objects.Node, answers: bool, now_unix_ms: int
+) -> None:
     """What becomes of the tasks of a host that is down: they are lost, or wait for it. Of very many the orchestrator
     does the rest (task_steps.py)."""
     for task in store.table(objects.Task).by("node", node.meta.id):
@@ -175,9 +187,24 @@ def _leave_tasks(store: Store, builder: TransactionBuilder, node: objects.Node, 
             after.status.ready = False
             after.status.message = f"waits for {node.meta.name}, which is not back yet"
         else:
-            mark_lost(after, f"host {node.meta.name} is down")
+            lose_with_host(after, node, reachable=answers)
         if after != task:
             builder.update(after)
+
+
+def _reachable_tasks(store: Store, node: objects.Node) -> list[objects.Task]:
+    return [task for task in store.table(objects.Task).by("node", node.meta.id) if task.absence.reachable]
+
+
+def _withdraw_absent_tasks(store: Store, builder: TransactionBuilder, node: objects.Node) -> None:
+    """The kernel of a host that is down has stopped answering too."""
+    for task in _reachable_tasks(store, node):
+        if builder.size_bytes >= PLAN_BYTES_MAX:
+            return
+        after = objects.Task()
+        after.CopyFrom(task)
+        after.absence.reachable = False
+        builder.update(after)
 
 
 def _spread_again(store: Store, builder: TransactionBuilder) -> None:

@@ -1,7 +1,8 @@
 """What hosts report of their tasks, merged into the store's tasks. Pure.
 
 A status only moves forward; what has ended stays as it ended. A host is believed only about tasks that are
-assigned to it. When it reports a task as gone, the task's address is free again.
+assigned to it; what it says of a resumable task is kept for the orchestrator.
+When it reports a task as gone, the task's address is free again.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from daemon.orchestration.state.leases import leases_held_by
-from daemon.orchestration.state.tasks import ENDED_STATES
+from daemon.orchestration.state.tasks import ENDED_STATES, resumable
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskReport
 from raft.store import Store
@@ -43,7 +44,8 @@ class StatusMerge:
                 continue
             after = objects.Task()
             after.CopyFrom(before)
-            merge_status(after.status, report.status, self._now_unix_ms)
+            known = after.absence.reported if resumable(after) else after.status
+            merge_status(known, report.status, self._now_unix_ms)
             if report.gone and after.address:
                 if after.status.state not in ENDED_STATES:
                     after.status.state = objects.TASK_STATE_FAILED

@@ -75,4 +75,4 @@ def _gist(task: objects.Task) -> tuple[object, ...]:
     running = task.status.state == objects.TASK_STATE_RUNNING
     settled = task.status.state if task.status.state >= objects.TASK_STATE_EXITED else 0
     status = (running, settled, task.status.ready, task.status.health)
-    return (task.desired, task.node_id, bool(task.address), task.generation, *status)
+    return (task.desired, task.node_id, bool(task.address), task.generation, task.absence, *status)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from daemon.orchestration.placement.candidate import resolve_image
 from daemon.orchestration.placement.queue import place_pending
 from daemon.orchestration.placement.volumes import VolumePlacement
+from daemon.orchestration.services.absences import plan_absences
 from daemon.orchestration.services.drain import stop_tied_tasks
 from daemon.orchestration.services.floating import place_floating_addresses
 from daemon.orchestration.services.jobs import plan_job
@@ -45,9 +46,11 @@ def plan(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> Plan:
     """Looks at the whole store; the cost grows with the tasks in it, not with those that change."""
     draft = Draft(store, now_unix_ms, new_id)
     nodes = {node.meta.id: node for node in store.table(objects.Node)}
-    for service in sorted(store.table(objects.Service), key=_turn):
+    plan_absences(draft, nodes)
+    for stored in sorted(store.table(objects.Service), key=_turn):
         if draft.full:
             break
+        service = draft.get(objects.Service, stored.meta.id) or stored
         if service.removing:
             remove_service(draft, service, nodes)
         elif is_job(service.spec):

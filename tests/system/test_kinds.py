@@ -116,3 +116,24 @@ def test_run_gives_back_what_the_command_wrote_and_its_exit_status(cluster: Clus
     assert cluster.fairway("run", "static-web:1", "--", "no-such-program", ok=False).returncode in (125, 127)
     cluster.wait(lambda: len(cluster.json("ps", "-a")) == 1, "nothing is left of them")
     cluster.wait(lambda: cluster.fairway("ls", "-q").stdout.split() == [app], "and no app")
+
+
+def test_tasks_that_can_run_nowhere_else_are_kept_when_their_host_returns(cluster: Cluster, deployed: Deploy) -> None:
+    host = "host-3" if cluster.leader() != "host-3" else "host-2"
+    there = f"    deploy: {{placement: {{constraints: [node.hostname == {host}]}}}}\n"
+    app = deployed(
+        f"services:\n  db:{SLEEPER}{there}    volumes: ['data:/data']\n  single:{SLEEPER}{there}    restart: 'no'\n"
+        f"  agent:{SLEEPER}    deploy: {{mode: global}}\nvolumes: {{data: }}"
+    )
+
+    def processes() -> dict[str, int]:
+        tasks = cluster.json("ps", app, "-a")
+        return {task["meta"]["id"]: task["status"]["pid"] * task["status"]["ready"] for task in tasks}
+
+    before = processes()
+    cluster.lab.partition([host])
+    try:
+        cluster.wait(lambda: "is down" in cluster.pending_reasons(f"{app}/db"), "the next task of db waits")
+    finally:
+        cluster.make_whole()
+    cluster.wait(lambda: processes() == before, "the same processes are ready, and there is no other task")

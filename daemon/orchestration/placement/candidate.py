@@ -13,7 +13,7 @@ from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.handover import home_of, inherited, waits_for_holder, waits_to_inherit
 from daemon.orchestration.state.images import find_image, image_of_digest, missing_image, replaced_image
 from daemon.orchestration.state.services import follows_hosts, host_of_slot, is_ordered, network_of
-from daemon.orchestration.state.tasks import assigned, gone, named_volumes, serving, wanted
+from daemon.orchestration.state.tasks import assigned, gone, named_volumes, resumable, serving, wanted
 from daemon.orchestration.state.volumes import bind, leave_lost_hosts, volume_of
 from proto import objects_pb2 as objects
 from spec.words import names_text
@@ -52,7 +52,11 @@ def candidate_of(
         if closed := why_closed(volume, nodes):
             return closed
         volumes.append(volume)
-    reason = _waits_for_predecessor(draft, task, nodes) or waits_for_holder(draft, task, volumes, nodes)
+    reason = (
+        _waits_for_report(draft, task, nodes)
+        or _waits_for_predecessor(draft, task, nodes)
+        or waits_for_holder(draft, task, volumes, nodes)
+    )
     if reason:
         return reason
     leave_lost_hosts(draft, volumes, nodes)
@@ -128,6 +132,15 @@ def assign(
             edited.networks.append(network.meta.id)
     edited.status.state = objects.TASK_STATE_ASSIGNED
     edited.status.message, edited.status.hindrances[:] = "", ()
+
+
+def _waits_for_report(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
+    """A host that is back may still run the slot's lost task, which is then kept."""
+    for stored in draft.resumable_tasks.get((task.service_id, task.slot, task.run), ()):
+        other, node = draft.get(objects.Task, stored.meta.id), nodes.get(stored.node_id)
+        if other is not None and resumable(other) and node is not None and node.state != objects.NODE_STATE_DOWN:
+            return f"waits until {node.meta.name} has reported whether the previous task is still running"
+    return ""
 
 
 def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:

@@ -35,7 +35,7 @@ from daemon.orchestration.placement.ranking import Board
 from daemon.orchestration.state import constraints
 from daemon.orchestration.state.leases import HostPort, host_ports
 from daemon.orchestration.state.reasons import Hindrances, Refusal
-from daemon.orchestration.state.tasks import assigned, ended, gone, wanted
+from daemon.orchestration.state.tasks import assigned, ended, gone, resumable, wanted
 from proto import objects_pb2 as objects
 from spec.words import names_text
 
@@ -214,7 +214,9 @@ class Scheduler:
             return
         if task.devices and not gone(task):
             self.hosts.devices.hold(host, task, task.devices)
-        if ended(task):
+        if resumable(task) and self.hosts.nodes[host].state != objects.NODE_STATE_DOWN:
+            self._add(host, task)  # its room is kept until its host has reported it
+        elif ended(task):
             self.hosts.addresses_free[host] -= not gone(task)
             lately = task.meta.updated_unix_ms > self._failed_since_unix_ms
             if task.status.state == objects.TASK_STATE_FAILED and lately and not task.status.end_unseen:

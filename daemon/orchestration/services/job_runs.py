@@ -34,6 +34,13 @@ def end_run(run: objects.JobRun, outcome: objects.JobRun.Outcome.ValueType, why:
     run.finished_unix_ms, run.outcome, run.message = now_unix_ms, outcome, why
 
 
+def reopen_run(service: objects.Service, number: int) -> None:
+    """The run goes on, even if it had ended with the loss of a host."""
+    for run in service.runs:
+        if run.number == number:
+            run.finished_unix_ms, run.outcome, run.message = 0, objects.JobRun.OUTCOME_NONE, ""
+
+
 def forget_runs(service: objects.Service) -> None:
     """Leaves those that go on, and the last ones that ended: as many as the job keeps."""
     ended = [run for run in service.runs if run.finished_unix_ms]

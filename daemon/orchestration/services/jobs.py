@@ -16,7 +16,7 @@ from daemon.orchestration.state import tasks as restart_plan
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.services import follows_hosts, has_own_volumes, slots_of
 from daemon.orchestration.state.task_steps import HISTORY_PER_SLOT_MAX, create_task, lose_tasks_of_lost_hosts, stop_task
-from daemon.orchestration.state.tasks import age_key, alive, ended, gone, succeeded, wanted
+from daemon.orchestration.state.tasks import age_key, alive, ended, gone, resumable, succeeded, wanted
 from proto import objects_pb2 as objects
 from spec.words import duration_text
 
@@ -87,11 +87,14 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
             stop_task(draft, task, "its host is to have no task of the job any more")
     todo = sorted(set(slots) - done)
     retries = {}
-    for slot in todo:
+    for slot in list(todo):
         newest = run.newest(slot)
         if newest is None or not ended(newest):
             continue
         retry = restart_plan.after_failure(newest, draft.now_unix_ms)
+        if retry is None and _is_about_to_report(newest, nodes):
+            todo.remove(slot)
+            continue
         if retry is None:
             why = f"{newest.meta.name}: {restart_plan.ending(newest)}"
             _end(draft, run, objects.JobRun.OUTCOME_FAILED, why)
@@ -103,6 +106,11 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
         if draft.full:
             return
         room -= _plan_slot(draft, service, run, slot, retries.get(slot), room, nodes)
+
+
+def _is_about_to_report(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+    """The task is lost, but its host answers: it is too early to let the run fail."""
+    return resumable(task) and (task.absence.reachable or nodes[task.node_id].state != objects.NODE_STATE_DOWN)
 
 
 def _plan_slot(

@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 
 from daemon.orchestration.state.leases import LeasePool
 from daemon.orchestration.state.pools import Pools
+from daemon.orchestration.state.tasks import resumable
 from proto import objects_pb2 as objects
 from raft.schema import KINDS, meta_of
 from raft.store import Store
@@ -43,6 +44,14 @@ class Draft:
     def pools(self) -> Pools:
         """What volumes have reserved. Who places one counts it here."""
         return Pools(self.volumes())
+
+    @cached_property
+    def resumable_tasks(self) -> dict[tuple[str, int, int], list[objects.Task]]:
+        """As they are stored, by service id, slot and run."""
+        found: dict[tuple[str, int, int], list[objects.Task]] = {}
+        for task in filter(resumable, self.store.table(objects.Task)):
+            found.setdefault((task.service_id, task.slot, task.run), []).append(task)
+        return found
 
     @property
     def full(self) -> bool:

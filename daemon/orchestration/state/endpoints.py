@@ -1,7 +1,8 @@
 """What balancers and DNS use, derived from services and tasks and never stored. Pure.
 
 A task that is told to stop is withdrawn at once, before its host stops it: it stays an endpoint that is not
-ready, so that it gets no new connections and keeps those it has until it ends. One whose host is down is gone.
+ready, so that it gets no new connections and keeps those it has until it ends. One whose host is down is gone,
+unless only the host's daemon is away (services/absences.py).
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from daemon.orchestration.state import constraints
 from daemon.orchestration.state.reasons import ZONE_LABEL
 from daemon.orchestration.state.services import gets_traffic, network_of, wanted_of
+from daemon.orchestration.state.tasks import wanted
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Canary
 from raft.store import Store
@@ -18,22 +20,22 @@ from raft.store import Store
 
 def endpoint_of(store: Store, task: objects.Task) -> objects.Endpoint | None:
     """The task's endpoint; None where there is nothing to send to."""
-    if task.status.state not in (objects.TASK_STATE_RUNNING, objects.TASK_STATE_STOPPING):
+    absent = task.absence.reachable
+    if not absent and task.status.state not in (objects.TASK_STATE_RUNNING, objects.TASK_STATE_STOPPING):
         return None
     if not task.address or not task.networks:
         return None
     node = store.get(objects.Node, task.node_id)
-    if node is None or node.state == objects.NODE_STATE_DOWN:
+    if node is None or (node.state == objects.NODE_STATE_DOWN and not absent):
         return None
+    ready = task.absence.was_ready and not task.absence.relieved if absent else task.status.ready and wanted(task)
     return objects.Endpoint(
         task_id=task.meta.id,
         task_name=task.meta.name,
         service_id=task.service_id,
         node_id=task.node_id,
         address=task.address,
-        ready=task.status.ready
-        and task.desired == objects.DESIRED_STATE_RUNNING
-        and gets_traffic(store.get(objects.Service, task.service_id), task),
+        ready=ready and gets_traffic(store.get(objects.Service, task.service_id), task),
         networks=task.networks,
         weight=weight_of(store, task, node),
         zone=node.meta.labels.get(ZONE_LABEL, ""),

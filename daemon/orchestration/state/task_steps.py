@@ -9,6 +9,7 @@ from daemon.orchestration.state.leases import leases_held_by
 from daemon.orchestration.state.tasks import age_key, alive, assigned, ended, gone, wanted
 from daemon.orchestration.state.volumes import spec_of_slot
 from proto import objects_pb2 as objects
+from raft.features import DATA_LEVEL
 
 HISTORY_PER_SLOT_MAX = 3
 DESIRED_MESSAGE_CHARACTERS_MAX = 300
@@ -93,12 +94,20 @@ def lose_tasks_of_lost_hosts(draft: Draft, tasks: Sequence[objects.Task], nodes:
                 mark_lost(draft.edit(task), "its host was removed from the cluster")
             release_task(draft, task)
         elif node.state == objects.NODE_STATE_DOWN and not ended(task) and not waits_for(task, node, draft.now_unix_ms):
-            mark_lost(draft.edit(task), f"host {node.meta.name} is down")
+            lose_with_host(draft.edit(task), node)
 
 
 def waits_for(task: objects.Task, node: objects.Node, now_unix_ms: int) -> bool:
     """Whether the task is to start again on its own host, which is down, rather than elsewhere."""
     return wanted(task) and now_unix_ms < node.awaited_until_unix_ms
+
+
+def lose_with_host(task: objects.Task, node: objects.Node, reachable: bool = False) -> None:
+    """Changes `task` in place. `reachable`: the host answers, and only its daemon does not."""
+    running = wanted(task) and task.status.state == objects.TASK_STATE_RUNNING
+    if running and node.description.feature_level >= DATA_LEVEL:  # an older host would not report it again
+        task.absence.CopyFrom(objects.Absence(resumable=True, was_ready=task.status.ready, reachable=reachable))
+    mark_lost(task, f"host {node.meta.name} is down")
 
 
 def mark_lost(task: objects.Task, why: str) -> None:

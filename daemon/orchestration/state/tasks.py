@@ -1,8 +1,8 @@
 """What the fields of a task mean, in one place: ended, gone, alive, settled.
 
-A task's status only moves forward. An ended task still holds its address until its host has reported that
-nothing of it is left; then `address` is cleared and its lease deleted in one transaction. So an assigned
-task without an address is *gone*.
+A task's status only moves forward, unless a lost task is resumed. An ended task still holds its address until its host
+has reported that nothing of it is left; then `address` is cleared and its lease deleted in one transaction. So an
+assigned task without an address is *gone*.
 """
 
 from __future__ import annotations
@@ -21,8 +21,13 @@ SETTLE_SAID_MS = 300  # ... where its service says how it is updated, and so wha
 
 
 def ended(task: objects.Task) -> bool:
-    """Its container has ended, or its host is down; it will never run again."""
+    """Its container has ended, or its host is down."""
     return task.status.state in ENDED_STATES
+
+
+def resumable(task: objects.Task) -> bool:
+    """Lost, but it takes its place again if it still runs when its host returns (services/absences.py)."""
+    return task.absence.resumable
 
 
 def assigned(task: objects.Task) -> bool:
