@@ -123,6 +123,8 @@ def scale(options: argparse.Namespace) -> int:
     for request in wanted:
         reply = cluster.ask(f"scale {request.service} to {request.replicas}", repeatable=True).ScaleService(request)
         scaled.append(reply.service)
+        for warning in reply.warnings:
+            output.warn(warning)
         if options.output != "json":
             name = f"{reply.service.app}/{reply.service.meta.name}"
             print(f"{name}: {words.plural(reply.service.spec.replicas, 'task')} wanted")

@@ -107,7 +107,7 @@ def _is_another_project(cluster: Cluster, asked: str, project: Project) -> bool:
 
 
 def down(options: argparse.Namespace) -> int:
-    """The app of a Compose file, and returns when nothing of it runs. Where it is not there, all is done."""
+    """The app of a Compose file, and returns when nothing of it runs. One that is down may still have volumes."""
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     project = read_project(options)
     spec = project.spec
@@ -116,17 +116,21 @@ def down(options: argparse.Namespace) -> int:
     if there and (not set(there) & set(spec.services) or _is_another_project(cluster, asked, project)):
         message = f"this app, with {', '.join(there)}, is another project's; `fairway rm {spec.name}` removes it"
         raise CommandFailed(asked, message, EXIT_OTHER_PROJECT)
-    removed = _remove_app(cluster, spec.name, options.volumes) if there else []
+    left = _volumes_left(cluster, asked, spec) if options.volumes and not there else []
+    removed = _remove_app(cluster, spec.name, options.volumes) if there or left else []
     as_json = options.output == "json"
     if as_json:
         output.print_json({"services": removed})
+    elif left:
+        print(f"{spec.name} is not running. Removing its volumes: {', '.join(left)}")
     else:
         print(f"Removing {spec.name}: {', '.join(removed)}" if removed else f"{spec.name} is not running.")
-    if not removed or options.detach:
+    if not (removed or left) or options.detach:
         return EXIT_OK
     deadline_s = started + timeout_ms / 1000
     try:
-        for listing in watch_tasks(cluster, asked, control_pb2.ListTasksRequest(app=spec.name), deadline_s):
+        tasks = control_pb2.ListTasksRequest(app=spec.name)
+        for listing in watch_tasks(cluster, asked, tasks, deadline_s) if removed else ():
             if not listing.services and not listing.tasks:
                 break
         while options.volumes and _deletes_volumes(cluster, spec.name):
@@ -142,6 +146,19 @@ def down(options: argparse.Namespace) -> int:
     if not as_json:
         print(f"Removed {spec.name} in {time.monotonic() - started:.1f}s.")
     return EXIT_OK
+
+
+def _volumes_left(cluster: Cluster, asked: str, spec: control_pb2.AppSpec) -> list[str]:
+    """Names of the volumes of an app that is down. Raises CommandFailed if the file declares none of them."""
+    volumes = fetch(cluster, "volume", "").volumes
+    left = [each for each in volumes if each.app == spec.name and not each.kept_until_unix_ms]
+    names = sorted(each.meta.name for each in left)
+    if left and not any(each.seeded or each.meta.name in spec.volumes for each in left):
+        message = (
+            f"its volumes {', '.join(names)} are not in this file; `fairway rm {spec.name} --volumes` removes them"
+        )
+        raise CommandFailed(asked, message, EXIT_OTHER_PROJECT)
+    return names
 
 
 def _deletes_volumes(cluster: Cluster, app: str) -> bool:

@@ -70,7 +70,7 @@ def plan_remove_app(
     """Names of the services that are being removed. Volumes keep their data unless that is asked for; then
     they are marked, and deleted when the last service is gone. Raises Refused: NOT_FOUND, or NOT_POSSIBLE where
     other apps use its networks or volumes."""
-    app = find_app(store, request.app)
+    app = _app_or_its_volumes(store, request)
     key = (app.meta.tenant, app.meta.name)
     builder = TransactionBuilder()
     check_removable(store, app, store.table(objects.Network).by("app", key))
@@ -88,6 +88,15 @@ def plan_remove_app(
                 marked.removing = True
                 builder.update(marked)
     return names, builder
+
+
+def _app_or_its_volumes(store: Store, request: control.RemoveAppRequest) -> objects.App:
+    """The volumes of an app outlive it, and can still be removed under its name."""
+    if request.volumes and request.app and all(app.meta.name != request.app for app in store.table(objects.App)):
+        for volume in store.table(objects.Volume):
+            if volume.app == request.app:
+                return objects.App(meta=objects.Meta(name=volume.app, tenant=volume.meta.tenant))
+    return find_app(store, request.app)
 
 
 def mark_removing(service: objects.Service) -> objects.Service:

@@ -18,6 +18,7 @@ from daemon.ids import new_id
 from daemon.ingress.validating import validate_app
 from daemon.leader.writer import swapped
 from daemon.orchestration.services.job_runs import last_run_succeeded
+from daemon.orchestration.state.data_changes import service_data_warnings
 from daemon.orchestration.state.services import is_job
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
@@ -90,11 +91,13 @@ class ControlApps(ControlPart):
         return control.ListServicesReply(services=[views.service_view(store, service) for service in all_of_them])
 
     async def scale_service(self, request: control.ScaleServiceRequest, caller: Caller) -> control.ScaleServiceReply:
-        service = await self._commit(
-            caller,
-            lambda store, _now, _id: plan_scale(store, lookup.find_service(store, request.service), request.replicas),
-        )
-        return control.ScaleServiceReply(service=self._context.store.get(objects.Service, service.meta.id) or service)
+        def plan(store: Store) -> tuple[tuple[objects.Service, list[str]], TransactionBuilder]:
+            after, builder = plan_scale(store, lookup.find_service(store, request.service), request.replicas)
+            return (after, service_data_warnings(store, after)), builder
+
+        service, warnings = await self._commit(caller, lambda store, _now, _id: plan(store))
+        stored = self._context.store.get(objects.Service, service.meta.id) or service
+        return control.ScaleServiceReply(service=stored, warnings=warnings)
 
     async def steer_rollout(self, request: control.SteerRolloutRequest, caller: Caller) -> control.SteerRolloutReply:
         (service, message), revision = await self._context.leading().writer.commit(
