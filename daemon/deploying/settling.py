@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import MutableSequence
+from collections.abc import Iterator, MutableSequence
+
+from google.protobuf.message import Message
 
 from daemon.errors import Kind, Refused
 from daemon.orchestration.state.images import find_image
@@ -12,6 +14,29 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 
 _NUMBER = re.compile(r"[-_.][0-9]+$")
+# Of a service: only the leader fills these in. Others, such as the ids of files, it overwrites at every deploy.
+SETTLED_FIELDS = ("external_networks", "external_volumes", "restarted", "container.init_tasks.image_digest")
+
+
+def _without_settled_fields(app: control.AppSpec) -> control.AppSpec:
+    """Without what a client has put into SETTLED_FIELDS; itself where that is nothing."""
+    if not any(_settled_fields(app)):
+        return app
+    cleared = control.AppSpec()
+    cleared.CopyFrom(app)
+    for message, name in list(_settled_fields(cleared)):
+        message.ClearField(name)
+    return cleared
+
+
+def _settled_fields(app: control.AppSpec) -> Iterator[tuple[Message, str]]:
+    """Those that are set, each with the message that has it."""
+    for *steps, name in (path.split(".") for path in SETTLED_FIELDS):
+        messages: list[Message] = list(app.services.values())
+        for step in steps:
+            values = (getattr(message, step) for message in messages)
+            messages = [each for value in values for each in ([value] if isinstance(value, Message) else value)]
+        yield from ((message, name) for message in messages if getattr(message, name))
 
 
 def settle_replicas(before: objects.Service | None, spec: objects.ServiceSpec) -> None:
@@ -26,7 +51,9 @@ def settle_replicas(before: objects.Service | None, spec: objects.ServiceSpec) -
 
 
 def settled_app(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
-    """The app with the numbers of tasks that its services are to have; itself where there is nothing to settle."""
+    """The app without what only the leader may fill in, and with the numbers of tasks that its services are to have;
+    itself where there is nothing to settle."""
+    app = _without_settled_fields(app)
     if not any(spec.HasField("autoscale") for spec in app.services.values()):
         return app
     known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
