@@ -81,6 +81,8 @@ def remove(options: argparse.Namespace) -> int:
 def _allow(options: argparse.Namespace, permission: Permission) -> int:
     request = control_pb2.AllowRequest(permission=permission, node=options.node)
     reply = connect(options).ask(f"allow {_WORDS[permission.kind]}", repeatable=True).Allow(request)
+    for warning in reply.warnings:
+        output.warn(warning)
     return output.print_result(
         options,
         reply.permission,

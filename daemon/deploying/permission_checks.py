@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from daemon.deploying.docker_socket import socket_advice
+from daemon.deploying.implied_permissions import implied_lacking
 from daemon.errors import Kind, Refused
 from daemon.orchestration.state import constraints
 from daemon.orchestration.state.permissions import (
@@ -21,7 +22,7 @@ from daemon.orchestration.state.permissions import (
     confines,
     covers,
     permissions_of,
-    refused,
+    refused_on,
 )
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -49,6 +50,10 @@ def check_permissions(store: Store, app: control.AppSpec) -> None:
         for ask in lacking:
             missing.append(f"service {name} wants to {ask.words}")
             allowing.append((ask, asker, node if ask.kind in PATHS and len(nodes) > 1 else ""))
+        for each in implied_lacking(store, app, name):
+            if not each.tolerated:
+                missing.append(f"service {name} wants to {each.ask.words}")
+                allowing.append((each.ask, asker, ""))
     if not missing:
         return
     commands = [
@@ -90,8 +95,7 @@ def _best(
     possible = [node for node in nodes if constraints.first_refusal(wanted, node) is None] or nodes
     found = []
     for node in possible:
-        own = node.description.permissions if node.description.HasField("permissions") else None
-        lacking = refused(asked, asker, node.meta.id, own, permissions)
+        lacking = refused_on(node, asked, asker, permissions)
         if not lacking:
             return "", []
         found.append((node.meta.name, lacking))

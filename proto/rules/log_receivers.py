@@ -5,13 +5,14 @@ For those who write them (cli), those who check them (daemon) and those who carr
 
 from __future__ import annotations
 
-import ipaddress
+import posixpath
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from proto import objects_pb2
+from proto.rules.addresses import is_loopback, is_metadata
 
 _Logging = objects_pb2.Logging
 DRIVERS = {
@@ -117,28 +118,28 @@ def address_of(driver: str, options: Mapping[str, str]) -> Address:
     return Address(parts.scheme, path, parts.hostname, port)
 
 
-def of_the_host(logging: _Logging) -> list[str]:
-    """What of its own host a task has its logs sent by: sockets and ports of the host, and files that are read for it.
-    Not the journal and the system's log, which every program may write to."""
-    driver, options = driver_name(logging.driver), dict(logging.options)
-    if not driver:
-        return []
+def receiver_of(logging: _Logging) -> Address | None:
+    """None where the logs stay in the host's files, or the address is wrong."""
+    driver = driver_name(logging.driver)
     try:
-        address = address_of(driver, options)
+        return address_of(driver, logging.options) if driver else None
     except ValueError:  # which is said elsewhere
+        return None
+
+
+def of_the_host(logging: _Logging) -> list[str]:
+    """What of its own host a task has its logs sent by: sockets and ports of the host, its metadata service, and files
+    that are read for it. Not the journal and the system's log, which every program may write to. Only the host knows
+    where a name leads: it checks that when it connects."""
+    address, options = receiver_of(logging), logging.options
+    if address is None:
         return []
-    own = address.scheme == "unix" or _is_own(address.host)
-    found = [str(address)] if own and address.path not in (JOURNAL_SOCKET, "/dev/log") else []
-    return found + [options[name] for name in sorted(options) if name.endswith(("-cert", "-key"))]
-
-
-def _is_own(host: str) -> bool:
-    """Whether a name or address can only be the host that asks."""
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        return host.rstrip(".").lower() == "localhost" or host.rstrip(".").lower().endswith(".localhost")
-    return address.is_loopback or address.is_unspecified
+    if address.scheme == "unix":
+        own = address.path not in (JOURNAL_SOCKET, "/dev/log")
+    else:
+        own = is_loopback(address.host) or is_metadata(address.host)
+    files = [posixpath.normpath(options[name]) for name in sorted(options) if name.endswith(("-cert", "-key"))]
+    return [str(address), *files] if own else files
 
 
 def headers_of(options: Mapping[str, str]) -> dict[str, str]:

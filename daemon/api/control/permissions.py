@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from daemon.api.control.part import ControlPart
+from daemon.commands.own_folders import mount_warnings
 from daemon.commands.permissions import permission_views, plan_allow, plan_disallow
 from daemon.rpc.caller import Caller, require_operator
 from proto import control_pb2 as control
@@ -14,7 +15,7 @@ class ControlPermissions(ControlPart):
     async def allow(self, request: control.AllowRequest, caller: Caller) -> control.AllowReply:
         require_operator(caller)
         permission = await self._commit(caller, lambda store, now, _id: plan_allow(store, request, caller.actor, now))
-        return control.AllowReply(permission=permission)
+        return control.AllowReply(permission=permission, warnings=mount_warnings(permission, self._context.config))
 
     async def list_permissions(
         self, _request: control.ListPermissionsRequest, _caller: Caller

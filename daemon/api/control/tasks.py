@@ -10,6 +10,7 @@ from daemon import lookup
 from daemon.api.control import views
 from daemon.api.control.part import ControlPart
 from daemon.api.log_relay import LogRelay
+from daemon.deploying.implied_permissions import check_debug
 from daemon.errors import Kind, Refused
 from daemon.orchestration.state.tasks import ended
 from daemon.pulling.image_plan import one_matching
@@ -65,6 +66,7 @@ class ControlTasks(ControlPart):
         task = (_attachable if start.attach else lookup.running_task)(store, start.task_id)
         start.task_id = task.meta.id
         if start.HasField("debug"):
+            check_debug(store, task)
             start.debug.image_digest = one_matching(store, start.debug.image).manifest_digest
         await self._context.pass_on(task.node_id, "Exec", begun(first, receive), send)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import posixpath
 import shlex
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from daemon.orchestration.state.services import ONCE_SUFFIX
 from proto import objects_pb2 as objects
@@ -67,6 +67,7 @@ class Ask:
     kind: Permission.Kind.ValueType
     value: str = ""
     writable: bool = False  # of a mount
+    why: str = field(default="", compare=False)  # where the service does not name it: "by joining db"
 
     @property
     def words(self) -> str:
@@ -81,7 +82,7 @@ class Ask:
             CAPABILITY: f"have the capability {self.value}",
             UNCONFINED: "have a seccomp or AppArmor profile of its own, or none",
             LOG_RECEIVER: f"have its logs sent by way of {self.value} of its host",
-        }[self.kind]
+        }[self.kind] + (f", {self.why}" if self.why else "")
 
     def command(self, asker: Asker, node: str = "") -> str:
         """What allows it, ready to be pasted into a shell."""
@@ -152,6 +153,11 @@ def permissions_of(store: Store) -> tuple[Permission, ...]:
     return tuple(permission for cluster in store.table(objects.Cluster) for permission in cluster.permissions)
 
 
+def is_strict(store: Store) -> bool:
+    """Whether the cluster was created by `fairway init --strict`."""
+    return any(cluster.strict for cluster in store.table(objects.Cluster))
+
+
 def confines(cluster: objects.Cluster) -> bool:
     """Whether tasks that name no AppArmor profile have Fairway's. In clusters that began without it, tasks may rely on
     having none, until an operator limits who may."""
@@ -169,6 +175,12 @@ def refused(
     itself what it could allow."""
     here = [each for each in permissions if applies(each, asker, node_id)]
     return [ask for ask in asked if not _allowed(ask, own, here)]
+
+
+def refused_on(node: objects.Node, asked: Iterable[Ask], asker: Asker, permissions: Iterable[Permission]) -> list[Ask]:
+    """As `refused`, by what the host has reported."""
+    own = node.description.permissions if node.description.HasField("permissions") else None
+    return refused(asked, asker, node.meta.id, own, permissions)
 
 
 def applies(permission: Permission, asker: Asker, node_id: str) -> bool:
@@ -204,7 +216,7 @@ def _covers(permission: Permission, ask: Ask) -> bool:
 
 def clean_path(path: str) -> str:
     """Without . and .. parts, and with one slash at the beginning; of a remote mount as it is."""
-    if "://" in path:
+    if "://" in path and not path.startswith("/"):
         return path.rstrip("/")
     return posixpath.normpath("/" + path.lstrip("/"))
 

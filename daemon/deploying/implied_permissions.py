@@ -1,0 +1,129 @@
+"""What a service gets of its host without naming it: by joining another service, by high limits, or by a log receiver
+at a host's address. Pure.
+
+Only a deploy checks these, not the start of a task: an upgrade must not stop services that ran without the permission.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+
+from daemon.errors import Kind, Refused
+from daemon.orchestration.state import constraints
+from daemon.orchestration.state.permissions import (
+    CAPABILITY,
+    HOST_IPC,
+    HOST_NETWORK,
+    LOG_RECEIVER,
+    Ask,
+    Asker,
+    asks,
+    is_strict,
+    permissions_of,
+    refused_on,
+)
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.rules import log_receivers
+from proto.rules.addresses import address_in
+from raft.store import Store
+from spec.app import DEFAULT_TENANT
+from spec.sharing import owner_of_tasks
+
+PIDS_MAX = 32_768  # without a permission
+# Ulimit -> the highest value that needs no permission, and the capability that has the same effect.
+_ULIMITS_MAX = {"rtprio": (0, "SYS_NICE"), "nice": (20, "SYS_NICE"), "memlock": (64 << 20, "IPC_LOCK")}
+
+Specs = Mapping[str, objects.ServiceSpec]
+
+
+@dataclass(frozen=True)
+class Lacking:
+    ask: Ask
+    tolerated: bool  # the deployed service has it already, and the cluster is not strict
+
+
+def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacking]:
+    """What is not allowed on every host that may run the service."""
+    asked = _implied(store, app.services[name], app.services)
+    if not asked:
+        return []
+    asker, permissions = Asker(app.tenant or DEFAULT_TENANT, app.name, name), permissions_of(store)
+    nodes = list(store.table(objects.Node))
+    for each in filter(app.services.__contains__, (name, owner_of_tasks(app.services[name])[1])):
+        own, wanted = asks(app.services[each].container), constraints.parse_all(app.services[each].constraints)
+        nodes = [
+            node
+            for node in nodes
+            if constraints.first_refusal(wanted, node) is None
+            and not refused_on(node, own, replace(asker, service=each), permissions)
+        ] or nodes
+    lacking = {ask for node in nodes for ask in refused_on(node, asked, asker, permissions)}
+    deployed = _deployed(store, asker)
+    had = _implied(store, deployed[name], deployed) if name in deployed and not is_strict(store) else []
+    return [Lacking(ask, ask in had) for ask in asked if ask in lacking]
+
+
+def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
+    """Of a deploy that is not refused."""
+    asker = Asker(app.tenant or DEFAULT_TENANT, app.name, name)
+    for each in implied_lacking(store, app, name):
+        yield f"it wants to {each.ask.words}; a new service would need `{each.ask.command(asker)}`"
+
+
+def check_debug(store: Store, task: objects.Task) -> None:
+    """A container for debugging joins the task's namespaces and can trace its processes. Raises Refused (DENIED)."""
+    asker, container = Asker.of(task), task.spec.container
+    deployed = _deployed(store, asker)
+    asked = [*_reachable(container), *_joined(container, deployed)] if is_strict(store) else []
+    owner = deployed.get(container.sharing.processes, task.spec).container
+    if owner.host_processes and not container.privileged:
+        asked.append(Ask(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
+    node = store.get(objects.Node, task.node_id) or objects.Node()
+    if lacking := refused_on(node, asked, asker, permissions_of(store)):
+        words = " or ".join(f"{ask.words} (`{ask.command(asker)}`)" for ask in dict.fromkeys(lacking))
+        raise Refused(f"the task's host does not let a container for debugging {words}", Kind.DENIED)
+
+
+def _deployed(store: Store, asker: Asker) -> Specs:
+    services = store.table(objects.Service).by("app", (asker.tenant, asker.app))
+    return {each.meta.name: each.spec for each in services if not each.removing}
+
+
+def _implied(store: Store, spec: objects.ServiceSpec, others: Specs) -> list[Ask]:
+    """Each once, and without those that it names."""
+    container = spec.container
+    found = [*_joined(container, others), *(() if container.privileged else _high_limits(spec))]
+    receiver = log_receivers.receiver_of(container.logging)
+    if receiver is not None and (address := address_in(receiver.host)) is not None:
+        owned = (each for node in store.table(objects.Node) for each in (node.address, *node.description.addresses))
+        if address in map(address_in, owned):
+            found.append(Ask(LOG_RECEIVER, str(receiver)))
+    named = asks(container) if found else ()
+    return [ask for ask in dict.fromkeys(found) if ask not in named]
+
+
+def _joined(container: objects.ContainerSpec, others: Specs) -> Iterator[Ask]:
+    """Sharing processes gives everything: /proc/PID/root leads to the owner's mounts, and ptrace(2) to the rest."""
+    for owner, kind in (
+        (container.sharing.processes, None),
+        (container.sharing.ipc, HOST_IPC),
+        (container.network_of, HOST_NETWORK),
+    ):
+        for ask in _reachable(others[owner].container) if owner in others else ():
+            if kind in (None, ask.kind):
+                yield replace(ask, why=f"by joining {owner}")
+
+
+def _reachable(container: objects.ContainerSpec) -> list[Ask]:
+    """From within the container; its logs are sent by the daemon."""
+    return [ask for ask in asks(container) if ask.kind != LOG_RECEIVER]
+
+
+def _high_limits(spec: objects.ServiceSpec) -> Iterator[Ask]:
+    for limit in spec.container.ulimits:
+        if limit.name in _ULIMITS_MAX and not 0 <= limit.hard <= _ULIMITS_MAX[limit.name][0]:
+            yield Ask(CAPABILITY, _ULIMITS_MAX[limit.name][1], why=f"for the ulimit {limit.name}={limit.hard}")
+    if not 0 <= spec.resources.pids_limit <= PIDS_MAX:
+        yield Ask(CAPABILITY, "SYS_RESOURCE", why=f"for more than {PIDS_MAX} processes")

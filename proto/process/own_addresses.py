@@ -1,0 +1,28 @@
+"""Asks the kernel whether an address is one of this host's."""
+
+from __future__ import annotations
+
+import socket
+import struct
+
+from proto.rules.addresses import address_in
+
+_RTM_NEWROUTE, _RTM_GETROUTE, _NLM_F_REQUEST, _RTA_DST = 24, 26, 1, 1  # <linux/rtnetlink.h>
+_RTN_LOCAL, _RTN_BROADCAST, _RTN_ANYCAST, _RTN_MULTICAST = 2, 3, 4, 5
+_REQUEST = struct.Struct("IHH8xBB10xHH")  # nlmsghdr, rtmsg, and the header of one attribute
+_ANSWER = struct.Struct("4xH10x7xB")  # the types of the message and of its route
+_ANSWER_BYTES_MAX = 4096
+
+
+def reaches_this_host(text: str) -> bool:
+    """Whether packets to a resolved address are delivered here. Sends none, and does not wait. Raises OSError."""
+    address = address_in(text)
+    if address is None or address.is_loopback or address.is_unspecified:
+        return True
+    packed, family = address.packed, socket.AF_INET if address.version == 4 else socket.AF_INET6
+    size = len(packed)
+    request = _REQUEST.pack(_REQUEST.size + size, _RTM_GETROUTE, _NLM_F_REQUEST, family, 8 * size, 4 + size, _RTA_DST)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE) as kernel:
+        kernel.send(request + packed)
+        kind, route = _ANSWER.unpack_from(kernel.recv(_ANSWER_BYTES_MAX))
+    return kind == _RTM_NEWROUTE and route in (_RTN_LOCAL, _RTN_BROADCAST, _RTN_ANYCAST, _RTN_MULTICAST)

@@ -1,0 +1,46 @@
+"""IP addresses in all their spellings, and those that lead to a host itself or to its cloud's credentials. Pure."""
+
+from __future__ import annotations
+
+import socket
+from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address
+
+IpAddress = IPv4Address | IPv6Address
+
+# AWS, Google, Azure, OpenStack and others; over IPv6 AWS and Google.
+METADATA_SERVICES = ("169.254.169.254", "fd00:ec2::254", "fd20:ce::254")
+_NAT64 = IPv6Network("64:ff9b::/96")
+
+
+def address_in(host: str) -> IpAddress | None:
+    """Where a connection to the host of a URL goes: 127.1, 0x7f000001 and ::ffff:127.0.0.1 are all 127.0.0.1. None
+    for a name."""
+    text = _ascii(host).partition("%")[0]
+    try:
+        found = ip_address(text) if ":" in text else IPv4Address(socket.inet_aton(text))
+    except (OSError, ValueError):
+        return None
+    if isinstance(found, IPv6Address):
+        return IPv4Address(found.packed[-4:]) if found.ipv4_mapped is not None or found in _NAT64 else found
+    return found
+
+
+def is_loopback(host: str) -> bool:
+    """Whether a name or address can only mean the host that connects to it."""
+    if (address := address_in(host)) is not None:
+        return address.is_loopback or address.is_unspecified
+    return f".{_ascii(host).lower()}".endswith(".localhost")
+
+
+def is_metadata(host: str) -> bool:
+    """Also every other link-local address: clouds have further services for the host there."""
+    address = address_in(host)
+    return address is not None and (address.is_link_local or str(address) in METADATA_SERVICES)
+
+
+def _ascii(host: str) -> str:
+    """As Python passes it to the resolver, which turns full-width digits into plain ones."""
+    try:
+        return host.encode("idna").decode().rstrip(".")
+    except UnicodeError:
+        return host
