@@ -2,12 +2,27 @@
 
 from __future__ import annotations
 
+import ctypes
+import errno
 import os
 import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from pathlib import Path
 
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2  # <linux/fs.h>
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+@contextmanager
+def opened_top(path: Path) -> Iterator[int]:
+    """A descriptor of the folder. Raises NotADirectoryError also where its last name is a link."""
+    folder = os.open(path, _FOLDER)
+    try:
+        yield folder
+    finally:
+        os.close(folder)
 
 
 @contextmanager
@@ -32,6 +47,15 @@ def open_folder(root: int, parts: Sequence[bytes]) -> int:
         os.close(here)
         raise
     return here
+
+
+def rename_with(flag: int, old_folder: int, old: bytes, new_folder: int, new: bytes) -> bool:
+    """renameat2(2). False where the file system does not support the flag, as NFS. Raises OSError."""
+    if not _libc.renameat2(old_folder, old, new_folder, new, flag):
+        return True
+    if (code := ctypes.get_errno()) in (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP):
+        return False
+    raise OSError(code, os.strerror(code), os.fsdecode(new))
 
 
 def split(path: bytes) -> tuple[list[bytes], bytes]:

@@ -10,16 +10,18 @@ import errno
 import logging
 import os
 import stat
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
+from proto.process import durable
 from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
-from storage.beneath import opened_folder, placed, split
-from storage.errors import NoSpace
-from storage.following_plan import entries_of, plan_update
+from storage.beneath import opened_folder, opened_top, placed, split
+from storage.errors import InvalidMount, NoSpace, NotFound
+from storage.following_plan import Update, entries_of, plan_update, sparing, while_rewriting
+from storage.mount_sources import checked_source
 from storage.trees import CHUNK_BYTES, is_empty, read_all, read_at
 
 log = logging.getLogger(__name__)
@@ -33,43 +35,42 @@ def compare(data: Path, tree: ShippedTree) -> list[KeptFile]:
     before = _recorded(data)
     if before.digest == tree.digest or not data.is_dir():
         return []
-    root = _opened(data)
-    try:
-        old, new = entries_of(before), entries_of(tree)
-        return plan_update(old, read_at(root, old.keys() | new.keys()), new).kept
-    finally:
-        os.close(root)
+    with opened_top(data) as root:
+        return _plan(root, before, tree).kept
 
 
-def follow(data: Path, files: Path, digest: str) -> list[KeptFile]:
-    """Gives the volume the files of this digest, which are in the folder `files`; returns what it keeps instead. Raises
-    NoSpace, OSError."""
+def follow(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()) -> list[KeptFile]:
+    """Gives the volume the files of this digest, which are in the folder `files`; returns what it keeps instead.
+
+    `mounted`: subpaths that tasks have mounted. Those are never removed or replaced, or a later task would get another
+    file than the running ones. Raises NoSpace, OSError."""
     before = _recorded(data)
     if before.digest == digest:
         return []
-    root, source = _opened(data), _opened(files)
     try:
-        tree = ShippedTree(digest=digest, entries=read_all(source))
-        old, new = entries_of(before), entries_of(tree)
-        update = plan_update(old, read_at(root, old.keys() | new.keys()), new)
-        if not before.digest and is_empty(data):
-            top = tree.entries[0]
-            os.fchown(root, top.uid, top.gid)
-            os.fchmod(root, top.mode)
-        for entry in update.remove:
-            _remove(root, entry)
-        for entry in update.write:
-            if not _write(root, source, entry):
-                update.kept.append(KeptFile(path=entry.path, reason=KeptFile.REASON_CHANGED))
+        with opened_top(data) as root, opened_top(files) as source:
+            tree = ShippedTree(digest=digest, entries=read_all(source))
+            update = sparing(_plan(root, before, tree), read_at(root, mounted))
+            if not before.digest and is_empty(data):
+                top = tree.entries[0]
+                os.fchown(root, top.uid, top.gid)
+                os.fchmod(root, top.mode)
+            if update.rewrite:
+                _record(data, while_rewriting(before, update.rewrite))
+            for entry in update.remove:
+                _remove(root, entry)
+            refused = [entry for entry in update.write if not _write(root, source, entry)]
+            refused += [entry for entry in update.rewrite if not _write(root, source, entry, in_place=True)]
+            changed = (*update.remove, *update.write)
+            for folders in {(), *(tuple(split(entry.path)[0]) for entry in changed)}:
+                with suppress(FileNotFoundError, NotADirectoryError), opened_folder(root, folders) as folder:
+                    durable.sync(Path(f"/proc/self/fd/{folder}"))
         _record(data, tree)
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise NoSpace(f"the disk below {data.parent} is full") from None
         raise
-    finally:
-        os.close(root)
-        os.close(source)
-    return update.kept
+    return update.kept + [KeptFile(path=entry.path, reason=KeptFile.REASON_CHANGED) for entry in refused]
 
 
 def begun_with(data: Path) -> ShippedTree:
@@ -82,24 +83,23 @@ def names_of(kept: Iterable[KeptFile]) -> str:
     return ", ".join(os.fsdecode(each.path) for each in list(kept)[:KEPT_TOLD_MAX])
 
 
-def _opened(folder: Path) -> int:
-    return os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def _plan(root: int, before: ShippedTree, after: ShippedTree) -> Update:
+    old, new = entries_of(before), entries_of(after)
+    return plan_update(old, read_at(root, old.keys() | new.keys()), new)
 
 
 def _recorded(data: Path) -> ShippedTree:
     try:
-        return ShippedTree.FromString(data.with_name(RECORD).read_bytes())
-    except FileNotFoundError:
+        return ShippedTree.FromString(checked_source(data.parent, RECORD, file=True).path.read_bytes())
+    except NotFound:
         return ShippedTree()
-    except DecodeError:
+    except (DecodeError, InvalidMount):
         log.warning("%s cannot be read: every file in %s counts as changed", RECORD, data)
         return ShippedTree()
 
 
 def _record(data: Path, tree: ShippedTree) -> None:
-    fresh = data.with_name(f"{RECORD}.new")
-    fresh.write_bytes(tree.SerializeToString())
-    fresh.replace(data.with_name(RECORD))
+    durable.write(data.with_name(RECORD), tree.SerializeToString())
 
 
 def _remove(root: int, entry: ShippedEntry) -> None:
@@ -112,7 +112,7 @@ def _remove(root: int, entry: ShippedEntry) -> None:
             os.rmdir(name, dir_fd=folder)
 
 
-def _write(root: int, source: int, entry: ShippedEntry) -> bool:
+def _write(root: int, source: int, entry: ShippedEntry, in_place: bool = False) -> bool:
     """False where something that the app has made meanwhile is in the way."""
     folders, name = split(entry.path)
     try:
@@ -127,24 +127,38 @@ def _write(root: int, source: int, entry: ShippedEntry) -> bool:
                 with placed(folder, name) as temporary:
                     os.symlink(entry.content, temporary, dir_fd=folder)
                     os.chown(temporary, entry.uid, entry.gid, dir_fd=folder, follow_symlinks=False)
+            elif in_place:
+                _rewrite(source, folder, name, entry)
             else:
-                _copy(source, folder, name, entry)
+                with placed(folder, name) as temporary:
+                    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+                    _copy(source, entry, os.open(temporary, flags, 0o600, dir_fd=folder))
     except (FileNotFoundError, NotADirectoryError, IsADirectoryError, FileExistsError):
         return False
     return True
 
 
-def _copy(source: int, folder: int, name: bytes, entry: ShippedEntry) -> None:
+def _rewrite(source: int, folder: int, name: bytes, entry: ShippedEntry) -> None:
+    found = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
+    try:
+        if not stat.S_ISREG(os.fstat(found).st_mode):
+            raise FileExistsError(name)
+        _copy(source, entry, os.open(f"/proc/self/fd/{found}", os.O_WRONLY | os.O_CLOEXEC))
+    finally:
+        os.close(found)
+
+
+def _copy(source: int, entry: ShippedEntry, target: int) -> None:
+    """Closes `target`."""
     above, last = split(entry.path)
-    with opened_folder(source, above) as there, placed(folder, name) as temporary:
+    with os.fdopen(target, "wb") as copy, opened_folder(source, above) as there:
         reading = os.open(last, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=there)
         with os.fdopen(reading, "rb", buffering=0) as file:
-            flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-            with os.fdopen(os.open(temporary, flags, 0o600, dir_fd=folder), "wb") as copy:
-                while data := file.read(CHUNK_BYTES):
-                    copy.write(data)
-                copy.flush()
-                os.fchown(copy.fileno(), entry.uid, entry.gid)
-                os.fchmod(copy.fileno(), stat.S_IMODE(entry.mode))  # after the owner, whose change takes bits away
-                info = os.fstat(reading)
-                os.utime(copy.fileno(), ns=(info.st_atime_ns, info.st_mtime_ns))
+            while data := file.read(CHUNK_BYTES):
+                copy.write(data)
+            copy.truncate()
+            os.fchown(target, entry.uid, entry.gid)
+            os.fchmod(target, stat.S_IMODE(entry.mode))  # after the owner, whose change takes bits away
+            info = os.fstat(reading)
+            os.utime(target, ns=(info.st_atime_ns, info.st_mtime_ns))
+            os.fsync(target)

@@ -7,12 +7,13 @@ shipped now.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
 
 Entries = Mapping[bytes, ShippedEntry]
+_REWRITING = "rewriting"  # as the digest of a tree, and as the content of a file that may be half written
 
 
 @dataclass
@@ -21,6 +22,7 @@ class Update:
 
     remove: list[ShippedEntry] = field(default_factory=list)
     write: list[ShippedEntry] = field(default_factory=list)
+    rewrite: list[ShippedEntry] = field(default_factory=list)  # files that must keep their inode
     kept: list[KeptFile] = field(default_factory=list)
 
 
@@ -35,6 +37,8 @@ def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
     closed: set[bytes] = set()  # folders of the project that are none in the volume, and stay so
     for path in sorted(before.keys() | after.keys()):
         old, here, new = before.get(path), present.get(path), after.get(path)
+        if old is not None and here is not None and old.content == _REWRITING.encode() and old.kind == here.kind:
+            old = here  # it is not the app that has changed it
         if any(above in closed for above in _above(path)):
             if new is not None and (old is None or not same(old, new)):
                 update.kept.append(KeptFile(path=path, reason=KeptFile.REASON_REMOVED_BY_APP))
@@ -48,6 +52,27 @@ def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
             closed.add(path)
     update.remove.sort(key=lambda entry: entry.path, reverse=True)
     return update
+
+
+def sparing(update: Update, mounted: Collection[bytes]) -> Update:
+    """The update without removing or replacing these paths, which exist, and the folders above them."""
+    pinned = {*mounted, *(above for path in mounted for above in _above(path))}
+    staying = {entry.path for entry in update.remove} & pinned
+    result = Update([entry for entry in update.remove if entry.path not in staying], kept=[*update.kept])
+    for entry in update.write:
+        if entry.path in staying or (entry.path in pinned and entry.kind == ShippedEntry.KIND_LINK):
+            result.kept.append(KeptFile(path=entry.path, reason=KeptFile.REASON_CHANGED))
+        elif entry.path in pinned and entry.kind == ShippedEntry.KIND_FILE:
+            result.rewrite.append(entry)
+        else:
+            result.write.append(entry)
+    return result
+
+
+def while_rewriting(before: ShippedTree, files: Iterable[ShippedEntry]) -> ShippedTree:
+    """The record that lets the next update repair these files if this one is interrupted."""
+    marked = {each.path: ShippedEntry(path=each.path, kind=each.kind, content=_REWRITING.encode()) for each in files}
+    return ShippedTree(digest=_REWRITING, entries=[marked.get(entry.path, entry) for entry in before.entries])
 
 
 def _remove(update: Update, old: ShippedEntry, here: ShippedEntry) -> None:

@@ -120,15 +120,6 @@ async def resize_device(target: Path) -> str:
     return name
 
 
-def sync(path: Path) -> None:
-    """Makes a file, or the names in a folder, durable; blocking."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
 @contextlib.asynccontextmanager
 async def running(command: Command, codes: Sequence[int] = (0,)) -> AsyncIterator[trio.abc.Stream]:
     """The program's input and output. It is killed where the block fails; else its exit code must be one of `codes`."""

@@ -11,17 +11,20 @@ import re
 import secrets
 import shutil
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
 from proto.formats.shipped_files import OWNER_ID, TOP
 from proto.formats.tar_in import Unpacking
+from proto.process import durable
 from proto.process.umask import usual_umask
 from proto.rules.copy_rules import CopyRefused
 from proto.shipped_pb2 import ShippedEntry
 from storage.beneath import open_folder
-from storage.errors import InvalidMount, NoSpace
+from storage.errors import InvalidMount, NoSpace, NotFound
+from storage.mount_sources import checked_folder
 from storage.trees import read_all
 
 _DIGEST = re.compile(r"sha256:([0-9a-f]{64})")
@@ -57,14 +60,15 @@ class ProjectFiles:
             return path
         place = path.parent
         fresh = place.with_name(f"{_FRESH}{secrets.token_hex(8)}")
-        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        fresh.mkdir(mode=0o700, parents=True)
+        durable.make_folder(self._folder, 0o700)
+        durable.make_folder(fresh, 0o700)
         try:
             _unpack(layer, fresh, owner)
+            checked_folder(fresh / TOP)
             _set_times(fresh / TOP, unix_ms)
             if not place.exists():
-                fresh.rename(place)
-        except CopyRefused as error:
+                durable.replace(fresh, place)
+        except (CopyRefused, InvalidMount, NotFound) as error:
             raise InvalidMount(f"the files {digest} cannot be unpacked: {error}") from error
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -81,7 +85,10 @@ class ProjectFiles:
             return
         for entry in self._folder.iterdir():
             if entry.name not in kept:
-                shutil.rmtree(entry, ignore_errors=True)
+                gone = entry.with_name(f"{_FRESH}{secrets.token_hex(8)}")
+                with suppress(OSError):  # a half-removed folder must not pass for the files
+                    durable.rename(entry, gone)
+                shutil.rmtree(gone if gone.exists() else entry, ignore_errors=True)
 
 
 def changed_names(files: Path, copy: Path) -> list[str]:

@@ -16,11 +16,12 @@ from pathlib import Path
 
 import trio
 
+from proto.process import durable
 from proto.storage_pb2 import CopyHeader, CsiVolume
 from spec.volumes.storage import DEFAULT_POOL, IMAGE, LOCAL, driver_of
 from storage.drivers.driver import Driver
 from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
-from storage.mounting import running, sync
+from storage.mounting import running
 from storage.volumes import LocalVolume, describe_folder, remove_folder
 
 log = logging.getLogger(__name__)
@@ -94,7 +95,7 @@ class Replica:
             await self.driver.unmount()
             aside = folder.with_name(f".aside-{folder.name}-{time.time_ns()}")
             log.warning("%s has data that the cluster does not know of; they are kept in %s", folder, aside)
-            await trio.Path(folder).rename(aside)
+            await trio.to_thread.run_sync(durable.rename, folder, aside)
 
     async def receive(self, header: CopyHeader, stream: AsyncIterable[bytes], snapshots: Collection[str]) -> None:
         """`stream` raises where it breaks off. Until its end, the point before stays the copy's content."""
@@ -143,11 +144,7 @@ class Replica:
         def blocking(folder: Path) -> None:
             folder.mkdir(mode=0o700, exist_ok=True)  # not its pool, whose disk may be missing
             describe_folder(folder, LocalVolume(volume.meta.id, volume.app, volume.meta.name))
-            fresh = folder / f"{RECORD}.new"
-            fresh.write_text(json.dumps(vars(record)) + "\n")
-            sync(fresh)
-            fresh.replace(folder / RECORD)
-            sync(folder)
-            sync(folder.parent)
+            durable.write(folder / RECORD, f"{json.dumps(vars(record))}\n".encode())
+            durable.sync(folder.parent)
 
         await trio.to_thread.run_sync(blocking, self.driver.folder)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shutil
 import stat
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from proto.shipped_pb2 import ShippedEntry
@@ -18,6 +20,13 @@ def is_empty(folder: Path) -> bool:
     """Stops at the first name; `Path.iterdir` would read them all."""
     with os.scandir(folder) as entries:
         return next(entries, None) is None
+
+
+def remove_tree(path: Path) -> None:
+    """Removes what it can of a folder, or whatever else is there. Links are not followed."""
+    with suppress(OSError):
+        path.unlink()
+    shutil.rmtree(path, ignore_errors=True)
 
 
 def read_all(root: int) -> Iterator[ShippedEntry]:

@@ -54,7 +54,7 @@ class Unchanged:
         return known.unchanged
 
     def _compare(self, data: Path, known: _Known) -> bool:
-        root = os.open(data, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        root = os.open(data, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
         try:
             before, known.signature = known.signature, _signature(root, known.expected)
             if known.signature is None or known.signature == before:

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import errno
 import os
-import shutil
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from proto.formats.tar_in import Incoming, Unpacking
+from proto.process import durable
 from proto.process.umask import usual_umask
 from proto.rules.copy_rules import CopyRefused
-from storage.errors import InvalidMount, NoSpace, StorageFailure
-from storage.trees import is_empty
+from storage import population
+from storage.beneath import RENAME_EXCHANGE, opened_top, rename_with
+from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
+from storage.mount_sources import checked_folder, checked_source
+from storage.trees import is_empty, remove_tree
 
 BESIDE = ".data.importing"
-_ROOT = "data"
+_ROOT, _OLD = "data", "old"
 _END_BYTES = 1024  # two blocks of zeros: https://www.gnu.org/software/tar/manual/html_node/Standard.html
 _CHUNK_BYTES = 128 << 10
 
@@ -25,16 +29,23 @@ def unpack_beside(path: Path, incoming: Incoming) -> Unpacking:
     """Unpacks an archive of a folder beside the volume's data at `path`, with owners, modes and times; blocking.
     Raises StorageFailure, and then nothing of it is left."""
     beside = _beside(path)
-    shutil.rmtree(beside, ignore_errors=True)
+    population.finish(path)
+    clean_up(path)
     beside.mkdir(mode=0o700)
     unpacking = Unpacking(_opener(beside), lambda user, group: (user, group), keep_special_bits=True)
     whole = _Whole(incoming)
     try:
         unpacking.unpack(whole, ".", _ROOT)
         whole.check_end()
-        (beside / _ROOT).mkdir(mode=0o755, exist_ok=True)  # of an archive without entries
+        with suppress(FileExistsError):
+            (beside / _ROOT).mkdir(mode=0o755)  # of an archive without entries
+        try:
+            checked_folder(beside / _ROOT)
+        except InvalidMount:
+            raise CopyRefused("the archive's top entry is not a folder; pack one with `tar -C FOLDER -c .`") from None
+        durable.sync_tree(beside)
     except BaseException as error:
-        shutil.rmtree(beside, ignore_errors=True)
+        remove_tree(beside)
         if isinstance(error, CopyRefused):
             raise InvalidMount(str(error)) from error
         if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -65,22 +76,38 @@ class _Whole:
 
 
 def put_in_place(path: Path, replace: bool) -> None:
-    """What was unpacked becomes the volume's data. Quick: whoever mounts the volume sees the one or the other. Raises
-    StorageFailure where there is data that must not be replaced."""
-    fresh, old = _beside(path) / _ROOT, _beside(path) / "old"
+    """What was unpacked becomes the volume's data. It does not wait for the disk: `commit` does. Raises StorageFailure
+    where there is data that must not be replaced."""
     if replace:
-        path.rename(old)
+        with opened_top(_beside(path)) as beside, opened_top(path.parent.resolve()) as folder:
+            if rename_with(RENAME_EXCHANGE, beside, _ROOT.encode(), folder, os.fsencode(path.name)):
+                return
+        path.rename(_beside(path) / _OLD)
     try:
-        fresh.rename(path)  # onto an empty folder: rename(2) replaces it
+        (_beside(path) / _ROOT).rename(path)  # onto an empty folder: rename(2) replaces it
     except OSError as error:
         if error.errno in (errno.ENOTEMPTY, errno.EEXIST):
             raise StorageFailure("it holds data") from None
         raise
 
 
+def commit(path: Path) -> None:
+    """Makes `put_in_place` durable, before the old data are deleted; blocking."""
+    durable.sync(path.parent)
+    durable.sync(_beside(path))
+
+
+def recover(path: Path) -> None:
+    """Puts the old data back where an import was interrupted between its two renames; blocking."""
+    if not os.path.lexists(path):
+        with suppress(InvalidMount, NotFound):
+            durable.rename(checked_source(path.parent, BESIDE, _OLD).path, path)
+
+
 def clean_up(path: Path) -> None:
     """Removes what an import has left beside the data at `path`; blocking."""
-    shutil.rmtree(_beside(path), ignore_errors=True)
+    recover(path)
+    remove_tree(_beside(path))
 
 
 def holds_data(path: Path) -> bool:
@@ -94,7 +121,7 @@ def _beside(path: Path) -> Path:
 def _opener(folder: Path) -> Callable[[Sequence[str]], int]:
     def open_folder(parts: Sequence[str]) -> int:
         """A link of the archive is not followed: it could lead out of the volume."""
-        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
         for part in parts:
             above = descriptor
             try:

@@ -9,7 +9,7 @@ import logging
 import os
 import re
 import shutil
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -18,14 +18,15 @@ from pathlib import Path
 import trio
 
 from proto.objects_pb2 import Mount
+from proto.process import durable
 from proto.process.umask import usual_umask
 from proto.shipped_pb2 import KeptFile, ShippedFiles, ShippedTree
-from storage import following, mount_plan, volume_import
+from storage import following, mount_plan, population, volume_import
 from storage.beneath import opened_folder
 from storage.bind_mounts import HARMLESS, CheckedSource, allowed_source, is_docker_socket, is_harmless
 from storage.errors import InvalidMount, NoSpace, NotAllowed, NotFound, StorageFailure
 from storage.mount_plan import BindNeed, Need, RemoteNeed, ShippedNeed, TmpfsNeed
-from storage.population import populate
+from storage.mount_sources import checked_folder, checked_source
 from storage.remote_mounts import mount_remote, restrictions, unmount_remotes
 from storage.trees import is_empty
 from storage.unchanged import Unchanged
@@ -58,8 +59,9 @@ class PreparedMount:
     tmpfs_mode: int = 0
     # The volume is empty: give it what the image has at `target` (storage.population.populate).
     wants_image_content: bool = False
-    # (device, inode) of a path that others may exchange until it is mounted; None: nobody else can.
+    # (device, inode) of what was checked, to be compared with what the container has got.
     identity: tuple[int, int] | None = None
+    exposed: bool = False  # tasks or users of the host could put something else at `source`
     propagation: str = ""  # of a path of the host
     tmpfs_options: tuple[str, ...] = ()
     flags: tuple[str, ...] = ()  # of mount(8), that it must keep in the container
@@ -126,6 +128,7 @@ class LocalVolumes:
         """Sets aside what imports left that a stop of the daemon has interrupted; `list` removes it for good."""
         try:
             for left in self._folder.glob(f"*/{volume_import.BESIDE}"):
+                volume_import.recover(left.with_name("data"))
                 left.replace(self._folder / f"{_REMOVING}import-{left.parent.name}")
         except OSError as error:  # a disk that fails must not keep fairwayd from starting
             log.warning("what broken imports left below %s stays: %s", self._folder, error)
@@ -148,10 +151,12 @@ class LocalVolumes:
         files: Mapping[str, Path] | None = None,
         inherits: str = "",
         opened: Mapping[str, Path] | None = None,
+        subpaths: Mapping[str, Collection[str]] | None = None,
     ) -> Sequence[PreparedMount]:
         """Makes ready what `mount_plan.plan` asks for; `volume_ids`: name within the app -> id; `files`: digest of a
         project's files -> where they are unpacked; `inherits`: the task that had the anonymous volumes
-        first, where this one takes them over; `opened`: name -> data of the volumes that a driver has mounted.
+        first, where this one takes them over; `opened`: name -> data of the volumes that a driver has mounted;
+        `subpaths`: volume id -> the parts of it that other tasks mount.
 
         Raises NotAllowed, NotFound, InvalidMount or NoSpace; volumes made before that stay.
         """
@@ -170,25 +175,19 @@ class LocalVolumes:
                 mount = await trio.to_thread.run_sync(self._bind, need, allowed)
                 prepared += [mount] if mount is not None else []
             elif isinstance(need, ShippedNeed):
-                path = (files or {})[need.digest]
+                path = (await trio.to_thread.run_sync(checked_folder, (files or {})[need.digest])).path
                 if not need.read_only:
                     path = await self._own_copy(task_id, app, need, path)
-                prepared.append(PreparedMount(need.target, path / need.file if need.file else path, need.read_only))
+                prepared.append(await trio.to_thread.run_sync(_project_mount, path, need))
             else:
                 volume = self._volume(task_id, app, need, volume_ids, inherits)
                 path = (opened or {}).get(need.name) or await self._ensure(volume)
+                await trio.to_thread.run_sync(checked_folder, path)  # before anything is written there
+                await trio.to_thread.run_sync(population.finish, path)
                 if need.digest:
-                    await self._follow(volume, path, (files or {})[need.digest], need.digest)
-                if need.make_subpath:
-                    await trio.to_thread.run_sync(_make_within, path, need)
-                if need.subpath:
-                    # What tasks have put there may be a link: it must not lead out, now or when it is mounted.
-                    found = await trio.to_thread.run_sync(_within, path, need)
-                    identity = found.device, found.inode
-                    prepared.append(PreparedMount(need.target, found.path, need.read_only, identity=identity))
-                    continue
-                empty = not need.no_copy and await trio.to_thread.run_sync(is_empty, path)
-                prepared.append(PreparedMount(need.target, path, need.read_only, wants_image_content=empty))
+                    mounted = (subpaths or {}).get(volume.id, ())
+                    await self._follow(volume, path, (files or {})[need.digest], need.digest, mounted)
+                prepared.append(await trio.to_thread.run_sync(_volume_mount, path, need))
         return prepared
 
     async def _remote(self, task_id: str, need: RemoteNeed) -> Path:
@@ -214,12 +213,13 @@ class LocalVolumes:
             source.path,
             need.read_only or source.read_only,
             identity=(source.device, source.inode),
+            exposed=True,
             propagation=need.propagation,
         )
 
     async def _own_copy(self, task_id: str, app: str, need: ShippedNeed, files: Path) -> Path:
         path = await self._ensure(LocalVolume(mount_plan.anonymous_id(task_id, need.target), app, "", task_id))
-        await trio.to_thread.run_sync(populate, path, files.parent, files.name)
+        await trio.to_thread.run_sync(population.populate, path, files.parent, files.name)
         return path
 
     def own_copies(self, task_id: str, mounts: Iterable[Mount]) -> Sequence[tuple[ShippedFiles, Path]]:
@@ -230,9 +230,9 @@ class LocalVolumes:
             if mount.kind == Mount.Kind.KIND_SHIPPED and not mount.read_only
         ]
 
-    async def _follow(self, volume: LocalVolume, path: Path, files: Path, digest: str) -> None:
+    async def _follow(self, volume: LocalVolume, path: Path, files: Path, digest: str, mounted: Iterable[str]) -> None:
         async with self._following:
-            kept = await trio.to_thread.run_sync(following.follow, path, files, digest)
+            kept = await trio.to_thread.run_sync(following.follow, path, files, digest, [*map(os.fsencode, mounted)])
         if kept:
             names = following.names_of(kept)
             log.warning("volume %s of app %s keeps what the app has changed: %s", volume.name, volume.app, names)
@@ -263,16 +263,14 @@ class LocalVolumes:
 def _make_folder(path: Path, volume: LocalVolume) -> None:
     if path.is_dir() and not volume.task_id:
         return
-    path.parent.mkdir(parents=True, exist_ok=True)
+    durable.make_folder(path.parent)
     path.parent.parent.chmod(0o711)  # tasks' users pass through, nobody lists
     describe_folder(path.parent, volume)
-    path.mkdir(mode=0o755, exist_ok=True)
+    durable.make_folder(path, 0o755)
 
 
 def describe_folder(folder: Path, volume: LocalVolume) -> None:
-    fresh = folder / f"{DESCRIPTION}.new"
-    fresh.write_text(json.dumps(asdict(volume)) + "\n")
-    fresh.replace(folder / DESCRIPTION)
+    durable.write(folder / DESCRIPTION, f"{json.dumps(asdict(volume))}\n".encode())
 
 
 def _touch(path: Path) -> None:
@@ -285,7 +283,7 @@ def remove_folder(path: Path) -> None:
     removing = path.with_name(f"{_REMOVING}{path.name}")
     if path.exists():
         _remove_left(removing)
-        path.replace(removing)  # from now on it is gone, whatever interrupts the rest
+        durable.rename(path, removing)  # from now on it is gone, whatever interrupts the rest
     _remove_left(removing)
 
 
@@ -311,9 +309,44 @@ def _list_folder(folder: Path, named: bool) -> tuple[Sequence[LocalVolume], Sequ
     return found, left
 
 
+def _volume_mount(path: Path, need: mount_plan.VolumeNeed) -> PreparedMount:
+    if need.make_subpath:
+        _make_within(path, need)
+    if need.subpath:  # what tasks have put there may be a link: it must not lead out, now or when it is mounted
+        return _mount_of(_within(path, need), need, exposed=True)
+    empty = is_empty(path)
+    population.finish(path)  # after the look: what that has seen may be the first part of an image's files
+    return _mount_of(checked_folder(path), need, wants_image_content=empty and not need.no_copy)
+
+
+def _project_mount(path: Path, need: ShippedNeed) -> PreparedMount:
+    names = (path.name, need.file) if need.file else (path.name,)
+    return _mount_of(checked_source(path.parent, *names, file=bool(need.file)), need)
+
+
+def _mount_of(
+    source: CheckedSource,
+    need: mount_plan.VolumeNeed | ShippedNeed,
+    wants_image_content: bool = False,
+    exposed: bool = False,
+) -> PreparedMount:
+    return PreparedMount(
+        need.target,
+        source.path,
+        need.read_only,
+        wants_image_content=wants_image_content,
+        identity=(source.device, source.inode),
+        exposed=exposed,
+    )
+
+
 def _within(path: Path, need: mount_plan.VolumeNeed) -> CheckedSource:
     try:
-        return allowed_source(str(path / need.subpath), (path,))
+        top = path.parent.resolve() / path.name
+        found = allowed_source(str(top / need.subpath), (top,))
+        if not found.path.is_relative_to(top):  # the volume's folder has become a link since it was checked
+            raise NotFound(str(found.path))
+        return found
     except (NotAllowed, NotFound):
         raise NotFound(
             f"mount {need.target}: volume {need.name} has no {need.subpath!r} within it; make it there first"
@@ -323,7 +356,7 @@ def _within(path: Path, need: mount_plan.VolumeNeed) -> CheckedSource:
 @usual_umask()
 def _make_within(path: Path, need: mount_plan.VolumeNeed) -> None:
     """Missing folders on the way to the subpath, with the owner of what they are in. Links are not followed."""
-    root = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    root = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     parts = [os.fsencode(part) for part in need.subpath.split("/")]
     try:
         for count, part in enumerate(parts):
@@ -331,6 +364,7 @@ def _make_within(path: Path, need: mount_plan.VolumeNeed) -> None:
                 os.mkdir(part, 0o755, dir_fd=folder)
                 info = os.fstat(folder)
                 os.chown(part, info.st_uid, info.st_gid, dir_fd=folder, follow_symlinks=False)
+                durable.sync(Path(f"/proc/self/fd/{folder}"))
     except NotADirectoryError:
         raise NotFound(f"mount {need.target}: {need.subpath!r} in volume {need.name} leads through a file") from None
     finally:

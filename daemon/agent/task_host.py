@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import posixpath
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
@@ -23,9 +24,9 @@ from daemon.agent.task_hooks import TaskHooks
 from daemon.agent.task_notes import TaskNotes
 from daemon.agent.task_probes import TaskProbes
 from daemon.agent.task_runner import Readiness, TaskFailure
-from daemon.agent.task_volumes import OpenVolume, TaskVolume, with_volumes
+from daemon.agent.task_volumes import OpenVolume, TaskVolume, runtime_mount, with_volumes
 from daemon.host.view import HostView
-from daemon.orchestration.state.tasks import named_volumes
+from daemon.orchestration.state.tasks import gone, named_volumes
 from net.addresses import GATEWAY_ADDRESS
 from net.errors import NetworkError
 from net.network import Network
@@ -220,20 +221,27 @@ class ContainerHost:
         if any(isinstance(need, mount_plan.VolumeNeed) and not need.name for need in needs):
             self._keep_data.add(task.meta.id)
         allowed = self._guard.mounts(task)
+        subpaths = self._mounted_subpaths() if shipped else {}
         prepared = await self._volumes.prepare(
-            task.meta.id, task.app, needs, self._volume_ids(task), allowed, shipped, task.inherits, paths
+            task.meta.id, task.app, needs, self._volume_ids(task), allowed, shipped, task.inherits, paths, subpaths
         )
         fresh = [mount for mount in prepared if mount.wants_image_content]
         if fresh:
             await self._runtime.images.with_files(task.image_digest, lambda root: _populate(fresh, root))
         for each in opened.values():
             await trio.to_thread.run_sync(each.set_owner)
-        return tuple(
-            TmpfsMount(mount.target, mount.tmpfs_size_bytes, mount.tmpfs_mode, mount.read_only, mount.tmpfs_options)
-            if mount.source is None
-            else BindMount(mount.source, mount.target, mount.read_only, mount.identity, mount.propagation, mount.flags)
-            for mount in prepared
-        )
+        return tuple(runtime_mount(mount, task.spec.container.isolation.runtime) for mount in prepared)
+
+    def _mounted_subpaths(self) -> dict[str, set[str]]:
+        """By volume id: the parts that tasks of this host mount, or are about to."""
+        found: dict[str, set[str]] = {}
+        for task in self._view.tasks:
+            parts = [mount for mount in task.spec.container.mounts if mount.subpath]
+            ids = self._volume_ids(task) if parts and not gone(task) else {}
+            for mount in parts:
+                if mount.source in ids:
+                    found.setdefault(ids[mount.source], set()).add(posixpath.normpath(mount.subpath))
+        return found
 
     def keeps_data(self, task: objects.Task) -> bool:
         """See TaskHost."""

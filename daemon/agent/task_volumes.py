@@ -1,4 +1,4 @@
-"""What volumes with a claim add to a task's container. daemon/volumes/ mounts them."""
+"""What volumes add to a task's container. daemon/volumes/ mounts those with a claim."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 
 from proto import objects_pb2 as objects
-from runtime.model import ContainerRequest
+from runtime.model import BindMount, ContainerRequest, TmpfsMount
 from spec.volumes.storage import Can, capabilities
 from storage.errors import InvalidMount
+from storage.volumes import PreparedMount
 
 FENCE_VARIABLE = "FAIRWAY_FENCE"
+_SANDBOXES = ("kata", "runsc")  # parts of the names of runtimes whose mounts the host cannot see
 
 
 @dataclasses.dataclass(frozen=True)
@@ -32,6 +34,15 @@ class TaskVolume:
 
 
 OpenVolume = Callable[[str, objects.Volume, Callable[[str], None]], Awaitable[TaskVolume]]  # task id, volume, progress
+
+
+def runtime_mount(mount: PreparedMount, runtime: str) -> BindMount | TmpfsMount:
+    """In a sandbox, mounts cannot be compared: a whole volume is then only checked before it is mounted."""
+    if mount.source is None:
+        return TmpfsMount(mount.target, mount.tmpfs_size_bytes, mount.tmpfs_mode, mount.read_only, mount.tmpfs_options)
+    compared = mount.exposed or not any(name in runtime for name in _SANDBOXES)
+    identity = mount.identity if compared else None
+    return BindMount(mount.source, mount.target, mount.read_only, identity, mount.propagation, mount.flags)
 
 
 def with_volumes(request: ContainerRequest, opened: Mapping[str, TaskVolume]) -> ContainerRequest:

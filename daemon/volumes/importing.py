@@ -60,6 +60,8 @@ class VolumeImports:
             # Nothing else runs between this look at the tasks and the renaming: a later task mounts the new data.
             self._check(target, volume_import.holds_data(path))
             volume_import.put_in_place(path, target.replace)
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(volume_import.commit, path)
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(volume_import.clean_up, path)

@@ -7,11 +7,15 @@ mount, so the result is compared before the user's program starts.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Sequence
+from pathlib import Path
 
 from runtime.errors import CannotStart
 from runtime.in_root import open_in_root
 from runtime.model import BindMount, TmpfsMount
+
+_OCTAL = re.compile(rb"\\([0-7]{3})")
 
 
 def verify(process_id: int, mounts: Iterable[BindMount | TmpfsMount]) -> None:
@@ -22,7 +26,7 @@ def verify(process_id: int, mounts: Iterable[BindMount | TmpfsMount]) -> None:
     root = os.open(f"/proc/{process_id}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         for mount in wanted:
-            if _identity_in(root, mount.target) != mount.identity:
+            if _identity_in(root, mount.target) != mount.identity and not _is_covered(process_id, mount, wanted):
                 raise CannotStart(
                     f"bind mount of {mount.source}: something else was put in its place while the container was made; "
                     "nothing of it was started"
@@ -31,13 +35,42 @@ def verify(process_id: int, mounts: Iterable[BindMount | TmpfsMount]) -> None:
         os.close(root)
 
 
-def _identity_in(root: int, path: str) -> tuple[int, int]:
+def _identity_in(root: int, path: str) -> tuple[int, int] | None:
     try:
         file = open_in_root(root, path, os.O_PATH)
-    except OSError as error:
-        raise CannotStart(f"the mount {path} cannot be looked at in the container: {error.strerror}") from error
+    except OSError:
+        return None
     try:
         info = os.fstat(file)
     finally:
         os.close(file)
     return info.st_dev, info.st_ino
+
+
+def _is_covered(process_id: int, mount: BindMount, wanted: Sequence[BindMount]) -> bool:
+    """Whether the right file was mounted, and a later mount hides it, as with /run/x and /var/run/x in many images."""
+    try:
+        file = os.open(mount.source, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
+    except OSError:
+        return False
+    try:
+        info, path = os.fstat(file), Path(f"/proc/self/fd/{file}").readlink()
+        details = Path(f"/proc/self/fdinfo/{file}").read_text().split()
+    finally:
+        os.close(file)
+    if (info.st_dev, info.st_ino) != mount.identity:
+        return False
+    device, top, mount_point = _mounts("self")[details[details.index("mnt_id:") + 1]]
+    source = device, top / path.relative_to(mount_point)
+    count = sum(each[:2] == source for each in _mounts(str(process_id)).values())
+    return count >= sum(each.identity == mount.identity for each in wanted)
+
+
+def _mounts(process: str) -> dict[str, tuple[str, Path, Path]]:
+    """By id: the device, the mounted path within its file system, and the mount point (proc_pid_mountinfo(5))."""
+
+    def path(field: bytes) -> Path:
+        return Path(os.fsdecode(_OCTAL.sub(lambda match: bytes([int(match[1], 8)]), field)))
+
+    lines = (line.split(b" ") for line in Path(f"/proc/{process}/mountinfo").read_bytes().split(b"\n") if line)
+    return {fields[0].decode(): (fields[2].decode(), path(fields[3]), path(fields[4])) for fields in lines}

@@ -5,14 +5,17 @@ A point counts once the file NAME.point is beside it: `btrfs receive` may take a
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection, Sequence
 from pathlib import Path
 
 import trio
 
+from proto.process import durable
 from proto.storage_pb2 import VolumeSnapshot
 from storage.drivers.image import POINT, Image
-from storage.mounting import Command, run, sync, unmount
+from storage.mount_sources import checked_source
+from storage.mounting import Command, run, unmount
 
 _LIVE, _NEXT, _OLD = "live", "next", "old"
 
@@ -20,10 +23,14 @@ _LIVE, _NEXT, _OLD = "live", "next", "old"
 class Btrfs(Image):
     @property
     def data(self) -> Path:
-        return self.data_at(_LIVE)
+        return self.mount_point / _LIVE / "data"
 
     def data_at(self, point: str) -> Path:
-        return self.mount_point / point / "data"
+        return checked_source(self.mount_point, point, "data").path
+
+    def _subvolume(self, name: str) -> Path:
+        """The `btrfs` program follows links, and another host may have sent one."""
+        return checked_source(self.mount_point, name).path
 
     @property
     def mounts(self) -> Sequence[Path]:
@@ -44,8 +51,9 @@ class Btrfs(Image):
 
     async def mount(self) -> None:
         await self._attach(self._image, self.mount_point)
-        if not self.data.parent.exists():  # a restore was interrupted
+        if not os.path.lexists(self.data.parent):  # noqa: ASYNC240 a restore was interrupted
             await trio.Path(self.mount_point / _NEXT).rename(self.data.parent)
+        self._subvolume(_LIVE)
         await self._make_data()
 
     async def unmount(self) -> None:
@@ -65,7 +73,7 @@ class Btrfs(Image):
         await self._attach(self._image, self.mount_point)
         top = trio.Path(self.mount_point)
         await self._delete(_NEXT, _OLD)
-        await run(["btrfs", "subvolume", "snapshot", self.mount_point / point, self.mount_point / _NEXT])
+        await run(["btrfs", "subvolume", "snapshot", self._subvolume(point), self.mount_point / _NEXT])
         if await (top / _LIVE).exists():
             await (top / _LIVE).rename(top / _OLD)
         await (top / _NEXT).rename(top / _LIVE)
@@ -73,7 +81,7 @@ class Btrfs(Image):
         await _commit(self.mount_point)
 
     async def mark(self, point: str) -> None:
-        await run(["btrfs", "subvolume", "snapshot", "-r", self.data.parent, self.mount_point / point])
+        await run(["btrfs", "subvolume", "snapshot", "-r", self._subvolume(_LIVE), self.mount_point / point])
         await _declare(self.mount_point, point)
 
     async def points(self) -> Collection[str]:
@@ -88,13 +96,7 @@ class Btrfs(Image):
             await self._delete(*{each.stem for each in await trio.Path(self.mount_point).iterdir()} - kept)
 
     def sender(self, point: str, parent: str) -> Command:
-        return [
-            "btrfs",
-            "-q",
-            "send",
-            *([f"-p{self.mount_point / parent}"] if parent else []),
-            self.mount_point / point,
-        ]
+        return ["btrfs", "-q", "send", *([f"-p{self._subvolume(parent)}"] if parent else []), self._subvolume(point)]
 
     async def receiver(self, parent: str) -> Command:
         await unmount(self._fresh)
@@ -110,7 +112,7 @@ class Btrfs(Image):
 
     async def received(self, point: str) -> None:
         top = self._fresh if self._fresh.exists() else self.mount_point
-        await _commit(top / point)
+        await _commit(checked_source(top, point, "data").path)
         await _declare(top, point)
         if top == self._fresh:
             await self.unmount()
@@ -119,7 +121,7 @@ class Btrfs(Image):
     async def _delete(self, *names: str) -> None:
         for name in names:
             await trio.Path(self.mount_point / f"{name}{POINT}").unlink(missing_ok=True)
-        if found := [path for name in names if (path := self.mount_point / name).exists()]:
+        if found := [self._subvolume(name) for name in names if (self.mount_point / name).exists()]:
             await run(["btrfs", "subvolume", "delete", *found])
             await _commit(self.mount_point)  # else their space is freed only half a minute later
 
@@ -131,4 +133,4 @@ async def _commit(within: Path) -> None:
 async def _declare(top: Path, point: str) -> None:
     marker = top / point / ".." / f"{point}{POINT}"  # by way of the subvolume: fails once the fence has unmounted it
     await trio.Path(marker).touch(exist_ok=False)
-    await trio.to_thread.run_sync(sync, marker)
+    await trio.to_thread.run_sync(durable.sync, marker)

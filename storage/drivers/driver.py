@@ -10,9 +10,12 @@ from pathlib import Path
 import trio
 
 from proto.objects_pb2 import Volume
+from proto.process import durable
 from proto.storage_pb2 import CsiVolume, VolumeSnapshot
 from spec.volumes.storage import kind_words
+from storage import volume_import
 from storage.errors import StorageFailure
+from storage.mount_sources import checked_folder
 from storage.mounting import Command, unmount
 
 
@@ -43,7 +46,7 @@ class Driver:
         """Returns what other hosts need to find it, if anything."""
 
     async def mount(self) -> None:
-        """Afterwards `data` exists. The fence may have unmounted it since the last call."""
+        """Afterwards `data` is a folder, and not a link. The fence may have unmounted it since the last call."""
 
     async def unmount(self) -> None:
         await unmount(self.mount_point)
@@ -108,9 +111,13 @@ class Driver:
             try:
                 if self.mounts and os.fstat(top).st_dev == self.mount_point.parent.stat().st_dev:
                     raise StorageFailure("it is no longer mounted")
+                volume_import.recover(self.data)
                 with contextlib.suppress(FileExistsError):
                     os.mkdir(self.data.name, dir_fd=top)
                     os.chmod(self.data.name, 0o755, dir_fd=top)  # noqa: S103 as in Docker
+                    durable.sync_tree(self.data)
+                    durable.sync(self.data.parent)
+                checked_folder(self.data)
             finally:
                 os.close(top)
 

@@ -10,12 +10,13 @@ from pathlib import Path
 
 import trio
 
+from proto.process import durable
 from spec.volumes.storage import BTRFS, EXT4, XFS, is_incremental
 from spec.words import bytes_text
 from storage.drivers import extents
 from storage.drivers.driver import Driver
 from storage.errors import InUse, NoSpace, StorageFailure
-from storage.mounting import Command, detached, mount_attached, mount_image, resize_device, run, sync
+from storage.mounting import Command, detached, mount_attached, mount_image, resize_device, run
 
 # Discards would punch holes into the image, and give its reserved space away. So would zeroing inode tables.
 _MKFS = {
@@ -135,6 +136,7 @@ class Image(Driver):
                     if size_bytes - before.st_blocks * 512 > disk.f_bavail * disk.f_frsize:
                         raise OSError(errno.ENOSPC, "")  # before the disk is full for others
                     os.posix_fallocate(file.fileno(), 0, size_bytes)
+                    os.fsync(file.fileno())
                 except OSError as error:
                     file.truncate(before.st_size)
                     if error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -144,9 +146,4 @@ class Image(Driver):
         await trio.to_thread.run_sync(blocking)
 
     async def _settle(self, fresh: Path, place: Path) -> None:
-        def blocking() -> None:
-            sync(fresh)
-            fresh.replace(place)
-            sync(self.folder)
-
-        await trio.to_thread.run_sync(blocking)
+        await trio.to_thread.run_sync(durable.replace, fresh, place)

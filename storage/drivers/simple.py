@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
 import trio
 
 from proto.objects_pb2 import Volume
-from storage import following
+from proto.process import durable
+from storage import following, population, volume_import
 from storage.drivers.driver import Driver
 from storage.errors import NotFound
-from storage.mounting import MS_NODEV, MS_REMOUNT, Command, mount, run, sync
+from storage.mount_sources import checked_folder
+from storage.mounting import MS_NODEV, MS_REMOUNT, Command, mount
+from storage.trees import remove_tree
 
 _TAR = ("tar", "--numeric-owner", "--xattrs", "--xattrs-include=*", "--acls", "--file=-", "--directory")
 _INCOMING, _RECEIVED = ".incoming", ".received"
-_CONTENT = ("data", following.RECORD)
+_CONTENT = ("data", following.RECORD, population.FILLED)
 
 
 class Local(Driver):
@@ -35,8 +37,8 @@ class Local(Driver):
         await self._make_data()
 
     async def mount(self) -> None:
-        if not await trio.Path(self.data).is_dir():
-            raise NotFound(f"{self.data} is missing")
+        await trio.to_thread.run_sync(volume_import.recover, self.data)
+        await trio.to_thread.run_sync(checked_folder, self.data)
 
     def sender(self, point: str, parent: str) -> Command:
         names = [name for name in _CONTENT if (self.folder / name).exists()]
@@ -44,22 +46,22 @@ class Local(Driver):
 
     async def receiver(self, parent: str) -> Command:
         for name in (_INCOMING, _RECEIVED):
-            await trio.to_thread.run_sync(shutil.rmtree, self.folder / name, True)
+            await trio.to_thread.run_sync(remove_tree, self.folder / name)
         await trio.Path(self.folder / _INCOMING).mkdir(mode=0o700)
         return [*_TAR, self.folder / _INCOMING, "--extract", "--ignore-zeros"]
 
     async def received(self, point: str) -> None:
-        await trio.Path(self.folder / _INCOMING).rename(self.folder / _RECEIVED)
-        await run(["sync", "--file-system", self.folder])
+        await trio.to_thread.run_sync(checked_folder, self.folder / _INCOMING / self.data.name)
+        await trio.to_thread.run_sync(durable.replace, self.folder / _INCOMING, self.folder / _RECEIVED)
 
     async def restore(self, point: str) -> None:
         def blocking() -> None:
             for name in _CONTENT:
                 fresh = self.folder / _RECEIVED / name
                 if fresh.exists() and not fresh.is_symlink():
-                    shutil.rmtree(self.folder / name, ignore_errors=True)
+                    remove_tree(self.folder / name)
                     fresh.replace(self.folder / name)
-            sync(self.folder)
+            durable.sync(self.folder)
 
         await trio.to_thread.run_sync(blocking)
 

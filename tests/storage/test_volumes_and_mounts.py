@@ -139,7 +139,7 @@ def test_a_prepared_bind_mount_says_which_file_it_was(tmp_path: Path) -> None:
     async def body() -> None:
         (prepared,) = await volumes.prepare("task1", "shop", needs, {})
         info = file.stat()
-        assert prepared == PreparedMount("/a", file, True, identity=(info.st_dev, info.st_ino))
+        assert prepared == PreparedMount("/a", file, True, identity=(info.st_dev, info.st_ino), exposed=True)
 
     trio.run(body)
 
@@ -157,7 +157,9 @@ def test_a_part_of_a_volume_is_mounted_and_never_what_a_link_in_it_leads_to(tmp_
         (data / "outside").symlink_to(tmp_path)
         (prepared,) = await volumes.prepare("task1", "shop", needs("./sub/folder"), {"data": "v1"})
         info = (data / "sub" / "folder").stat()
-        assert prepared == PreparedMount("/a", data / "sub" / "folder", identity=(info.st_dev, info.st_ino))
+        assert prepared == PreparedMount(
+            "/a", data / "sub" / "folder", identity=(info.st_dev, info.st_ino), exposed=True
+        )
         (prepared,) = await volumes.prepare("task1", "shop", needs("inside/folder"), {"data": "v1"})
         assert prepared.source == data / "sub" / "folder"
         for subpath in ("outside", "outside/volumes", "missing"):

@@ -1,0 +1,109 @@
+"""Writes that survive a power cut. Every function blocks until the disk has the result, and raises OSError.
+
+New content is synced before it gets its name, and the folder is synced after. A power cut leaves the old or the new.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import itertools
+import os
+import secrets
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+SINGLE_SYNCS_MAX = 64  # for a larger tree, one sync of the whole file system is faster
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+@contextlib.contextmanager
+def replacing(path: Path, mode: int = 0o600) -> Iterator[BinaryIO]:
+    """A new file that replaces `path` when the block succeeds. It has `mode` from the start, whatever the umask is."""
+    temporary = path.with_name(f".{path.name[:40]}.{secrets.token_hex(8)}")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            if mode != 0o600 or os.fstat(descriptor).st_mode & 0o600 != 0o600:  # FAT and some shares refuse a chmod
+                os.fchmod(descriptor, mode)
+            yield file
+        replace(temporary, path)
+    except BaseException:
+        temporary.unlink(missing_ok=True)
+        raise
+
+
+def write(path: Path, data: bytes, mode: int = 0o600) -> None:
+    """Creates or replaces a file. A link at `path` is replaced, not followed."""
+    with replacing(path, mode) as file:
+        file.write(data)
+
+
+def replace(fresh: Path, path: Path) -> None:
+    """Puts a finished file or folder in the place of `path`."""
+    sync_tree(fresh)
+    rename(fresh, path)
+
+
+def rename(old: Path, new: Path) -> None:
+    """For content that is already on the disk."""
+    old.replace(new)
+    for folder in {new.parent, old.parent}:
+        sync(folder)
+
+
+def make_folder(path: Path, mode: int = 0o777) -> None:
+    """Creates a folder and its missing parents. As with `mkdir -p`, only the last one gets `mode`."""
+    if not path.is_dir():
+        make_folder(path.parent)
+        path.mkdir(mode=mode, exist_ok=True)
+        sync(path.parent)
+
+
+def sync(path: Path) -> None:
+    """Syncs a file, or the names in a folder."""
+    is_folder = path.is_dir()
+    try:
+        with _opened(path) as descriptor:
+            os.fsync(descriptor)
+    except OSError as error:
+        # Some network file systems cannot sync a folder, and a drop folder can be written but not opened.
+        if not is_folder or error.errno not in (errno.EINVAL, errno.ENOTSUP, errno.EACCES):
+            raise
+
+
+def sync_tree(top: Path) -> None:
+    """Syncs a file, or a folder with everything in it. Links are not followed."""
+    found = [*itertools.islice(_files_and_folders(top), SINGLE_SYNCS_MAX + 1)]
+    if len(found) > SINGLE_SYNCS_MAX:
+        sync_file_system(top)
+    else:
+        for path in found:
+            sync(path)
+
+
+def sync_file_system(within: Path) -> None:
+    with _opened(within) as descriptor:
+        if _libc.syncfs(descriptor):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(within))
+        os.fsync(descriptor)  # without a journal, ext4 flushes the disk's cache only for this
+
+
+def _files_and_folders(path: Path) -> Iterator[Path]:
+    yield path
+    if path.is_dir():
+        with os.scandir(path) as entries:
+            for entry in entries:
+                if entry.is_dir(follow_symlinks=False) or entry.is_file(follow_symlinks=False):
+                    yield from _files_and_folders(Path(entry.path))
+
+
+@contextlib.contextmanager
+def _opened(path: Path) -> Iterator[int]:
+    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,46 @@
+"""The one check for whatever is mounted or read from a volume or from project files.
+
+Their content comes from archives, other hosts and storage servers. A link where the folder should be would give a task
+any path of the host.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from pathlib import Path
+
+from storage.beneath import opened_folder
+from storage.bind_mounts import CheckedSource
+from storage.errors import InvalidMount, NotFound
+
+_KINDS = {stat.S_IFDIR: "a folder", stat.S_IFREG: "a regular file", stat.S_IFLNK: "a symbolic link"}
+
+
+def checked_source(trusted: Path, *names: str, file: bool = False) -> CheckedSource:
+    """The folder at `names` below the host's own folder `trusted`, or with `file` the regular file. Blocking.
+
+    No link is followed below `trusted`. The runtime compares device and inode with what the container has got.
+    Raises NotFound, InvalidMount, OSError.
+    """
+    path, top = trusted, None
+    try:
+        top = os.open(trusted, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+        for count, name in enumerate(names):
+            path /= name
+            with opened_folder(top, [*map(os.fsencode, names[:count])]) as folder:
+                info = os.stat(name, dir_fd=folder, follow_symlinks=False)
+            wanted = stat.S_IFREG if file and count == len(names) - 1 else stat.S_IFDIR
+            if (found := stat.S_IFMT(info.st_mode)) != wanted:
+                raise InvalidMount(f"{path} must be {_KINDS[wanted]}, but is {_KINDS.get(found, 'a special file')}")
+    except FileNotFoundError:
+        raise NotFound(f"{path} is missing") from None
+    finally:
+        if top is not None:
+            os.close(top)
+    return CheckedSource(path, info.st_dev, info.st_ino)
+
+
+def checked_folder(path: Path) -> CheckedSource:
+    """`checked_source` for a folder whose parent is the host's own, or has been checked."""
+    return checked_source(path.parent, path.name)
