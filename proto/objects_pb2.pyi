@@ -2210,6 +2210,7 @@ class TaskStatus(_message.Message):
     PID_FIELD_NUMBER: _builtins.int
     BALANCE_WEIGHT_FIELD_NUMBER: _builtins.int
     END_UNSEEN_FIELD_NUMBER: _builtins.int
+    FENCED_VOLUME_ID_FIELD_NUMBER: _builtins.int
     KEEPS_DATA_FIELD_NUMBER: _builtins.int
     HINDRANCES_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
@@ -2227,6 +2228,8 @@ class TaskStatus(_message.Message):
     """of a service balanced by load: set by the leader, never reported; 0: not yet"""
     end_unseen: _builtins.bool
     """nobody saw how it ended: its host went down, or containerd lost it"""
+    fenced_volume_id: _builtins.str
+    """the fence killed it, because the lease of this volume ran out; `message` says why"""
     keeps_data: _builtins.bool
     """it has volumes without a name, by its spec or its image"""
     @_builtins.property
@@ -2248,12 +2251,13 @@ class TaskStatus(_message.Message):
         pid: _builtins.int = ...,
         balance_weight: _builtins.int = ...,
         end_unseen: _builtins.bool = ...,
+        fenced_volume_id: _builtins.str = ...,
         keeps_data: _builtins.bool = ...,
         hindrances: _abc.Iterable[Global___Hindrance.ValueType] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "finished_unix_ms", b"finished_unix_ms", "health", b"health", "hindrances", b"hindrances", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "finished_unix_ms", b"finished_unix_ms", "health", b"health", "hindrances", b"hindrances", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -361,6 +361,8 @@ class Claim(_message.Message):
     HEARD_UNIX_MS_FIELD_NUMBER: _builtins.int
     CSI_NODE_IDS_FIELD_NUMBER: _builtins.int
     REVOKED_FIELD_NUMBER: _builtins.int
+    TAKEOVER_WAIT_MS_FIELD_NUMBER: _builtins.int
+    CSI_DETACHED_IDS_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """the fencing number: rises with each claim"""
     state: Global___Claim.State.ValueType
@@ -370,9 +372,15 @@ class Claim(_message.Message):
     """of an expired one: when its host was last heard"""
     revoked: _builtins.bool
     """not renewed: a volume of its tasks fails here, and another host can take over"""
+    takeover_wait_ms: _builtins.int
+    """until it is active: a copy is promoted so long after its host's last promise"""
     @_builtins.property
     def csi_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """hosts that it may still be attached to"""
+
+    @_builtins.property
+    def csi_detached_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of csi_node_ids: it was detached from them, or an operator has said so"""
 
     def __init__(
         self,
@@ -383,10 +391,12 @@ class Claim(_message.Message):
         heard_unix_ms: _builtins.int = ...,
         csi_node_ids: _abc.Iterable[_builtins.str] | None = ...,
         revoked: _builtins.bool = ...,
+        takeover_wait_ms: _builtins.int = ...,
+        csi_detached_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["csi_node_ids", b"csi_node_ids", "heard_unix_ms", b"heard_unix_ms", "lease_ms", b"lease_ms", "number", b"number", "revoked", b"revoked", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["csi_detached_ids", b"csi_detached_ids", "csi_node_ids", b"csi_node_ids", "heard_unix_ms", b"heard_unix_ms", "lease_ms", b"lease_ms", "number", b"number", "revoked", b"revoked", "state", b"state", "takeover_wait_ms", b"takeover_wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -948,16 +958,22 @@ class RenewClaimsRequest(_message.Message):
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     CLAIMS_FIELD_NUMBER: _builtins.int
+    STOP_ID_FIELD_NUMBER: _builtins.int
+    stop_id: _builtins.str
+    """of its DaemonLife: the daemon stops for a restart, and asks for longer leases"""
     @_builtins.property
-    def claims(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
+    def claims(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """volume id -> number"""
+
     def __init__(
         self,
         *,
         claims: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        stop_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claims", b"claims"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claims", b"claims", "stop_id", b"stop_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -987,21 +1003,148 @@ class RenewClaimsReply(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class TermsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___LeaseTerms: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___LeaseTerms | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     LEASE_MS_FIELD_NUMBER: _builtins.int
+    TERMS_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def lease_ms(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
+    def lease_ms(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """of those renewed, counted from the request"""
+
+    @_builtins.property
+    def terms(self) -> _containers.MessageMap[_builtins.str, Global___LeaseTerms]:
+        """of the same, from feature level 5"""
+
     def __init__(
         self,
         *,
         lease_ms: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        terms: _abc.Mapping[_builtins.str, Global___LeaseTerms] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease_ms", b"lease_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease_ms", b"lease_ms", "terms", b"terms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RenewClaimsReply: _TypeAlias = RenewClaimsReply  # noqa: Y015
+
+@_typing.final
+class LeaseTerms(_message.Message):
+    """on which the host may extend a lease without the leader"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Successor(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        NODE_ID_FIELD_NUMBER: _builtins.int
+        NAME_FIELD_NUMBER: _builtins.int
+        ADDRESS_FIELD_NUMBER: _builtins.int
+        API_PORT_FIELD_NUMBER: _builtins.int
+        node_id: _builtins.str
+        name: _builtins.str
+        address: _builtins.str
+        api_port: _builtins.int
+        def __init__(
+            self,
+            *,
+            node_id: _builtins.str = ...,
+            name: _builtins.str = ...,
+            address: _builtins.str = ...,
+            api_port: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "name", b"name", "node_id", b"node_id"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    LEASE_MS_FIELD_NUMBER: _builtins.int
+    SUCCESSORS_FIELD_NUMBER: _builtins.int
+    ANY_HOST_FIELD_NUMBER: _builtins.int
+    lease_ms: _builtins.int
+    """counted from the request for a promise"""
+    any_host: _builtins.bool
+    """could take over, so promises do not help"""
+    @_builtins.property
+    def successors(self) -> _containers.RepeatedCompositeFieldContainer[Global___LeaseTerms.Successor]:
+        """hosts that could take over; each of them must promise"""
+
+    def __init__(
+        self,
+        *,
+        lease_ms: _builtins.int = ...,
+        successors: _abc.Iterable[Global___LeaseTerms.Successor] | None = ...,
+        any_host: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["any_host", b"any_host", "lease_ms", b"lease_ms", "successors", b"successors"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LeaseTerms: _TypeAlias = LeaseTerms  # noqa: Y015
+
+@_typing.final
+class PromiseRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def volume_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        volume_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["volume_ids", b"volume_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PromiseRequest: _TypeAlias = PromiseRequest  # noqa: Y015
+
+@_typing.final
+class PromiseReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def volume_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        volume_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["volume_ids", b"volume_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PromiseReply: _TypeAlias = PromiseReply  # noqa: Y015
 
 @_typing.final
 class CopyHeader(_message.Message):
