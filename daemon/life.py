@@ -10,6 +10,7 @@ import trio
 from daemon.agent.reports import Reports
 from daemon.config import HostConfig
 from daemon.host.view import HostView
+from daemon.ids import new_id
 from daemon.upgrade.versions import Versions
 from proto.nodes_pb2 import DaemonLife
 
@@ -53,13 +54,14 @@ class Life:
             self._now.upgrading = Versions().on_trial()
             reports.life(self._now)
 
-    async def tell(self, stop: DaemonLife.Stop.ValueType, reports: Reports, view: HostView, node_id: str) -> None:
-        """Returns when the cluster has stored it, or after TELL_S_MAX."""
-        self._now.stop, self._now.upgrading = stop, Versions().on_trial()
+    async def tell(self, stop: DaemonLife.Stop.ValueType, reports: Reports, view: HostView, node_id: str) -> str:
+        """Returns the id of this stop when the cluster has stored it, or after TELL_S_MAX."""
+        self._now.stop, self._now.stop_id, self._now.upgrading = stop, new_id(), Versions().on_trial()
         reports.life(self._now)
         with trio.move_on_after(TELL_S_MAX):
             while (node := view.node(node_id)) is not None and node.life.stop != stop:  # noqa: ASYNC110 no event
                 await trio.sleep(TOLD_LOOK_S)
+        return self._now.stop_id
 
 
 def _mark(path: Path, *, running: bool) -> None:

@@ -30,7 +30,9 @@ async def say_goodbye(parts: Parts, life: Life) -> None:
         if stop == DaemonLife.STOP_HOST_DRAINED:
             logger.warning("this host is not drained: that needs feature level %d", COMPOSE_LEVEL)
         return
-    await life.tell(stop, parts.reports, view, parts.identity.node_id)
+    stop_id = await life.tell(stop, parts.reports, view, parts.identity.node_id)
+    if stop == DaemonLife.STOP_DAEMON:
+        await parts.keeper.renewer.extend(stop_id)
     if stop == DaemonLife.STOP_HOST_DRAINED:
         await _wait_drained(parts, drain_ms_max / 1000)
 

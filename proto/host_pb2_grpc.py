@@ -149,6 +149,11 @@ class HostStub:
                 request_serializer=proto_dot_storage__pb2.RenewClaimsRequest.SerializeToString,
                 response_deserializer=proto_dot_storage__pb2.RenewClaimsReply.FromString,
                 _registered_method=True)
+        self.Promise = channel.unary_unary(
+                '/fairway.v1.Host/Promise',
+                request_serializer=proto_dot_storage__pb2.PromiseRequest.SerializeToString,
+                response_deserializer=proto_dot_storage__pb2.PromiseReply.FromString,
+                _registered_method=True)
         self.ListPoints = channel.unary_unary(
                 '/fairway.v1.Host/ListPoints',
                 request_serializer=proto_dot_storage__pb2.CopyHeader.SerializeToString,
@@ -375,6 +380,13 @@ class HostServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Promise(self, request, context):
+        """To a host with copies of the caller's volumes, while the leader does not answer.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListPoints(self, request, context):
         """The callee's copy of a volume whose claim the caller has.
         """
@@ -590,6 +602,11 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.RenewClaims,
                     request_deserializer=proto_dot_storage__pb2.RenewClaimsRequest.FromString,
                     response_serializer=proto_dot_storage__pb2.RenewClaimsReply.SerializeToString,
+            ),
+            'Promise': grpc.unary_unary_rpc_method_handler(
+                    servicer.Promise,
+                    request_deserializer=proto_dot_storage__pb2.PromiseRequest.FromString,
+                    response_serializer=proto_dot_storage__pb2.PromiseReply.SerializeToString,
             ),
             'ListPoints': grpc.unary_unary_rpc_method_handler(
                     servicer.ListPoints,
@@ -1239,6 +1256,33 @@ class Host:
             '/fairway.v1.Host/RenewClaims',
             proto_dot_storage__pb2.RenewClaimsRequest.SerializeToString,
             proto_dot_storage__pb2.RenewClaimsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Promise(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/Promise',
+            proto_dot_storage__pb2.PromiseRequest.SerializeToString,
+            proto_dot_storage__pb2.PromiseReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -120,6 +120,8 @@ class HostStub:
     ExportVolume: _grpc.UnaryStreamMultiCallable[_storage_pb2.ExportVolumeRequest, _storage_pb2.ExportVolumeReply]
     RenewClaims: _grpc.UnaryUnaryMultiCallable[_storage_pb2.RenewClaimsRequest, _storage_pb2.RenewClaimsReply]
     """To the leader: renews the leases of the caller's volumes."""
+    Promise: _grpc.UnaryUnaryMultiCallable[_storage_pb2.PromiseRequest, _storage_pb2.PromiseReply]
+    """To a host with copies of the caller's volumes, while the leader does not answer."""
     ListPoints: _grpc.UnaryUnaryMultiCallable[_storage_pb2.CopyHeader, _storage_pb2.ListPointsReply]
     """The callee's copy of a volume whose claim the caller has."""
     WriteCopy: _grpc.StreamUnaryMultiCallable[_storage_pb2.WriteCopyRequest, _storage_pb2.WriteCopyReply]
@@ -190,6 +192,8 @@ class HostAsyncStub(HostStub):
     ExportVolume: _aio.UnaryStreamMultiCallable[_storage_pb2.ExportVolumeRequest, _storage_pb2.ExportVolumeReply]  # type: ignore[assignment]
     RenewClaims: _aio.UnaryUnaryMultiCallable[_storage_pb2.RenewClaimsRequest, _storage_pb2.RenewClaimsReply]  # type: ignore[assignment]
     """To the leader: renews the leases of the caller's volumes."""
+    Promise: _aio.UnaryUnaryMultiCallable[_storage_pb2.PromiseRequest, _storage_pb2.PromiseReply]  # type: ignore[assignment]
+    """To a host with copies of the caller's volumes, while the leader does not answer."""
     ListPoints: _aio.UnaryUnaryMultiCallable[_storage_pb2.CopyHeader, _storage_pb2.ListPointsReply]  # type: ignore[assignment]
     """The callee's copy of a volume whose claim the caller has."""
     WriteCopy: _aio.StreamUnaryMultiCallable[_storage_pb2.WriteCopyRequest, _storage_pb2.WriteCopyReply]  # type: ignore[assignment]
@@ -383,6 +387,14 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_storage_pb2.RenewClaimsReply, _abc.Awaitable[_storage_pb2.RenewClaimsReply]]:
         """To the leader: renews the leases of the caller's volumes."""
+
+    @_abc_1.abstractmethod
+    def Promise(
+        self,
+        request: _storage_pb2.PromiseRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_storage_pb2.PromiseReply, _abc.Awaitable[_storage_pb2.PromiseReply]]:
+        """To a host with copies of the caller's volumes, while the leader does not answer."""
 
     @_abc_1.abstractmethod
     def ListPoints(

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import IO, Any
 
 HOLDS, LOCK, ARMED = "holds.json", "fence.lock", "fence.armed"
+FENCED = ".fenced"  # after a volume's id: when the fence acted last, and on which tasks
 LOOK_S = 0.25
 WATCHDOG_S = 5
 _CGROUPS = Path("/sys/fs/cgroup")
@@ -71,6 +72,14 @@ def _kill(parent: str, task_id: str) -> bool:
     return found
 
 
+def _note(folder: Path, volume_id: str, tasks: list[str]) -> None:
+    """Before the kill, so that the daemon can tell why a task has ended."""
+    with contextlib.suppress(OSError):
+        fresh = folder / f"{FENCED}.new"
+        fresh.write_text(json.dumps({"at_s": now_s(), "tasks": tasks}))
+        fresh.replace(folder / f"{volume_id}{FENCED}")
+
+
 def _unmount(paths: list[str]) -> None:
     for path in paths:
         with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
@@ -102,6 +111,7 @@ def _watch(folder: Path, parent: str, watchdog: int | None) -> None:
             if lease["until_s"] > now_s():
                 next_s = min(next_s, lease["until_s"])
                 continue
+            _note(folder, name, lease["tasks"])
             for task_id in lease["tasks"]:
                 done &= not _kill(parent, task_id)
             if name not in unmounting:

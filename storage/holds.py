@@ -5,9 +5,11 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
-from collections.abc import Callable, Mapping, Sequence
+import threading
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import trio
 
@@ -18,39 +20,83 @@ from storage.mounting import unmount
 START_S_MAX = 5.0
 
 
+class Successor(NamedTuple):
+    """A host that could take a volume over."""
+
+    node_id: str
+    name: str
+    address: str
+    api_port: int
+
+
+class Terms(NamedTuple):
+    """Of a lease, as the leader granted it last."""
+
+    claim: int
+    lease_s: float
+    successors: list[Successor] | None  # None: any host could take over
+
+
 @dataclass
 class Hold:
     mounts: list[str] = field(default_factory=list)
     tasks: list[str] = field(default_factory=list)
     until_s: float | None = None  # by `fence.now_s`; None: it has no lease
+    terms: Terms | None = None  # None below feature level 5
 
-    @property
-    def leased(self) -> bool:
-        return self.until_s is not None and fence.now_s() < self.until_s
+    def leased(self, claim: int, now_s: float) -> bool:
+        """Whether a lease is running that was granted for this claim."""
+        return now_s < (self.until_s or 0) and (self.terms is None or self.terms.claim == claim)
+
+    def covers(self, node_id: str) -> bool:
+        """Whether that host would wait for the lease's end before it takes over. Only then may it get the data."""
+        successors = self.terms.successors if self.terms is not None else None
+        return successors is None or any(each.node_id == node_id for each in successors)
+
+
+class Fencing(NamedTuple):
+    at_s: float  # by `fence.now_s`
+    tasks: list[str]  # that it has killed, if they were running
 
 
 class Holds(dict[str, Hold]):
-    """By volume id; `save` after a change. `folder` is in memory, and also has the mount points."""
+    """By volume id; `save` after a change. `folder` is in memory, and also has the mount points.
+
+    Another thread renews the leases: change `until_s` and `terms` only under `lock`.
+    """
 
     def __init__(self, folder: Path, cgroup_parent: str, watchdog: str, detaching: Callable[[], Sequence[str]]) -> None:
         """`detaching`: what goes before a command that is to outlive the daemon."""
         self.folder = folder
+        self.lock = threading.RLock()
         self._fence = [sys.executable, "-I", "-S", fence.__file__, str(folder), cgroup_parent, watchdog]
         self._detaching = detaching
         self._starting = trio.Lock()
         with contextlib.suppress(FileNotFoundError):
-            self.update({name: Hold(**each) for name, each in json.loads((folder / fence.HOLDS).read_text()).items()})
+            self.update({name: _read(each) for name, each in json.loads((folder / fence.HOLDS).read_text()).items()})
 
     def save(self) -> None:
-        self.folder.mkdir(mode=0o700, exist_ok=True)
-        fresh = self.folder / ".new"
-        fresh.write_text(json.dumps(self, default=vars))
-        fresh.replace(self.folder / fence.HOLDS)
+        with self.lock:
+            self.folder.mkdir(mode=0o700, exist_ok=True)
+            fresh = self.folder / ".new"
+            fresh.write_text(json.dumps({name: _written(hold) for name, hold in self.copy().items()}))
+            fresh.replace(self.folder / fence.HOLDS)
 
-    def renew(self, until_s: Mapping[str, float]) -> None:
-        for volume_id, until in until_s.items():
-            self.setdefault(volume_id, Hold()).until_s = until
-        self.save()
+    def leases(self) -> dict[str, tuple[float | None, Terms | None]]:
+        return {name: (hold.until_s, hold.terms) for name, hold in self.copy().items()}
+
+    def end_lease(self, volume_id: str) -> None:
+        """The fence acts at once."""
+        with self.lock:
+            if self[volume_id].until_s:
+                self[volume_id].until_s = 0.0
+                self.save()
+
+    def last_fencing(self, volume_id: str) -> Fencing | None:
+        """What the fence did last to a volume."""
+        with contextlib.suppress(OSError):
+            return Fencing(**json.loads((self.folder / f"{volume_id}{fence.FENCED}").read_text()))
+        return None
 
     async def arm(self) -> None:
         """Returns when the fence runs. Raises StorageFailure."""
@@ -75,3 +121,17 @@ class Holds(dict[str, Hold]):
                 await unmount(Path(path))
             self.pop(volume_id, None)
             self.save()
+            (self.folder / f"{volume_id}{fence.FENCED}").unlink(missing_ok=True)
+
+
+def _written(hold: Hold) -> dict[str, Any]:
+    """Without terms it has no key for them: a build below feature level 5 may still have to read it."""
+    return {key: value for key, value in vars(hold).items() if key != "terms" or value is not None}
+
+
+def _read(written: dict[str, Any]) -> Hold:
+    hold = Hold(**written)
+    if hold.terms is not None:
+        claim, lease_s, successors = hold.terms
+        hold.terms = Terms(claim, lease_s, successors and [Successor(*each) for each in successors])
+    return hold

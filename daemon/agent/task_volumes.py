@@ -33,6 +33,12 @@ class TaskVolume:
             os.chown(self.path, user, group, follow_symlinks=False)
 
 
+@dataclasses.dataclass(frozen=True)
+class FenceKill:
+    volume_id: str  # whose lease ran out
+    message: str
+
+
 OpenVolume = Callable[[str, objects.Volume, Callable[[str], None]], Awaitable[TaskVolume]]  # task id, volume, progress
 
 

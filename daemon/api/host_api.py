@@ -172,9 +172,13 @@ class HostApi(HostHands):
         return await self._volumes().write_copy(receive, require_node(caller))
 
     async def renew_claims(self, request: storage.RenewClaimsRequest, caller: Caller) -> storage.RenewClaimsReply:
-        voter = self._voter()
+        voter, node_id = self._voter(), require_node(caller)
+        voter.leading().leases.renew(node_id, request)  # a slow majority delays the answer, and must not end the claim
         await voter.current_store()
-        return storage.RenewClaimsReply(lease_ms=voter.leading().leases.renew(require_node(caller), request.claims))
+        return voter.leading().leases.renew(node_id, request)
+
+    async def promise(self, request: storage.PromiseRequest, caller: Caller) -> storage.PromiseReply:
+        return self._volumes().promise(request, require_node(caller))
 
     def _volumes(self) -> VolumeServing:
         assert self._services.volume_serving is not None

@@ -2,23 +2,33 @@
 
 A host counts a lease from before it asks; the leader counts it from its answer, and adds a margin. It answers
 only when a majority has confirmed that it still leads. So a later leader, which counts from its own start, ends no
-claim too early either.
+claim too early either. Hosts with a copy may have promised the holder more time; the one that takes over waits for
+that itself (daemon/volumes/promises.py).
+
+A daemon that stops for a restart gets a longer lease. Every leader knows of it, because the stop is stored with the
+node until the next daemon reports, and that one first shortens the lease again.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 
 from daemon.leader.writer import Writer
-from daemon.orchestration.state.claims import is_leased
+from daemon.orchestration.state.claims import is_leased, live_copies
+from proto.nodes_pb2 import DaemonLife
 from proto.objects_pb2 import Node, Volume
-from proto.storage_pb2 import Claim
+from proto.storage_pb2 import Claim, LeaseTerms, RenewClaimsReply, RenewClaimsRequest
+from raft.cluster_level import level_of
+from raft.features import DATA_LEVEL
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
+from spec.volumes.storage import Can, capabilities
 from storage.fence import WATCHDOG_S
 
 MARGIN_S = 2.0  # for the fence to act
 DRIFT = 1.01  # between the clocks of two hosts
+RESTART_LEASE_MS = 60_000  # enough for a new build that fails, and the way back (daemon/upgrade/trial.py)
 Key = tuple[str, int]  # volume id, claim
 
 
@@ -29,37 +39,47 @@ class VolumeLeases:
         self._writer = writer
         self._clock = clock
         self._last_heard_s = last_heard_s
-        self._renewed_s: dict[Key, float] = {}
+        self._renewed: dict[Key, tuple[float, int]] = {}  # when, and the longest lease that the host may have
         self._watchdogs: dict[str, bool] = {}  # by node id, also after its removal
         self._over: set[Key] = set()  # never renewed again, whether or not the store says so yet
 
-    def renew(self, node_id: str, claims: Mapping[str, int]) -> dict[str, int]:
-        """After a read barrier. Returns the lease in milliseconds of each that is still the host's."""
-        store, granted = self._writer.store, {}
-        for key in claims.items() if store.get(Node, node_id) is not None else ():
+    def renew(self, node_id: str, request: RenewClaimsRequest) -> RenewClaimsReply:
+        """Renews the claims that are still the host's. The reply may be sent only if a read barrier came between the
+        request and this call."""
+        store, reply = self._writer.store, RenewClaimsReply()
+        if (node := store.get(Node, node_id)) is None:
+            return reply
+        for key in request.claims.items():
             volume = store.get(Volume, key[0])
             if volume is None or volume.node_id != node_id or key in self._over or volume.claim.revoked:
                 continue
             if is_leased(volume) and _key(volume) == key:
-                self._renewed_s[key], granted[key[0]] = self._clock(), volume.claim.lease_ms
-        return granted
+                self._renewed[key] = self._clock(), _longest_ms(store, volume)
+                reply.lease_ms[key[0]] = volume.claim.lease_ms
+                if level_of(store) >= DATA_LEVEL:
+                    reply.terms[key[0]].CopyFrom(_terms(store, volume))
+                    if request.stop_id and request.stop_id == node.life.stop_id:
+                        reply.lease_ms[key[0]] = self._renewed[key][1]
+        return reply
 
     async def work(self) -> float | None:
         """Returns the seconds until a lease may run out."""
         store, now_s = self._writer.store, self._clock()
         leased = {_key(volume): volume for volume in store.table(Volume) if is_leased(volume)}
-        self._renewed_s = {key: self._renewed_s.get(key, now_s) for key in leased}
-        left_s = {key: self._renewed_s[key] + self._patience_s(volume) - now_s for key, volume in leased.items()}
+        self._renewed = {key: self._renewed.get(key) or (now_s, _longest_ms(store, leased[key])) for key in leased}
+        left_s = {key: at_s + self._patience_s(leased[key], ms) - now_s for key, (at_s, ms) in self._renewed.items()}
         self._over = {key for key in leased if key in self._over or left_s[key] <= 0}
         if self._over:
             await self._writer.carry_out(self._expire)
-        return max(min(left_s.values()), 0) if left_s else None
+        # A renewal may shorten an extended lease.
+        soonest_s = (min(left_s[key], self._patience_s(each, each.claim.lease_ms)) for key, each in leased.items())
+        return max(min(soonest_s), 0) if leased else None
 
-    def _patience_s(self, volume: Volume) -> float:
+    def _patience_s(self, volume: Volume, lease_ms: int) -> float:
         if (node := self._writer.store.get(Node, volume.node_id)) is not None:
             self._watchdogs[volume.node_id] = node.description.storage.watchdog
         watchdog = self._watchdogs.get(volume.node_id, True)
-        return volume.claim.lease_ms / 1000 * DRIFT + MARGIN_S + (WATCHDOG_S if watchdog else 0)
+        return lease_ms / 1000 * DRIFT + MARGIN_S + (WATCHDOG_S if watchdog else 0)
 
     def _expire(self, store: Store, now_unix_ms: int) -> TransactionBuilder:
         builder = TransactionBuilder()
@@ -68,10 +88,29 @@ class VolumeLeases:
             if stored is not None and is_leased(stored) and _key(stored) == key and builder.size_bytes < PLAN_BYTES_MAX:
                 volume = Volume()
                 volume.CopyFrom(stored)
-                silent_s = self._clock() - self._last_heard_s.get(volume.node_id, self._renewed_s[key])
+                silent_s = self._clock() - self._last_heard_s.get(volume.node_id, self._renewed[key][0])
                 volume.claim.state, volume.claim.heard_unix_ms = Claim.STATE_EXPIRED, now_unix_ms - int(silent_s * 1000)
+                if level_of(store) >= DATA_LEVEL and Can.ATTACH not in capabilities(volume.storage):
+                    wait_ms = math.ceil(self._patience_s(volume, volume.claim.lease_ms) * 1000)
+                    volume.claim.takeover_wait_ms = max(wait_ms, volume.claim.takeover_wait_ms)
                 builder.update(volume)
         return builder
+
+
+def _longest_ms(store: Store, volume: Volume) -> int:
+    node = store.get(Node, volume.node_id)
+    restarts = level_of(store) >= DATA_LEVEL and (node is None or node.life.stop == DaemonLife.STOP_DAEMON)
+    return max(volume.claim.lease_ms, RESTART_LEASE_MS if restarts else 0)
+
+
+def _terms(store: Store, volume: Volume) -> LeaseTerms:
+    terms = LeaseTerms(lease_ms=volume.claim.lease_ms, any_host=Can.ATTACH in capabilities(volume.storage))
+    for copy in live_copies(volume):
+        if (node := store.get(Node, copy.node_id)) is not None:
+            terms.successors.add(
+                node_id=node.meta.id, name=node.meta.name, address=node.address, api_port=node.api_port
+            )
+    return terms
 
 
 def _key(volume: Volume) -> Key:

@@ -54,10 +54,15 @@ def target(address: str, port: int) -> str:
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
+def _options(node_id: str) -> list[tuple[str, int | str]]:
+    return [*OPTIONS, ("grpc.ssl_target_name_override", f"{node_id}.node.fairway")]
+
+
 class Peers:
     """Channels by node id; one is replaced where the host's address or our certificate changes."""
 
     def __init__(self, credentials: Callable[[], grpc.ChannelCredentials]) -> None:
+        self.generation = 0  # rises when channels must be made again
         self._credentials = credentials
         self._channels: dict[str, tuple[str, grpc.aio.Channel]] = {}
         self._retired: list[grpc.aio.Channel] = []  # grows by one a host each renewal, every two months
@@ -68,10 +73,13 @@ class Peers:
         known = self._channels.get(node_id)
         if known is not None and known[0] == where:
             return known[1]
-        options = [*OPTIONS, ("grpc.ssl_target_name_override", f"{node_id}.node.fairway")]
-        channel = grpc.aio.secure_channel(where, self._credentials(), options=options)
+        channel = grpc.aio.secure_channel(where, self._credentials(), options=_options(node_id))
         self._channels[node_id] = (where, channel)
         return channel
+
+    def blocking_channel(self, node_id: str, address: str, port: int) -> grpc.Channel:
+        """A new channel for another thread, which closes it. Good for the present `generation`."""
+        return grpc.secure_channel(target(address, port), self._credentials(), options=_options(node_id))
 
     def host(self, node_id: str, address: str, port: int) -> HostStub:
         """The host-to-host service of a host."""
@@ -81,6 +89,7 @@ class Peers:
         """Our certificate was renewed: channels are made anew at their next use, calls under way go on."""
         self._retired += [channel for _, channel in self._channels.values()]
         self._channels.clear()
+        self.generation += 1
 
     async def forget(self, node_id: str) -> None:
         """Closes the channel to a host; the next use opens another."""
@@ -90,6 +99,7 @@ class Peers:
 
     async def close(self) -> None:
         """Closes all channels."""
+        self.generation += 1
         for channel in self._retired:
             await call(channel.close(None))
         self._retired.clear()

@@ -6,34 +6,29 @@ import contextlib
 import logging
 from collections.abc import Callable
 
-import grpc
 import trio
 
 from daemon.agent.session.connection import Leader
-from daemon.agent.task_volumes import TaskVolume
-from daemon.errors import Refused
-from daemon.orchestration.state.claims import copy_on, is_leased
-from daemon.rpc.relay import host_method, relay
+from daemon.agent.task_volumes import FenceKill, TaskVolume
+from daemon.orchestration.state.claims import copy_on, live_copies
 from daemon.volumes.primary import LOOK_S, Primary, usable
+from daemon.volumes.renewing import Renewer
 from daemon.volumes.role import RETRY_S, Copy, Host, Role, Signal, words
 from proto.objects_pb2 import Volume
-from proto.storage_pb2 import RenewClaimsReply, RenewClaimsRequest
+from proto.storage_pb2 import Claim
 from storage import fence
 from storage.errors import StorageFailure
+from storage.holds import Hold, Terms
 
 logger = logging.getLogger(__name__)
-
-RENEW_S_MAX = 1.0
-RENEWALS_A_LEASE_MIN = 6
-ANSWER_S_MAX = 2.0
 
 
 class VolumeKeeper:
     def __init__(self, host: Host, leader: Callable[[], Leader | None]) -> None:
         self.host = host
-        self._leader = leader
+        self.renewer = Renewer(host.holds, host.peers, leader)
         self._changed = Signal()
-        self._claimed = Signal()
+        self._leased: dict[str, Claim] = {}
         self._wanted: dict[str, Volume] = {}
 
     def changed(self) -> None:
@@ -49,12 +44,23 @@ class VolumeKeeper:
         except (StorageFailure, OSError) as error:
             raise StorageFailure(f"{name}: {error}") from error
 
+    def fence_kill(self, task_id: str) -> FenceKill | None:
+        """Why the fence has killed a task, if it has."""
+        holds = self.host.holds
+        for volume_id in list(holds):
+            if (fencing := holds.last_fencing(volume_id)) is not None and task_id in fencing.tasks:
+                name = self._wanted[volume_id].meta.name if volume_id in self._wanted else volume_id
+                why = self.renewer.why_ended(volume_id)
+                return FenceKill(volume_id, f"killed by the fence, because the lease of volume {name} ran out: {why}")
+        return None
+
     async def run(self) -> None:
         """Until cancelled."""
         host, seen = self.host, None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(host.disks.run, self._wake_all)
-            nursery.start_soon(self._renew)
+            nursery.start_soon(self.renewer.run)
+            nursery.start_soon(self._follow_leases)
             while True:
                 changed = self._changed.next
                 versions = host.view.version("volume"), host.view.version("copy")
@@ -76,6 +82,7 @@ class VolumeKeeper:
         host = self.host
         known = (*host.view.copies, *host.view.volumes)
         self._wanted = {volume.meta.id: volume for volume in known if volume.HasField("claim")}
+        self._follow_claims()
         for volume_id in self._wanted.keys() | host.roles.keys() | host.holds.keys():
             role, volume = host.roles.get(volume_id), self._wanted.get(volume_id)
             if role is None:
@@ -86,8 +93,18 @@ class VolumeKeeper:
             elif volume.meta.version != role.volume.meta.version:
                 role.volume = volume
                 role.changed.set()
-                if volume.claim.lease_ms and role.hold.until_s is None:
-                    self._claimed.set()
+
+    def _follow_claims(self) -> None:
+        """A claim that has expired is among them: its tasks may run on until a copy takes over."""
+        own = (each for each in self._wanted.values() if each.node_id == self.host.node_id and each.claim.lease_ms)
+        leased = [each for each in own if each.claim.state != Claim.STATE_RELEASED]
+        self._leased = {each.meta.id: each.claim for each in leased}
+        self.renewer.follow(self._leased)
+        for volume in leased:
+            hold = self.host.holds.get(volume.meta.id, Hold())
+            covered = all(hold.covers(each.node_id) for each in live_copies(volume))
+            if not covered or not hold.leased(volume.claim.number, fence.now_s()):
+                self.renewer.renew_now()
 
     def _key(self, volume: Volume) -> tuple[object, ...]:
         """A role lasts as long as this is the same."""
@@ -108,7 +125,6 @@ class VolumeKeeper:
             before = host.roles[volume_id]
             role = host.roles[volume_id] = (Primary if self._is_own(volume_id) else Copy)(host, volume)
             before.changed.set()
-            self._claimed.set()
             with role.scope:
                 await role.run()
             await role.end_operations()
@@ -120,8 +136,7 @@ class VolumeKeeper:
         holds = self.host.holds
         while (hold := holds.get(role.id)) is not None and not self._is_own(role.id):
             try:
-                if hold.leased:
-                    holds.renew({role.id: 0.0})
+                holds.end_lease(role.id)
                 if any(map(self.host.has_task, hold.tasks)):
                     await trio.sleep(LOOK_S)
                     continue
@@ -133,34 +148,19 @@ class VolumeKeeper:
                 logger.warning("volume %s: %s", role.id, words(error))
                 await trio.sleep(RETRY_S)
 
-    async def _renew(self) -> None:
+    async def _follow_leases(self) -> None:
+        """Tells the roles what the renewer has changed."""
+        known: dict[str, tuple[bool, Terms | None]] = {}
         while True:
-            claimed = self._claimed.next
-            roles = [each for each in self.host.roles.values() if isinstance(each, Primary) and is_leased(each.volume)]
-            wait_s = min((each.volume.claim.lease_ms / 1000 / RENEWALS_A_LEASE_MIN for each in roles), default=None)
+            await self.renewer.answered()
+            roles = [each for each in self.host.roles.values() if isinstance(each, Primary) and each.id in self._leased]
+            before, known = known, {each.id: (each.leased, each.hold.terms) for each in roles}
+            for each in roles:
+                each.limit_operations()
+                if each.waits_for_lease or before.get(each.id) != known[each.id]:
+                    each.changed.set()
             try:
-                await self._ask(roles)
-            except (grpc.aio.AioRpcError, Refused):
-                wait_s = LOOK_S
-            except Exception as error:
-                logger.warning("leases of volumes cannot be renewed: %s", words(error))
-            with trio.move_on_after(min(wait_s, RENEW_S_MAX)) if wait_s else contextlib.nullcontext():
-                await claimed.wait()
-
-    async def _ask(self, roles: list[Primary]) -> None:
-        if not roles:
-            return
-        if (leader := self._leader()) is None:
-            raise Refused("no leader is known")
-        request = RenewClaimsRequest(claims={each.id: each.report.claim for each in roles})
-        channel, sent_s = self.host.peers.channel(leader.node_id, leader.address, leader.api_port), fence.now_s()
-        reply: RenewClaimsReply = await relay(channel, host_method("RenewClaims"), request, timeout=ANSWER_S_MAX)
-        renewed = [each for each in roles if each.id in reply.lease_ms and not each.scope.cancel_called]
-        for each in renewed:
-            if not each.leased:
-                each.changed.set()
-        self.host.holds.renew({each.id: sent_s + reply.lease_ms[each.id] / 1000 for each in renewed})
-        for each in renewed:
-            each.limit_operations()
-        if renewed:
-            await self.host.holds.arm()
+                if roles:
+                    await self.host.holds.arm()
+            except (StorageFailure, OSError) as error:
+                logger.warning("%s", error)

@@ -16,9 +16,9 @@ from daemon.orchestration.state.volumes import uses
 from daemon.volumes.role import Host, Role, words
 from daemon.volumes.sending import Point, Sending
 from proto.objects_pb2 import Volume
-from proto.storage_pb2 import Claim, CopyHeader
+from proto.storage_pb2 import Claim, CopyHeader, VolumeCopy
 from spec.volumes.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
-from storage import volume_import
+from storage import fence, volume_import
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
 from storage.mounting import running
@@ -28,6 +28,7 @@ LOOK_S = 0.1  # while it waits for other volumes or tasks of this host
 IDLE_S = 2.0  # a volume stays mounted, for the task that follows
 ATTACHED_IDLE_S = 60.0  # attaching a disk is slow
 SOURCE_S_MAX = 30.0
+UNMOUNT_S = 1.0  # from the fence's last look until it has unmounted
 
 
 class Primary(Role):
@@ -42,10 +43,11 @@ class Primary(Role):
         self._delivered = False  # the target of the move has everything
         self._mark_problem = ""
         self._opened = False
+        self.waits_for_lease = False
 
     @property
     def leased(self) -> bool:
-        return not self.volume.claim.lease_ms or self.hold.leased
+        return not self.volume.claim.lease_ms or self.hold.leased(self.report.claim, fence.now_s())
 
     @property
     def usable(self) -> bool:
@@ -77,11 +79,11 @@ class Primary(Role):
                 if task_id and task_id not in self.hold.tasks:
                     self.hold.tasks.append(task_id)
                     self.host.holds.save()
-                self._dirty = True
+                self._dirty, began_s = True, fence.now_s()
                 try:
                     await self._mount()
                 except (StorageFailure, OSError) as error:
-                    self.report.problem = words(error) if self.leased else ""
+                    self.report.problem = "" if self._fenced_since(began_s) else words(error)
                     raise
                 if not self._opened and Can.FILES in capabilities(self.volume.storage):
                     self._opened = True
@@ -108,15 +110,32 @@ class Primary(Role):
                 return math.inf
         if volume.discard:
             return await self._discard()
-        if not self.leased:
+        self.waits_for_lease, began_s = not self.leased, fence.now_s()
+        if self.waits_for_lease:
             self._sending.follow(())
             return math.inf
         try:
-            return await self._serve()
+            return await self._promised_s() or await self._serve()
         except (StorageFailure, OSError):
-            if self.hold.until_s is None or self.hold.leased:
+            if not self._fenced_since(began_s):
                 raise
-            return math.inf  # the fence has acted, which says nothing against the volume
+            return LOOK_S
+
+    def _fenced_since(self, since_s: float) -> bool:
+        """A failure says nothing against the volume then, even if its lease has been renewed meanwhile."""
+        fencing = self.host.holds.last_fencing(self.id)
+        return not self.leased or (fencing is not None and fencing.at_s > since_s - UNMOUNT_S)
+
+    async def _promised_s(self) -> float:
+        """For how long the previous holder may still write, because this host has promised it."""
+        wait_s = self.host.promises.wait_s(self.volume, fence.now_s())
+        if not wait_s or self.report.active:
+            return 0
+        record = await self.replica.record()
+        return 0 if record.primary and not record.released else wait_s
+
+    def _covered_copies(self) -> list[VolumeCopy]:
+        return [each for each in live_copies(self.volume) if self.hold.covers(each.node_id)]
 
     async def _serve(self) -> float:
         volume, report = self.volume, self.report
@@ -155,7 +174,8 @@ class Primary(Role):
             report.released = True
             return
         if not volume.claim.lease_ms:
-            self.hold.until_s = None
+            with self.host.holds.lock:
+                self.hold.until_s = self.hold.terms = None
         if volume.claim.state == Claim.STATE_GRANTED:
             self.host.holds.save()
         cloned = volume.source.HasField("snapshot") and volume.storage.driver != CSI
@@ -230,7 +250,7 @@ class Primary(Role):
         copies = live_copies(volume) if is_incremental(volume.storage) else []
         if volume.claim.state != Claim.STATE_ACTIVE:
             return math.inf
-        sending.follow(copies)
+        sending.follow(self._covered_copies() if copies else ())
         if volume.move.id != self._move_id:
             self._move_id, self._dirty, self._due_s = volume.move.id, True, 0.0
             sending.try_again()
@@ -287,7 +307,7 @@ class Primary(Role):
                 if not is_incremental(volume.storage):
                     await self.driver.unmount()
                 await self._mark()
-            sending.follow(live_copies(volume))
+            sending.follow(self._covered_copies())
             self._tell_copies()
             self._delivered = any(each.current and each.node_id == volume.move.node_id for each in self.report.copies)
             if not self._delivered:

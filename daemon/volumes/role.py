@@ -19,6 +19,7 @@ from daemon.host.view import HostView
 from daemon.orchestration.state.claims import copy_on
 from daemon.rpc.peers import Peers
 from daemon.volumes.disks import Disks
+from daemon.volumes.promises import Promises
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, VolumeReport
 from spec.volumes.storage import IMAGE, LOCAL, driver_of, full_name
@@ -64,6 +65,7 @@ class Host:
     disks: Disks
     holds: Holds
     has_task: Callable[[str], bool]  # whether something of it may still be here
+    promises: Promises = field(default_factory=lambda: Promises(fence.now_s()))
     roles: dict[str, Role] = field(default_factory=dict)
     visits: Counter[str] = field(default_factory=Counter)  # by volume id: imports, exports and clones under way
     steps: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(STEPS_AT_ONCE_MAX))

@@ -16,6 +16,7 @@ from daemon.volumes.role import Copy, Host
 from proto import storage_pb2 as messages
 from proto.formats.tar_out import Packing
 from proto.rules.copy_rules import CopyRefused
+from storage import fence
 from storage.errors import NoSpace, StorageFailure
 from storage.volumes import LocalVolumes
 
@@ -26,6 +27,10 @@ class VolumeServing:
     def __init__(self, host: Host, plain: LocalVolumes) -> None:
         self._host = host
         self._plain = plain
+
+    def promise(self, request: messages.PromiseRequest, node_id: str) -> messages.PromiseReply:
+        given = self._host.promises.give(node_id, {*request.volume_ids}, self._host.view.copies, fence.now_s())
+        return messages.PromiseReply(volume_ids=given)
 
     async def list_points(self, header: messages.CopyHeader, node_id: str) -> messages.ListPointsReply:
         with _refusing():

@@ -71,7 +71,8 @@ METHODS: dict[str, dict[str, Rule]] = {
     },
     "fairway.v1.Host": {
         **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy"),
-        **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets RenewClaims ListPoints", changes=False),
+        **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets ListPoints", changes=False),
+        **_each(HOSTS, "RenewClaims Promise", changes=False),
         **_each(
             VOTERS,
             """

@@ -148,12 +148,14 @@ def test_the_fence_ends_only_what_has_no_lease_and_disarms_its_watchdog(tmp_path
             cgroups.join(f"{parent}/{name}", process.pid)
             holds[name] = Hold([str(tmp_path / name)], [name])
             mounting.mount("tmpfs", tmp_path / name, "tmpfs")
-        holds.renew({"over": fence.now_s() + 0.3, "leased": fence.now_s() + 600})
+        holds["over"].until_s, holds["leased"].until_s = fence.now_s() + 0.3, fence.now_s() + 600
+        holds.save()
         trio.run(holds.arm)
         assert tasks["over"].wait(20) == -9
         trio.run(until, lambda: not (tmp_path / "over").is_mount() and "." in watchdog.read_text())
         assert tasks["leased"].poll() is None
         assert (tmp_path / "leased").is_mount()
+        assert (holds.last_fencing("over").tasks, holds.last_fencing("leased")) == (["over"], None)
     finally:
         for name, process in tasks.items():
             process.kill()

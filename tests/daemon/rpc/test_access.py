@@ -72,7 +72,7 @@ def test_a_worker_may_call_no_more_than_it_needs() -> None:
     """What it may ask is bound to its own tasks, key and volumes, images, or the routes that it serves."""
     found = {path for path, callers in paths() if Who.WORKER in callers and "grpc.health" not in path}
     asked = ("Session", "FindLeader", "RenewCertificate", "LeaveCluster", "ReadBlob", "FindBlobs", "ReadTaskFiles")
-    claims = ("RenewClaims", "ListPoints", "WriteCopy")
+    claims = ("RenewClaims", "Promise", "ListPoints", "WriteCopy")
     assert found == {f"/fairway.v1.Host/{name}" for name in (*asked, "ReadProxySecrets", *claims)}
 
 

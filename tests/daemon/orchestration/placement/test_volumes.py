@@ -18,7 +18,7 @@ from daemon.orchestration.state.volumes import uses
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
-from proto.storage_pb2 import ChangeVolumeRequest, Claim, Storage, VolumeReport
+from proto.storage_pb2 import ChangeVolumeRequest, Claim, RenewClaimsRequest, Storage, VolumeReport
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
 
 DOWN, READY = objects.NODE_STATE_DOWN, objects.NODE_STATE_READY
@@ -46,6 +46,9 @@ class Model(ClusterModel):
 
     def elect(self):
         self.leases = VolumeLeases(self, lambda: self.now_unix_ms / 1000, self.heard_s)
+
+    def renew(self, node_id, claims):
+        return self.leases.renew(node_id, RenewClaimsRequest(claims=claims)).lease_ms
 
     async def carry_out(self, plan):
         self.apply(plan(self.store, self.now_unix_ms))
@@ -81,7 +84,7 @@ class Model(ClusterModel):
                 elif report.active and (volume.storage.copies or report.released):
                     report.copies.add(id=copy.id, taken_unix_ms=self.now_unix_ms - 500, current=idle)
             if volume.node_id in up:
-                self.leases.renew(volume.node_id, {volume.meta.id: volume.claim.number})
+                self.renew(volume.node_id, {volume.meta.id: volume.claim.number})
                 yield volume.node_id, report
 
     def volume(self, name="data.1"):
@@ -122,8 +125,8 @@ def test_nobody_takes_over_before_the_lease_has_run_out(removed):
     assert (model.volume().failover.loss_ms, len(model.lost())) == (500, 0 if removed else 2)
     assert removed or "0.5 s of changes are lost, and up to 10 s more" in " ".join(explain(model.store, "data.1", 0))
     before = model.volume()
-    assert model.leases.renew("node-host-1", {before.meta.id: 1}) == {}
-    assert model.leases.renew("node-host-3", {before.meta.id: 2}) == {}
+    assert model.renew("node-host-1", {before.meta.id: 1}) == {}
+    assert model.renew("node-host-3", {before.meta.id: 2}) == {}
     model.report(("node-host-1", VolumeReport(volume_id=before.meta.id, claim=2, problem="not mine")))
     assert model.volume() == before
 
