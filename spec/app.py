@@ -15,12 +15,14 @@ from spec.kinds import Choice, Flag, Own, Pairs, Text, entries, ignored, one_of,
 from spec.network import DEFAULT_NETWORK, clash
 from spec.problems import At, Findings, Path, Problem
 from spec.service import Whole, check_service, read_service
-from spec.sharing import owner_of_tasks, settle_containers
+from spec.sharing import BRIDGE_MODES, owner_of_tasks, settle_containers
 from spec.table import Field, Part, Table, why_unknown
+from spec.template_keys import settle_templates
 from spec.volumes import storage
 from spec.volumes.options import settle_volume_options, volume_options_problem
 
 DEFAULT_TENANT = "default"
+BRIDGE_NETWORK = "bridge"
 SERVICES_MAX = 500
 # One change of the cluster's state takes all services of an app, and what they were before.
 APP_BYTES_MAX = 960 << 10
@@ -175,12 +177,29 @@ def read_app(data: Mapping[str, Any], findings: Findings, values: Mapping[Path, 
         labels = entries(entries(each, place).get("deploy"), place["deploy"]).get("labels")
         if labels:
             Pairs().fill(labels, app.service_labels[name], "values", place["deploy"]["labels"])
+        if _is_bridged(each) and not app.services[name].networks:
+            join_bridge(app, app.services[name])
         if DEFAULT_NETWORK in app.services[name].networks and DEFAULT_NETWORK not in app.networks:
             app.networks[DEFAULT_NETWORK].SetInParent()
     settle_containers(app, top["services"])
+    settle_templates(app, top)
     _settle_dependencies(app, services, top["services"])
     settle_files(app, data, top, values)
     return app
+
+
+def _is_bridged(service: Any) -> bool:
+    return isinstance(service, dict) and (service.get("network_mode") or "") in BRIDGE_MODES
+
+
+def join_bridge(app: control.AppSpec, spec: objects.ServiceSpec) -> None:
+    """Gives a service what Docker's network `bridge` does: an interface, outside access and published ports. That is
+    the app's default network, unless the file restricts it or takes it from another app."""
+    name = DEFAULT_NETWORK
+    while (network := app.networks[name]).internal or network.external or network.closed:  # which adds a missing one
+        name = BRIDGE_NETWORK if name == DEFAULT_NETWORK else f"{name}_"
+    if name not in spec.networks:
+        spec.networks.append(name)
 
 
 def _said(value: Any) -> set[str]:

@@ -52,6 +52,7 @@ from spec.kinds import (
 from spec.problems import At
 from spec.references import reference_problem
 from spec.table import Field
+from spec.template_keys import check_hostname
 
 # Keys that Fairway does not support, and what to write instead.
 HINTS = {
@@ -370,17 +371,20 @@ RUNNING = (
     ),
     Field("command", "container.command", Words(), "As in Docker"),
     Field("entrypoint", "container.entrypoint", Words(), "As in Docker"),
-    Field("environment", "container.environment", Environment(), "As in Docker"),
+    Field(
+        "environment",
+        "container.environment",
+        Environment(),
+        "As in Docker, with [Swarm's templates](compose.md#swarm-templates)",
+    ),
     Field("user", "container.user", Text(what="a user"), "As in Docker"),
     Field("working_dir", "container.working_dir", Text(rule=absolute_problem), "As in Docker"),
     Field(
         "hostname",
         "container.hostname",
-        Text(
-            r"(?=.{1,63}$)[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?)*",
-            what="a host name (letters, digits, -, _ and ., at most 63 characters)",
-        ),
-        "As in Docker",
+        Text(),
+        "As in Docker, with [Swarm's templates](compose.md#swarm-templates)",
+        rule=check_hostname,
     ),
     Field(
         "domainname",

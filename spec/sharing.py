@@ -13,6 +13,7 @@ from spec.rollout import JOBS
 from spec.table import Field
 
 OF_SERVICE, OF_CONTAINER = "service:", "container:"
+BRIDGE_MODES = ("", "bridge", "default")
 
 
 def owner_of(text: str) -> str:
@@ -58,8 +59,8 @@ def _reader(shared: str, of_host: str, own: tuple[str, ...]) -> Own:
 
 def _network_mode(value: Any, spec: Any, at: At) -> None:
     mode = text_of(value)
-    if mode in ("", "bridge", "default"):
-        return
+    if mode in BRIDGE_MODES:
+        return  # spec/app.py gives it a network
     if owner := owner_of(mode):
         spec.container.network_of = owner
     elif mode not in ("host", "none"):
@@ -170,7 +171,8 @@ SHARING = (
         "network_mode",
         "",
         Own(_network_mode, schema=_TEXT),
-        "`bridge` (default), `none`, or `service:NAME` for a [sidecar](hooks-and-sidecars.md#sidecars). `host` needs "
+        "`bridge`: as in Docker, but on the app's [default network](compose.md#dockers-own-networks). `none`, or "
+        "`service:NAME` for a [sidecar](hooks-and-sidecars.md#sidecars). `host` needs "
         "a [permission](permissions.md); the service then has no virtual IP, published ports or DNS name",
     ),
     Field("pid", "container.host_processes", _flag(), label="processes of the host"),

@@ -18,6 +18,7 @@ from cli.compose.model import Model
 from cli.compose.problems import ComposeRefused
 from cli.connection import Cluster
 from cli.failure import CommandFailed
+from cli.printing import output
 from proto import control_pb2
 
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
@@ -70,6 +71,9 @@ def build_missing(
     own = {name for name in found if not model.data["services"][name].get("image")}
     built = frozenset(names[name] for name in own)
     if when is When.NEVER:
+        for image in sorted(built):
+            if images.inspected(cluster, image) is None:
+                output.warn(f"image {image} is not in the cluster: build it with `fairway build`")
         return built
     forced = [name for name in found if when is When.ALWAYS or _says_build(model, name)]
     missing = [name for name in found if name not in forced and images.inspected(cluster, names[name]) is None]
@@ -83,6 +87,14 @@ def build_missing(
         what = f"{', '.join(lacking)} must be built, and there is no builder here"
         raise CommandFailed(asked, f"{what}: {builders.INSTALL}, or load the image with `fairway image load`")
     return built
+
+
+def images_to_build(model: Model, app: control_pb2.AppSpec, cluster: Cluster) -> list[str]:
+    """What `build_missing` would build by default, unless a registry has it."""
+    names = {name: image_of(model, name, app.name) for name in sections(model) if name in app.services}
+    return [
+        image for name, image in names.items() if _says_build(model, name) or images.inspected(cluster, image) is None
+    ]
 
 
 def _says_build(model: Model, service: str) -> bool:

@@ -7,7 +7,7 @@ import secrets
 import sys
 from typing import TextIO
 
-from cli.building.project import When, Wishes, build_missing
+from cli.building.project import When, Wishes, build_missing, images_to_build
 from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import Cluster, connect
@@ -83,6 +83,7 @@ def plan(options: argparse.Namespace) -> int:
     _require_files_known(cluster, f"plan {request.app.name}", request.app)
     stream = sys.stderr if options.output == "json" else sys.stdout
     _ship(cluster, f"plan {request.app.name}", project, request.app, stream, plan_only=True)
+    request.images_to_build.extend(images_to_build(project.model, request.app, cluster))
     reply = cluster.read(f"plan {request.app.name}").PlanApp(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
@@ -138,6 +139,8 @@ def render_plan(name: str, reply: control_pb2.PlanAppReply, colour: bool) -> lis
         ("~", "yellow", "volume", reply.volumes_changed),
     ):
         lines.extend(output.paint(f"{sign} {kind} {each}", paint_with, colour) for each in names)
+    lines.extend(f"builds {image}" for image in reply.images_to_build)
+    lines.extend(f"pulls {image}" for image in reply.images_to_pull)
     return [*lines, f"{name}: {counts(reply)}"]
 
 

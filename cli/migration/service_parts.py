@@ -6,6 +6,7 @@ import json
 from collections.abc import Collection
 
 from cli.migration.app import App, Part, duration, escaped, put
+from spec.templates import placeholders_in
 
 LOG_DRIVERS = frozenset({"json-file", "local", "none", "journald", "syslog", "fluentd"})
 
@@ -75,10 +76,7 @@ def unknown(app: App, service: str, given: Part, known: Collection[str]) -> None
 
 
 def check_templates(app: App, service: str, given: Part) -> None:
-    texts = [
-        given.get("Hostname") or "",
-        *(given.get("Env") or ()),
-        *(m.get("Source") or "" for m in given.get("Mounts") or ()),
-    ]
-    if any("{{" in text and "}}" in text for text in texts):
-        app.note(f"{service} uses Swarm templates such as {{{{.Node.Hostname}}}}, which Fairway does not expand.")
+    mounts = given.get("Mounts") or ()
+    paths = [*(each["Target"] for each in mounts), *(each["Source"] for each in mounts if each["Type"] == "bind")]
+    if any(map(placeholders_in, paths)):
+        app.note(f"{service} has Swarm templates in the paths of mounts, which Fairway does not fill in.")

@@ -19,6 +19,7 @@ from cli.migration.hidden_values import arguments, environment
 from cli.migration.parts import Parts, without_namespaces
 from cli.migration.service_parts import check_templates, healthcheck, image_of, logging, ulimits, unknown
 from cli.migration.swarm_deploy import PREFIXES, deploy_of, ports_of
+from spec.templates import placeholders_in
 
 STACK = "com.docker.stack.namespace"
 _WAITING = "while docker ps -q -f {} | grep -q .; do sleep 1; done; "  # until no container has it any more
@@ -191,7 +192,13 @@ class _Reading:
                 volume = self._volumes.define(app, source, app.volumes, own or {})
                 no_copy = bool(options.get("NoCopy"))
                 part.setdefault("volumes", []).append(mounts.named_volume(volume, target, read_only, no_copy))
-                if own is None:
+                if placeholders_in(source):
+                    app.volumes[volume] = {"name": escaped(source), **(own or {})}
+                    app.note(
+                        f"{key} mounts volumes that are named by the template {source}. The new ones start empty. If "
+                        "you need the data, load it with `fairway volume import`."
+                    )
+                elif own is None:
                     self._copy(app, (key, volume, source), driver, place, others, global_service)
 
     def _copy(

@@ -13,9 +13,11 @@ from collections.abc import Callable
 import trio
 
 from daemon.agent.image_agent import ImageAgent
+from daemon.agent.own_network import host_name
 from daemon.agent.task_files import NAMES, TaskFolders
 from daemon.agent.task_host import LABEL_APP, LABEL_TASK
 from daemon.agent.task_runner import TaskFailure
+from daemon.agent.templates import filled
 from daemon.errors import Kind, Refused
 from daemon.host.facts import memory_bytes
 from daemon.host.view import HostView
@@ -109,7 +111,7 @@ class DebugContainers:
                 spec=spec_of(start),
                 resources=objects.Resources(memory_limit_bytes=MEMORY_BYTES_MAX),
                 labels={LABEL_DEBUG: task.meta.id, LABEL_TASK: task.meta.name, LABEL_APP: task.app},
-                hostname=task.spec.container.hostname or task.meta.id[:12],
+                hostname=host_name(filled(task, self._view).spec.container, task.meta.id),
                 files=self._files(task.meta.id),
                 joined=Joins(task.meta.id, joining.ALL),
                 confined=apparmor.confines(process_id),  # else it could not look at the task's processes

@@ -25,6 +25,7 @@ from daemon.agent.task_notes import TaskNotes
 from daemon.agent.task_probes import TaskProbes
 from daemon.agent.task_runner import Readiness, TaskFailure
 from daemon.agent.task_volumes import OpenVolume, TaskVolume, runtime_mount, with_volumes
+from daemon.agent.templates import filled
 from daemon.host.view import HostView
 from daemon.orchestration.state.tasks import gone, named_volumes
 from net.addresses import GATEWAY_ADDRESS
@@ -119,6 +120,7 @@ class ContainerHost:
             raise TaskFailure(str(error), exit_code) from error
 
     async def _try_start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
+        task = filled(task, self._view)
         self._notes.note_making(task.meta.id)
         await self._images.ensure(task.image_digest, task.spec.container.image, progress)
         await wait_for_owner(task, self._view, self._runtime, progress)
@@ -148,7 +150,7 @@ class ContainerHost:
             async with network_maker(task, self._runtime) as make:
                 namespace = await self._network.create_task_network(task.meta.id, task.address, make)
         owner = network_owner(task, self._view)
-        around = owner.spec.container  # what is said of names is said of a network
+        around = spec if owner is task else filled(owner, self._view).spec.container  # names go with the network
         hostname = host_name(around, owner.meta.id)
         names, gateway = "", LOOPBACK
         if owner.spec.networks:

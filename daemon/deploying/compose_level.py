@@ -31,6 +31,11 @@ def says_storage(spec: objects.ServiceSpec) -> bool:
     return any(mount.file_system in STORAGE_LEVEL_FILE_SYSTEMS for mount in spec.container.mounts)
 
 
+def has_hostname_template(spec: objects.ServiceSpec) -> bool:
+    """Whether it takes DATA_LEVEL to carry it out. Older hosts pass on templates in variables as they always have."""
+    return "{{" in spec.container.hostname
+
+
 def _says(part: Message) -> bool:
     first, last = _FIELDS[part.DESCRIPTOR.name]
     return any(first <= field.number <= last for field, _ in part.ListFields())

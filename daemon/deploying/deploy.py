@@ -7,7 +7,7 @@ are marked as being removed; the orchestrator stops their tasks and deletes them
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from daemon.commands.jobs import completion_changes, failed_before, settle_runs
@@ -21,10 +21,12 @@ from daemon.commands.services import (
     plan_remove_service,
     plan_scale,
 )
+from daemon.deploying.builtin_networks import settle_builtin_networks
 from daemon.deploying.checks import check_app
-from daemon.deploying.compose_level import says_compose, says_storage
+from daemon.deploying.compose_level import has_hostname_template, says_compose, says_storage
 from daemon.deploying.diff import spec_changes
 from daemon.deploying.external import check_shared_name, names_external, settle_external
+from daemon.deploying.images import note_images
 from daemon.deploying.origin import remembered, same_project
 from daemon.deploying.outside_addresses import check_fixed_addresses, check_floating
 from daemon.deploying.permission_checks import check_permissions, settle_confinement
@@ -45,7 +47,7 @@ from daemon.orchestration.state.services import external_ids, follows_hosts, is_
 from daemon.orchestration.state.storage_changes import change_storage
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import COMPOSE_LEVEL, STORAGE_LEVEL, WORKLOADS_LEVEL
+from raft.features import COMPOSE_LEVEL, DATA_LEVEL, STORAGE_LEVEL, WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
@@ -75,15 +77,17 @@ def plan_deploy(
     files: Sequence[objects.TaskFile] = (),
     origin: objects.Origin | None = None,
     checked: bool = False,
+    images_to_build: Collection[str] | None = None,
 ) -> tuple[control.PlanAppReply, TransactionBuilder, objects.App]:
     """What the deploy changes, its transaction and the app as it will be. `files`: the secrets and configs that the
     app defines, as they may be stored. `origin`: where the app's own files come from, where that is known.
-    `checked`: it has passed `check_app`.
+    `checked`: it has passed `check_app`. `images_to_build`: given for a plan; see `note_images`.
 
     Raises Refused: INVALID for what the spec says, CONFLICT for a port that another app publishes, EXHAUSTED
     where an address pool or the tenant's quota is, NOT_POSSIBLE while the app's volumes are being removed."""
-    asked, app = app, settle_port_choices(store, app, app.tenant or DEFAULT_TENANT)
-    if not checked or app is not asked:
+    asked, of_networks = settle_builtin_networks(store, app, app.tenant or DEFAULT_TENANT)
+    written, app = app, settle_port_choices(store, asked, app.tenant or DEFAULT_TENANT)
+    if not checked or app is not written:
         check_app(app)
     app = settle_volume_options(app, At(Findings()))
     app = settled_app(store, app, app.tenant or DEFAULT_TENANT)
@@ -101,7 +105,8 @@ def plan_deploy(
     deploy.say_whose()
     deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services))
     deploy.reply.warnings.extend(renamed_volumes(store, deploy.tenant, app))
-    deploy.reply.warnings.extend(chosen_ports(asked, app))
+    deploy.reply.warnings.extend([*of_networks, *chosen_ports(asked, app)])
+    note_images(store, app, images_to_build, deploy.reply)
     deploy.reply.warnings.extend(warnings_of(store, app))
     deploy.reply.warnings.extend(quota_warnings(store, app))
     return deploy.reply, deploy.builder, deploy.stored_app
@@ -161,7 +166,7 @@ class _Deploy:
         for name in init:
             before = self.store.table(objects.Service).unique("name", (*self.key, name))
             known = before.spec.container if before is not None else None
-            settle_init_images(self.store, self.app.services[name].container, known, self.reply.warnings)
+            settle_init_images(self.store, self.app.services[name].container, known)
 
     def _settle_files(self) -> None:
         """The specs name secrets and configs; from here on their versions too, in a copy of the app."""
@@ -293,6 +298,8 @@ class _Deploy:
         self.builder.needs(COMPOSE_LEVEL if newer else WORKLOADS_LEVEL)
         if any(says_storage(spec) for spec in self.app.services.values()):
             self.builder.needs(STORAGE_LEVEL)
+        if any(map(has_hostname_template, self.app.services.values())):
+            self.builder.needs(DATA_LEVEL)
         known = {service.meta.name: service for service in self.store.table(objects.Service).by("app", self.key)}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
         removed = [service for service in removed if not service.spec.job.once]  # which is not of the file

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, MutableSequence
+from collections.abc import Iterator
 
 from google.protobuf.message import Message
 
@@ -87,9 +87,7 @@ def _linked_service(store: Store, tenant: str, name: str, container: str) -> str
     )
 
 
-def settle_init_images(
-    store: Store, container: objects.ContainerSpec, before: objects.ContainerSpec | None, warnings: MutableSequence[str]
-) -> None:
+def settle_init_images(store: Store, container: objects.ContainerSpec, before: objects.ContainerSpec | None) -> None:
     """Notes in place what the images' names stand for now; where that is not known, what they stood for before."""
     known = {init.image: init.image_digest for init in before.init_tasks} if before is not None else {}
     for init in container.init_tasks:
@@ -97,10 +95,6 @@ def settle_init_images(
             continue
         image = find_image(store, init.image)
         init.image_digest = image.manifest_digest if image is not None else known.get(init.image, "")
-        if not init.image_digest:
-            warnings.append(
-                f"image {init.image} of an init task is not in the cluster: load it with `fairway image load FILE`"
-            )
 
 
 def settle_network_sharing(app: control.AppSpec) -> None:

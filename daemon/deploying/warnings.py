@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from daemon.deploying.permission_checks import permission_warnings, unlimited_warnings
 from daemon.orchestration.state import constraints
 from daemon.orchestration.state.budget import bounded, budget_text, required_slots
-from daemon.orchestration.state.images import find_image, missing_image
 from daemon.orchestration.state.permissions import Asker
 from daemon.orchestration.state.services import follows_hosts, is_job, volume_of
 from daemon.orchestration.state.tasks import named_volumes
@@ -60,8 +59,6 @@ def _of_new_volumes(store: Store, app: control.AppSpec, changed: bool) -> Iterat
 
 def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     spec = app.services[name]
-    if find_image(store, spec.container.image) is None:
-        yield missing_image(spec.container.image)
     nodes = list(store.table(objects.Node)) if spec.HasField("resources") or spec.constraints else []
     memory_bytes = max((node.description.memory_bytes for node in nodes), default=0)
     cpu_millis = max((node.description.cpu_millis for node in nodes), default=0)

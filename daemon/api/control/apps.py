@@ -35,7 +35,9 @@ class ControlApps(ControlPart):
     async def plan_app(self, request: control.DeployAppRequest, _caller: Caller) -> control.PlanAppReply:
         store = await self._context.current_store()
         files = prepared_files(request.app, self._context.identity)
-        plan, _, _ = plan_deploy(store, request.app, now_unix_ms(), new_id, files, _origin(request))
+        plan, _, _ = plan_deploy(
+            store, request.app, now_unix_ms(), new_id, files, _origin(request), images_to_build=request.images_to_build
+        )
         await validate_app(self._context, request.app)
         return plan
 

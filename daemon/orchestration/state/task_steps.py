@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.leases import leases_held_by
+from daemon.orchestration.state.placeholders import keep_labels
 from daemon.orchestration.state.tasks import age_key, alive, assigned, ended, gone, wanted
 from daemon.orchestration.state.volumes import spec_of_slot
 from proto import objects_pb2 as objects
@@ -52,6 +53,7 @@ def create_task(
     task.meta.name = f"{service.meta.name}.{slot}"
     task.meta.tenant = service.meta.tenant
     task.meta.created_unix_ms = draft.now_unix_ms
+    keep_labels(task, service)
     return draft.create(task)
 
 

@@ -71,9 +71,17 @@ def test_a_service_says_what_was_asked_for_and_no_defaults(given: dict[str, Any]
     assert one(**given) == expected
 
 
+def test_templates_are_carried_over() -> None:
+    volume = {"Type": "volume", "Source": "data-{{.Task.Slot}}", "Target": "/data"}
+    app = apps(service("shop_web", Mounts=[volume], Hostname="{{.Node.Hostname}}"))["shop"]
+    assert app.services["web"]["hostname"] == "{{.Node.Hostname}}"
+    assert (list(app.volumes.values()), app.copies) == ([{"name": "data-{{.Task.Slot}}"}], [])
+
+
 def test_what_is_not_carried_over_is_named() -> None:
     socket = {"Type": "bind", "Source": "/var/run/docker.sock", "Target": "/var/run/docker.sock"}
-    given = service("shop_web", Mounts=[socket], Hostname="{{.Node.Hostname}}", Novelty={"a": 1})
+    logs = {"Type": "bind", "Source": "/srv/{{.Task.Slot}}", "Target": "/logs"}
+    given = service("shop_web", Mounts=[socket, logs], Novelty={"a": 1})
     given["Spec"]["Labels"]["traefik.enable"] = "true"
     notes = "\n".join(apps(given)["shop"].notes)
     for what in ("Docker's socket", "templates", 'Novelty ({"a": 1})', "Traefik"):

@@ -1,0 +1,169 @@
+"""The keys that take Swarm's templates: `hostname`, `environment` and the `name` of a volume. Pure.
+
+Hosts fill in the first two when they create a container, so the stored spec keeps the text as written. A volume whose
+name differs from task to task is a volume of a stateful service.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from spec.placement import FOLLOWING
+from spec.problems import At
+from spec.templates import LABELS, Subject, TemplateError, fill, placeholders_in
+
+_HOSTNAME = re.compile(
+    r"(?=.{1,63}$)[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?)*"
+)
+_BY_SERVICE = frozenset({".Service.ID", ".Service.Name", ".Task.ID", ".Task.Name"})
+_BY_TASK = frozenset({".Task.ID", ".Task.Name"})
+_BY_NODE = frozenset({".Node.ID", ".Node.Hostname"})
+
+
+def hostname_problem(name: str) -> str:
+    if _HOSTNAME.fullmatch(name):
+        return ""
+    return f"{name!r} is not a host name (letters, digits, -, _ and ., at most 63 characters)"
+
+
+def placeholders_of(container: objects.ContainerSpec) -> frozenset[str]:
+    """Those that its host fills in."""
+    return frozenset(name for text in texts_with_braces(container) for name in placeholders_in(text))
+
+
+def texts_with_braces(container: objects.ContainerSpec) -> list[str]:
+    texts = [container.hostname, *(value for variables in _environments(container) for value in variables.values())]
+    return [text for text in texts if "{{" in text]
+
+
+def filled_container(container: objects.ContainerSpec, subject: Subject) -> objects.ContainerSpec:
+    """A variable that cannot be filled in stays as written. Raises TemplateError where the host name cannot."""
+    filled = objects.ContainerSpec()
+    filled.CopyFrom(container)
+    filled.hostname = _hostname(container.hostname, subject) if container.hostname else ""
+    for variables in _environments(filled):
+        for name in list(variables):
+            with contextlib.suppress(TemplateError):  # the deploy has warned of it
+                variables[name] = fill(variables[name], subject)
+    return filled
+
+
+def _environments(container: objects.ContainerSpec) -> Iterator[Any]:
+    yield container.environment
+    yield from (init.environment for init in container.init_tasks)
+
+
+def _hostname(text: str, subject: Subject) -> str:
+    name = fill(text, subject)
+    if problem := hostname_problem(name):
+        raise TemplateError(problem)
+    return name
+
+
+def _sample(app: control.AppSpec, name: str) -> Subject:
+    spec = app.services[name]
+    labels = app.service_labels[name].values if name in app.service_labels else {}
+    slot = Subject.node_id if spec.kind in FOLLOWING else "1"
+    return Subject(app.name, name, labels, spec.container.image, slot=slot)
+
+
+def check_hostname(whole: Any, at: At) -> None:
+    text = whole.spec.container.hostname
+    try:
+        _hostname(text, _sample(whole.app, whole.name))
+    except TemplateError as error:
+        at.refuse(f"the template {text!r} gives no host name: {error}" if "{{" in text else str(error))
+
+
+def settle_templates(app: control.AppSpec, at: At) -> None:
+    """Settles the names of volumes in place, and warns of placeholders that stay as written. `at`: the whole file."""
+    for name, spec in app.services.items():
+        place = at["services"][name]
+        for variable, text in spec.container.environment.items():
+            try:
+                if "{{" in text:
+                    fill(text, _sample(app, name))
+            except TemplateError as error:
+                place["environment"][variable].warn(f"is passed as written, not filled in as a Swarm template: {error}")
+        paths = (path for mount in spec.container.mounts for path in (mount.source, mount.target))
+        if any(map(placeholders_in, paths)):
+            place["volumes"].warn("Swarm templates are not filled in for paths; use one in the name of a volume")
+    separate: set[str] = set()
+    for key in sorted(app.volumes):
+        volume, place = app.volumes[key], at["volumes"][key]
+        if any(map(placeholders_in, volume.driver_options.values())):
+            place["driver_opts"].warn("Swarm templates are not filled in here: all tasks mount the path as written")
+        if "{{" in volume.shared_name:
+            try:
+                separate.update(_settle_volume(app, key, place["name"]))
+            except TemplateError as error:
+                place["name"].refuse(f"cannot be filled in as a Swarm template: {error}")
+    for name in app.services:
+        if _volumes_of(app, name) & separate:
+            _separate_volumes(app, name, separate, at["services"][name]["volumes"])
+
+
+def _volumes_of(app: control.AppSpec, service: str) -> set[str]:
+    """Those with a name that Fairway keeps itself."""
+    mounts = app.services[service].container.mounts
+    named = {mount.source for mount in mounts if mount.kind == objects.Mount.KIND_VOLUME}
+    return {key for key in named if key in app.volumes and not app.volumes[key].driver_options}
+
+
+def _settle_volume(app: control.AppSpec, key: str, at: At) -> list[str]:
+    """Returns the keys of the volumes of which each task is to have its own. Raises TemplateError."""
+    volume = app.volumes[key]
+    text, used = volume.shared_name, placeholders_in(volume.shared_name)
+    users = [name for name in sorted(app.services) if key in _volumes_of(app, name)]
+    names = {name: fill(text, _sample(app, name)) for name in users}
+    if not used:
+        return []  # refused later, as a name with braces
+    volume.ClearField("shared_name")
+    varies = bool(used & {".Task.Slot", *_BY_TASK, *_BY_NODE})
+    if volume.external and (varies or used - {".Service.Name", LABELS}):
+        raise TemplateError("an external volume is the same for all tasks; remove `external` to get one for each task")
+    if not used & _BY_SERVICE and len(set(names.values())) > 1:
+        raise TemplateError(f"it differs between {' and '.join(users)}; give each of them a volume of its own")
+    if used & _BY_TASK:
+        at.warn("each task has a volume of its own, which the task that replaces it keeps; Swarm starts with a new one")
+    elif used & _BY_NODE and any(app.services[name].kind not in FOLLOWING for name in users):
+        at.warn("each task has a volume of its own and stays on its host; Swarm shares one between a host's tasks")
+    keys = {name: _own_copy(app, key, name) if used & _BY_SERVICE else key for name in users}
+    if users and key not in keys.values():
+        del app.volumes[key]
+    if used <= {".Service.Name", LABELS}:
+        for name, own in keys.items():
+            app.volumes[own].shared_name = names[name]
+    return list(keys.values()) if varies else []
+
+
+def _own_copy(app: control.AppSpec, key: str, service: str) -> str:
+    """Gives a service a volume of its own in place of `key`, whatever other services there are, and returns its key."""
+    own = f"{key}-{service}"
+    if own in app.volumes:
+        raise TemplateError(f"the volume of {service} is called {own}, and the file has another one of that name")
+    app.volumes[own].CopyFrom(app.volumes[key])
+    for mount in app.services[service].container.mounts:
+        if mount.kind == objects.Mount.KIND_VOLUME and mount.source == key:
+            mount.source = own
+    return own
+
+
+def _separate_volumes(app: control.AppSpec, name: str, separate: set[str], at: At) -> None:
+    spec = app.services[name]
+    if spec.kind in FOLLOWING or spec.HasField("stateful"):
+        return  # all of its volumes are separate anyway
+    if spec.kind != objects.SERVICE_KIND_REPLICATED:
+        at.refuse("the tasks of a job cannot have a volume each; remove the template from the volume's name")
+    elif common := sorted(_volumes_of(app, name) - separate):
+        at.refuse(
+            f"has a volume for each task, so its tasks cannot share {', '.join(common)}; put {{{{.Task.Slot}}}} into "
+            "the name of each, or use a network volume for what they share"
+        )
+    else:
+        spec.stateful.unordered = True

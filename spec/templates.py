@@ -1,0 +1,281 @@
+"""Swarm's templates, such as `{{.Task.Slot}}`: which texts are one, and what they stand for in a task. Pure.
+
+The language is a part of Go's text/template: placeholders, literals, pipes, `if`, comments and the functions below.
+Compose files also hold templates of other programs, so a text counts only if it names one of Swarm's placeholders and
+all the rest is understood.
+"""
+
+from __future__ import annotations
+
+import difflib
+import json
+import operator
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+CHARACTERS_MAX = 128 << 10  # of a result
+NESTING_LEVELS_MAX = 16
+LABELS = ".Service.Labels"
+PLACEHOLDERS = (
+    ".Service.ID",
+    ".Service.Name",
+    LABELS,
+    ".Node.ID",
+    ".Node.Hostname",
+    ".Node.Platform",
+    ".Node.Platform.Architecture",
+    ".Node.Platform.OS",
+    ".Task.ID",
+    ".Task.Name",
+    ".Task.Slot",
+)
+_MENTION = re.compile(r"(?<![\w)\]])\.(?:Service|Node|Task)(?:\.\w{1,40}){1,2}", re.IGNORECASE)
+_TOKEN = re.compile(r'\s*("(?:[^"\\\n]|\\.)*"|`[^`]*`|/\*.*?\*/|(?<=\s)-}}|}}|[()|]|[\w.$]+)', re.DOTALL)
+_ESCAPE = re.compile(r'{{\s*["`][^"`{]{0,200}{{')
+_VERB = re.compile(r"%(?:(-|0)?([0-9]{1,3})?(?:\.([0-9]{1,3}))?([sdv])|(%))?")
+
+Values = Mapping[str, Any]  # by placeholder
+_Expression = Callable[[Values], Any]
+
+
+class TemplateError(ValueError):
+    """A text names a placeholder of Swarm and cannot be filled in. The message quotes no literal text."""
+
+
+@dataclass(frozen=True)
+class Subject:
+    """The task that a template is filled in for. The defaults stand in for one that does not exist yet."""
+
+    app: str
+    service: str
+    labels: Mapping[str, str]  # of the service
+    image: str = ""
+    service_id: str = "0" * 26
+    task_id: str = "0" * 26
+    slot: str = "1"  # of a global service: the id of the node
+    node_id: str = "0" * 26
+    node_name: str = "node-name"
+    architecture: str = "x86_64"
+
+    def values(self) -> Values:
+        name = f"{self.app}_{self.service}"
+        stack = {"com.docker.stack.namespace": self.app, "com.docker.stack.image": self.image}
+        service = (self.service_id, name, {**stack, **self.labels})
+        node = (self.node_id, self.node_name, f"{{{self.architecture} linux}}", self.architecture, "linux")
+        task = (self.task_id, f"{name}.{self.slot}.{self.task_id}", self.slot)
+        return dict(zip(PLACEHOLDERS, (*service, *node, *task), strict=True))
+
+
+def fill(text: str, subject: Subject) -> str:
+    """`text` itself where it is no template of Swarm. Raises TemplateError."""
+    if not _mentions_placeholder(text):
+        if _ESCAPE.search(text):
+            raise TemplateError("it has no placeholder, so its braces need no escaping")
+        return text
+    try:
+        return str(_Parser(text).whole()(subject.values()))
+    except (TypeError, AttributeError) as error:
+        raise TemplateError("a function has the wrong number or kind of arguments") from error
+
+
+def placeholders_in(text: str) -> frozenset[str]:
+    """Those that a template uses; none where the text is no template that Fairway understands."""
+    if not _mentions_placeholder(text):
+        return frozenset()
+    parser = _Parser(text)
+    try:
+        parser.whole()
+    except TemplateError:
+        return frozenset()
+    return frozenset(name for name in PLACEHOLDERS if any(word.startswith(name) for word in parser.words))
+
+
+def _mentions_placeholder(text: str) -> bool:
+    """Also one that is misspelled."""
+    if "{{" not in text:
+        return False
+    names = set(_MENTION.findall(text, text.index("{{")))
+    return any(name.startswith(LABELS) or difflib.get_close_matches(name, PLACEHOLDERS, 1, 0.85) for name in names)
+
+
+class _Parser:
+    """Turns a text into a function of the values. Raises TemplateError."""
+
+    def __init__(self, text: str) -> None:
+        self.words: list[str] = []  # all within braces, as far as it has read
+        self._pieces = self._split(text)
+
+    def whole(self) -> _Expression:
+        body, ending = self._block(0)
+        if ending:
+            raise TemplateError(f"{ending[0]} has no if")
+        return body
+
+    def _split(self, text: str) -> Iterator[str | list[str]]:
+        """Literal texts, and the tokens of each pair of braces."""
+        position, trims = 0, False
+        while True:
+            start = text.find("{{", position)
+            literal = text[position:] if start < 0 else text[position:start]
+            literal = literal.lstrip() if trims else literal
+            if start < 0:
+                yield literal
+                return
+            trims = text[start + 2 : start + 3] == "-" and text[start + 3 : start + 4].isspace()
+            yield literal.rstrip() if trims else literal
+            position, tokens = start + 2 + trims, list[str]()
+            while not tokens or tokens[-1] not in ("}}", "-}}"):
+                if (match := _TOKEN.match(text, position)) is None:
+                    raise TemplateError("a pair of braces is not closed, or holds a sign that Fairway does not know")
+                tokens.append(match[1])
+                position = match.end()
+            trims = tokens.pop() == "-}}"
+            self.words += tokens
+            if not (len(tokens) == 1 and tokens[0].startswith("/*")):
+                yield tokens
+
+    def _block(self, level: int) -> tuple[_Expression, list[str]]:
+        """Up to the end of the text, or to the `else` or `end` whose tokens it returns."""
+        parts: list[_Expression] = []
+        ending: list[str] = []
+        for piece in self._pieces:
+            if isinstance(piece, str):
+                parts.append(_constant(piece))
+            elif piece[:1] in (["else"], ["end"]):
+                ending = piece
+                break
+            else:
+                parts.append(self._choice(piece[1:], level + 1) if piece[:1] == ["if"] else _pipeline(piece, level))
+        return lambda values: _joined(_text(part(values)) for part in parts), ending
+
+    def _choice(self, tokens: list[str], level: int) -> _Expression:
+        condition = _pipeline(tokens, level)
+        (then, ending), otherwise = self._block(level), _constant("")
+        if ending[:2] == ["else", "if"]:
+            otherwise, ending = self._choice(ending[2:], level + 1), ["end"]
+        elif ending == ["else"]:
+            otherwise, ending = self._block(level)
+        if ending != ["end"]:
+            raise TemplateError("if has no end")
+        return lambda values: (then if condition(values) else otherwise)(values)
+
+
+def _pipeline(tokens: list[str], level: int) -> _Expression:
+    """`a | f b` is `f b (a)`."""
+    found: list[_Expression] = []
+    stages: list[list[list[str]]] = [[]]  # each is a list of operands, each of which is a list of tokens
+    depth = 0
+    for word in tokens:
+        if depth:
+            stages[-1][-1].append(word)
+        elif word == "|":
+            stages.append([])
+        else:
+            stages[-1].append([word])
+        depth += (word == "(") - (word == ")")
+    level += len(stages)
+    if level > NESTING_LEVELS_MAX:
+        raise TemplateError(f"it is nested more than {NESTING_LEVELS_MAX} levels deep")
+    if depth or not all(stages):
+        raise TemplateError("an expression is incomplete")
+    for first, *others in stages:
+        if first[0] in _FUNCTIONS:
+            found = [_call(_FUNCTIONS[first[0]], [*(_operand(each, level) for each in others), *found])]
+            continue
+        operand = _operand(first, level)
+        if others or found:
+            raise TemplateError("only functions take arguments")
+        found = [operand]
+    return found[0]
+
+
+def _operand(tokens: list[str], level: int) -> _Expression:
+    word = tokens[0]
+    if word == "(":
+        return _pipeline(tokens[1:-1], level)
+    if word in PLACEHOLDERS:
+        return operator.itemgetter(word)
+    if word.startswith(f"{LABELS}."):
+        return lambda values: _label(values[LABELS], word.removeprefix(f"{LABELS}."))
+    if word.startswith("`"):
+        return _constant(word[1:-1])
+    if word.startswith('"') or word in ("true", "false") or re.fullmatch(r"[0-9]{1,9}", word):
+        try:
+            return _constant(json.loads(word))
+        except ValueError as error:
+            raise TemplateError("a literal has a form that Fairway does not know") from error
+    known = "placeholder of Swarm" if word.startswith(".") else "function that Fairway knows"
+    raise TemplateError(f"{word[:60]} is not a {known}")
+
+
+def _constant(value: object) -> _Expression:
+    return lambda _: value
+
+
+def _call(function: Callable[..., Any], arguments: list[_Expression]) -> _Expression:
+    return lambda values: function(*(each(values) for each in arguments))
+
+
+def _label(labels: Mapping[str, str], name: str) -> str:
+    if name not in labels:
+        raise TemplateError(f"the service has no label {name} in deploy.labels")
+    return labels[name]
+
+
+def _text(value: object) -> str:
+    """As Go prints it."""
+    if isinstance(value, Mapping):
+        return f"map[{' '.join(f'{name}:{value[name]}' for name in sorted(value))}]"
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _joined(texts: Iterable[str], between: str = "") -> str:
+    kept, length = [], 0
+    for text in texts:
+        length += len(text) + len(between)
+        if length > CHARACTERS_MAX:
+            raise TemplateError(f"the result is longer than {CHARACTERS_MAX >> 10} KiB")
+        kept.append(text)
+    return between.join(kept)
+
+
+def _printf(form: str, *arguments: object) -> str:
+    waiting = list(reversed(arguments))
+
+    def pieces() -> Iterator[str]:
+        position = 0
+        for verb in _VERB.finditer(form):
+            flag, width, precision, letter, percent = verb.groups()
+            yield form[position : verb.start()]
+            position = verb.end()
+            if percent:
+                yield "%"
+            elif not letter or not waiting:
+                raise TemplateError("printf takes %s, %d and %v, and one argument for each")
+            else:
+                text = _text(waiting.pop())[: int(precision) if precision else None]
+                yield text.ljust(int(width or 0)) if flag == "-" else text.rjust(int(width or 0), flag or " ")
+        yield form[position:]
+
+    return _joined(pieces())
+
+
+def _slice(text: str, start: int = 0, end: int | None = None) -> str:
+    return text[start:end]
+
+
+_FUNCTIONS: Mapping[str, Callable[..., Any]] = {
+    "and": lambda first, *more: next((each for each in (first, *more) if not each), (first, *more)[-1]),
+    "or": lambda first, *more: next((each for each in (first, *more) if each), (first, *more)[-1]),
+    "not": operator.not_,
+    "eq": lambda one, other, *more: _text(one) in map(_text, (other, *more)),
+    "ne": lambda one, other: _text(one) != _text(other),
+    "index": lambda labels, name: labels.get(name, ""),
+    "join": lambda between, *texts: _joined(texts, between),
+    "len": len,
+    "print": lambda *values: _joined(map(_text, values)),
+    "printf": _printf,
+    "slice": _slice,
+}
