@@ -22,6 +22,7 @@ from proto.maintenance_pb2 import ProgramStatus, RunProgramRequest
 
 RUNS_KEPT_MAX = 100  # more than the cluster remembers
 START_S_MAX = 8.0
+STOP_GRACE_S = 30.0  # from SIGTERM to SIGKILL
 READ_BYTES_MAX = 256 << 10
 SHELL = "/bin/sh"
 
@@ -84,6 +85,7 @@ class Programs:
             "boot": boot_id(),
             "argv": _argv(request, script),
             "timeout_s": request.timeout_ms / 1000,
+            "grace_s": STOP_GRACE_S,
             "remove": [str(order_file), str(script)],
             "environment": {
                 "PATH": os.environ.get("PATH", os.defpath),

@@ -1,7 +1,8 @@
 """Runs one program of a maintenance run, at most once, and records its output and its end.
 
 `python -I supervisor.py ORDER.json` is a process of its own, which outlives fairwayd. It uses only the standard
-library, since its program may replace Fairway. Files in the run's folder:
+library, since its program may replace Fairway. It stays for as long as anything that the program started is
+running. Files in the run's folder:
 
     NUMBER.lock     locked for as long as this process lives
     NUMBER.started  on disk before the program starts; holds the id of the host's boot
@@ -12,6 +13,7 @@ library, since its program may replace Fairway. Files in the run's folder:
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import fcntl
 import json
 import os
@@ -26,10 +28,47 @@ from typing import Any, BinaryIO
 LOCK, STARTED, ENDED, OUTPUT = ".lock", ".started", ".ended", "output"
 OUTPUT_BYTES_MAX = 8 << 20  # of one program; of the rest only the end is kept
 PIECE_BYTES = 64 << 10
-STOP_GRACE_S = 30.0
-LOOK_S = 0.1
+LOOK_S, BACKGROUND_LOOK_S = 0.1, 1.0
+PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
 LAST_OUTPUT_S_MAX = 1.0  # what it left running in the background may write for ever
 NOT_FOUND, NOT_RUNNABLE = 127, 126  # as shells report them
+
+
+class Output:
+    """The pipe that a program and all its children write to, and the file that keeps what they write."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        reading, self.writing = os.pipe()
+        self._pipes = [reading]
+        self._room_bytes = OUTPUT_BYTES_MAX
+        self._tail = b""
+
+    def pump(self, wait_s: float) -> bool:
+        """Whether anything came within that time."""
+        if not select.select(self._pipes, [], [], wait_s)[0]:
+            return False
+        if not (data := os.read(self._pipes[0], PIECE_BYTES)):
+            self._pipes = []
+        self.keep(data[: self._room_bytes])
+        self._tail = (self._tail + data[self._room_bytes :])[-PIECE_BYTES:]
+        self._room_bytes = max(self._room_bytes - len(data), 0)
+        return bool(data)
+
+    def keep(self, data: bytes) -> None:
+        with contextlib.suppress(OSError):  # a full disk must not end a package manager halfway
+            self._file.write(data)
+
+    def finish(self) -> None:
+        """Puts on disk what the program has written until its end."""
+        until_s = time.monotonic() + LAST_OUTPUT_S_MAX
+        while self.pump(0) and time.monotonic() < until_s:
+            pass
+        if self._tail:
+            self.keep(f"\n[more than {OUTPUT_BYTES_MAX >> 20} MiB of output; only its end follows]\n".encode())
+            self.keep(self._tail)
+        with contextlib.suppress(OSError):
+            os.fsync(self._file.fileno())
 
 
 def supervise(order_file: Path) -> None:
@@ -40,25 +79,27 @@ def supervise(order_file: Path) -> None:
         if record.with_suffix(STARTED).exists():
             return
         _write(record.with_suffix(STARTED), order["boot"])
-        with record.with_name(OUTPUT).open("ab", buffering=0) as output:
+        with record.with_name(OUTPUT).open("ab", buffering=0) as file:
+            output = Output(file)
             result = _run(order, output)
-            with contextlib.suppress(OSError):
-                os.fsync(output.fileno())
-        for path in order["remove"]:
-            Path(path).unlink(missing_ok=True)
-        _write(record.with_suffix(ENDED), json.dumps(result))
+            output.finish()
+            for path in order["remove"]:
+                Path(path).unlink(missing_ok=True)
+            _write(record.with_suffix(ENDED), json.dumps(result))
+            # Background programs would die of SIGPIPE without a reader, and with this process's systemd unit.
+            while _reap({}):
+                output.pump(BACKGROUND_LOOK_S)
 
 
-def _run(order: dict[str, Any], output: BinaryIO) -> dict[str, int]:
-    def keep(data: bytes) -> None:
-        with contextlib.suppress(OSError):  # a full disk must not end a package manager halfway
-            output.write(data)
-
+def _run(order: dict[str, Any], output: Output) -> dict[str, int]:
+    """Until the program has ended; after its deadline, until all that it has started has."""
     try:
+        if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
+            raise OSError(ctypes.get_errno(), "its children cannot be tracked")
         process = subprocess.Popen(
             order["argv"],
             stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
+            stdout=output.writing,
             stderr=subprocess.STDOUT,
             env=order["environment"],
             cwd="/",
@@ -66,27 +107,44 @@ def _run(order: dict[str, Any], output: BinaryIO) -> dict[str, int]:
             start_new_session=True,
         )
     except OSError as error:
-        keep(f"{order['argv'][0]}: {error.strerror}\n".encode())
+        output.keep(f"{order['argv'][0]}: {error.strerror}\n".encode())
         return {"exit_code": NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_RUNNABLE, "timed_out": False}
-    assert process.stdout is not None
-    pipes, room_bytes, tail = [process.stdout.fileno()], OUTPUT_BYTES_MAX, b""
-    signal_at_s, timed_out, seen_s = time.monotonic() + order["timeout_s"], False, time.monotonic()
-    while True:
-        running, data = process.poll() is None, b""
-        if select.select(pipes, [], [], LOOK_S if running else 0)[0] and not (data := os.read(pipes[0], PIECE_BYTES)):
-            pipes = []
-        keep(data[:room_bytes])
-        tail, room_bytes = (tail + data[room_bytes:])[-PIECE_BYTES:], max(room_bytes - len(data), 0)
-        if running:
-            seen_s = time.monotonic()
-            if seen_s >= signal_at_s:
-                os.killpg(process.pid, signal.SIGKILL if timed_out else signal.SIGTERM)
-                signal_at_s, timed_out = seen_s + STOP_GRACE_S, True
-        elif not data or time.monotonic() > seen_s + LAST_OUTPUT_S_MAX:
-            break
-    if tail:
-        keep(f"\n[more than {OUTPUT_BYTES_MAX >> 20} MiB of output; only its end follows]\n".encode() + tail)
+    finally:
+        os.close(output.writing)
+    exit_codes: dict[int, int | None] = {process.pid: None}
+    signal_at_s, timed_out = time.monotonic() + order["timeout_s"], False
+    while _reap(exit_codes) and (timed_out or exit_codes[process.pid] is None):
+        if time.monotonic() >= signal_at_s:
+            _signal_descendants(signal.SIGKILL if timed_out else signal.SIGTERM)
+            signal_at_s, timed_out = time.monotonic() + (LOOK_S if timed_out else order["grace_s"]), True
+        output.pump(LOOK_S)
+    process.returncode = exit_codes[process.pid] or 0
     return {"exit_code": process.returncode, "timed_out": timed_out}
+
+
+def _reap(exit_codes: dict[int, int | None]) -> bool:
+    """Collects children that have ended, and fills in the exit codes that are asked for; whether any child is left."""
+    try:
+        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+            if exit_codes.get(ended[0], 0) is None:
+                exit_codes[ended[0]] = os.waitstatus_to_exitcode(ended[1])
+    except ChildProcessError:
+        return False
+    return True
+
+
+def _signal_descendants(number: signal.Signals) -> None:
+    """Whatever their process group or session: orphans become children of this process, which is their subreaper."""
+    children: dict[int, list[int]] = {}
+    for name in filter(str.isdecimal, os.listdir("/proc")):
+        with contextlib.suppress(OSError, IndexError):
+            parent = int(Path("/proc", name, "stat").read_bytes().rpartition(b")")[2].split()[1])
+            children.setdefault(parent, []).append(int(name))
+    family = children.pop(os.getpid(), [])
+    for process_id in family:
+        family += children.pop(process_id, [])
+        with contextlib.suppress(OSError):
+            os.kill(process_id, number)
 
 
 def _write(path: Path, text: str) -> None:

@@ -67,6 +67,32 @@ def test_a_program_is_stopped_at_the_deadline(tmp_path: Path) -> None:
     assert end_of(tmp_path, command="sleep 100", timeout_ms=50).state == ProgramStatus.STATE_TIMED_OUT
 
 
+@pytest.mark.parametrize(
+    "start", ["sh -c '%s'", "setsid sh -c '%s'", "(setsid sh -c '%s' >/dev/null 2>&1 &); sleep 60"]
+)
+def test_nothing_is_left_of_a_program_after_the_deadline(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, start: str
+) -> None:
+    monkeypatch.setattr("daemon.maintenance.programs.STOP_GRACE_S", 0.3, raising=False)
+    stubborn = f'trap "echo >{tmp_path}/term" TERM; echo $$ >{tmp_path}/pid; for i in $(seq 100); do sleep 0.1; done'
+    status = end_of(tmp_path, command=f"{start % stubborn}; echo after", timeout_ms=1500)
+    assert status.state == ProgramStatus.STATE_TIMED_OUT
+    assert not Path("/proc", (tmp_path / "pid").read_text().strip()).exists()
+    assert (tmp_path / "term").exists()
+
+
+def test_a_background_program_outlives_its_step(tmp_path: Path) -> None:
+    waits = f"for i in $(seq 500); do test -e {tmp_path}/go && break; sleep 0.02; done"
+    command = f"({waits}; echo still here; head -c 1000000 /dev/zero; echo last) & echo started"
+    assert end_of(tmp_path, command=command).state == ProgramStatus.STATE_EXITED
+    assert end_of(tmp_path, run_id=id_of("other"), command="true").state == ProgramStatus.STATE_EXITED
+    (tmp_path / "go").touch()
+    until_s = time.monotonic() + 20
+    while programs(tmp_path).read_output(RUN, len("started\nstill here\n") + 1_000_000) != b"last\n":
+        assert time.monotonic() < until_s, "its output does not arrive"
+        time.sleep(0.02)
+
+
 def test_a_host_runs_one_program_at_a_time(tmp_path: Path) -> None:
     ask(tmp_path, command=f"until test -e {tmp_path}/go; do sleep 0.02; done")
     with pytest.raises(Refused, match="still running"):
