@@ -25,31 +25,37 @@ OVERLAPS = {
     "allow": objects.Schedule.OVERLAP_ALLOW,
     "replace": objects.Schedule.OVERLAP_REPLACE,
 }
+_UNORDERED = Choice({"ordered": False, "unordered": True})
 
 
 def _stateful(value: Any, spec: Any, at: At) -> None:
-    """true, or a mapping with `order`."""
+    """true, or a mapping with `order` and `restart`."""
     if isinstance(value, dict):
-        for key in value.keys() - {"order"}:
+        for key in value.keys() - {"order", "restart"}:
             at[key].refuse("is not supported by Fairway")
         spec.stateful.SetInParent()
-        try:
-            spec.stateful.unordered = Choice({"ordered": False, "unordered": True}).parse(
-                value.get("order") or "ordered"
-            )
-        except ValueError as error:
-            at["order"].refuse(str(error))
+        for key, target in (("order", "unordered"), ("restart", "unordered_restarts")):
+            try:
+                setattr(spec.stateful, target, _UNORDERED.parse(value.get(key) or "ordered"))
+            except ValueError as error:
+                at[key].refuse(str(error))
+        if spec.stateful.unordered and value.get("restart") == "ordered":
+            at["restart"].refuse("needs order: ordered")
     elif Flag().parse(value):
         spec.stateful.SetInParent()
 
 
 class _Stateful(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = (
-            "not stateful" if side is None else "stateful, unordered" if side.unordered else "stateful"
-            for side in (old, new)
-        )
-        return [f"{was} -> {now}"]
+        return [f"{_stateful_words(old)} -> {_stateful_words(new)}"]
+
+
+def _stateful_words(stateful: objects.Stateful | None) -> str:
+    if stateful is None:
+        return "not stateful"
+    if stateful.unordered:
+        return "stateful, unordered"
+    return "stateful, unordered restarts" if stateful.unordered_restarts else "stateful"
 
 
 def _check_stateful(whole: Any, at: At) -> None:

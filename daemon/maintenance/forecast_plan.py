@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from daemon.maintenance.spare_plan import Obstacle
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.orchestration.services.drain import lasting_hindrances
-from daemon.orchestration.state.budget import budget_text, standing_of, stops_first
+from daemon.orchestration.state.budget import bounded, budget_text, missing_member, standing_of, stops_first
 from daemon.orchestration.state.claims import outlives_host
 from daemon.orchestration.state.cordons import cordons_of
 from daemon.orchestration.state.images import image_of_digest, replaced_image
@@ -72,9 +72,19 @@ class Forecaster:
         self._scheduler.undo(0)
         for service_id, tasks in stopped.items():
             service = self._store.get(objects.Service, service_id)
-            if service is not None and not service.removing:
+            if service is None or service.removing:
+                continue
+            if not allow_downtime and any(map(serving, tasks)) and (why := self._missing_member(service, node)):
+                found.obstacles.append(Obstacle(f"{why}; --allow-downtime accepts that"))
+            else:
                 self._interrupt(found, service, tasks, *fates[tasks[0].meta.id])
         return found
+
+    def _missing_member(self, service: objects.Service, node: objects.Node) -> str:
+        if not service.spec.HasField("stateful") or bounded(service.spec):
+            return ""
+        leaving = {key for key, each in self._nodes.items() if each.availability == objects.AVAILABILITY_DRAINING}
+        return missing_member(service, self._tasks.by("service", service.meta.id), node.meta.id, leaving)
 
     def _interrupt(
         self, found: Forecast, service: objects.Service, tasks: list[objects.Task], fate: Fate, why: str

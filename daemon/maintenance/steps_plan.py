@@ -91,6 +91,7 @@ class Visit:
         step, now = step_of(self.host), self.draft.now_unix_ms
         outcome = _STEPS[step](self)
         runs = isinstance(self.answer, ProgramStatus) and self.answer.state == ProgramStatus.STATE_RUNNING
+        runs = runs or (step in (ACTION, CHECK) and isinstance(self.answer, str))  # its daemon may be restarting
         if outcome is None:
             self._next()
         elif outcome.failed:

@@ -37,7 +37,7 @@ def test_tasks_and_last_endpoints_outlast_a_silent_daemon(tmp_path: Path) -> Non
             return {(task["meta"]["id"], task["status"]["pid"] * task["status"]["ready"]) for task in tasks}
 
         def fetch() -> str:
-            return run_in_task(cluster, client["meta"]["id"], "wget", "-T", "5", "-qO-", "http://web/hostname")
+            return run_in_task(cluster, client["meta"]["id"], "timeout", "5", "wget", "-qO-", "http://web/hostname")
 
         cluster.wait_served("pinned/web", 80)
         before = running()

@@ -171,10 +171,18 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
             )
         if stateful:
             return f"waits until the previous task of {task.meta.name} has ended on {node.meta.name}"
-    return _waits_for_lower_slots(task, tasks) if is_ordered(task.spec) else ""
+    return _waits_for_lower_slots(draft, task, tasks) if is_ordered(task.spec) else ""
 
 
-def _waits_for_lower_slots(task: objects.Task, tasks: Sequence[objects.Task]) -> str:
+def _waits_for_lower_slots(draft: Draft, task: objects.Task, tasks: Sequence[objects.Task]) -> str:
     ready = {other.slot for other in tasks if serving(other)}
     missing = next((slot for slot in range(1, task.slot) if slot not in ready), None)
-    return f"waits until {task.service}.{missing} is ready: its tasks start one after the other" if missing else ""
+    if missing is None:
+        return ""
+    words = f"waits until {task.service}.{missing} is ready: its tasks start one after the other"
+    if not any(other.slot == task.slot and assigned(other) for other in tasks):
+        return words
+    service = draft.get(objects.Service, task.service_id)
+    if service is not None and service.spec.stateful.unordered_restarts:
+        return ""
+    return f"{words}; `stateful: {{restart: unordered}}` lets a task restart out of turn"

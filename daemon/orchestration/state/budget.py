@@ -4,6 +4,9 @@ A budget bounds steps that take a ready task away before another is there: those
 rebalancing. It does not bound updates, which have settings of their own, nor what fails: but a slot that a failure
 has left without a ready task counts, so that nothing more is taken away meanwhile. A slot is available while one of its
 tasks is ready; a step that starts the replacement first takes nothing away.
+
+A stateful service without a budget has one rule all the same: maintenance stops none of its members while one on
+another host is missing.
 """
 
 from __future__ import annotations
@@ -13,9 +16,10 @@ from dataclasses import dataclass
 
 from daemon.orchestration.state import constraints
 from daemon.orchestration.state.companions import sharers_of
+from daemon.orchestration.state.cordons import cordons_of
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.services import follows_hosts, slots_of
-from daemon.orchestration.state.tasks import alive, assigned, named_volumes, serving
+from daemon.orchestration.state.tasks import age_key, alive, assigned, done_well, named_volumes, serving, wanted
 from proto import objects_pb2 as objects
 from spec.rollout import MILLION
 
@@ -64,8 +68,12 @@ def refusal(
     service: objects.Service, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node], task: objects.Task
 ) -> str:
     """Why `task`, one of `tasks`, must not be stopped now before another is ready in its slot; empty where it may."""
-    if not bounded(service.spec) or not serving(task):
+    if not serving(task):
         return ""
+    if not bounded(service.spec):
+        cordons = cordons_of(nodes[task.node_id]) if service.spec.HasField("stateful") and task.node_id in nodes else []
+        careful = any(each.temporary and not each.allow_downtime for each in cordons)
+        return missing_member(service, tasks, task.node_id) if careful else ""
     if any(other.slot == task.slot and other.meta.id != task.meta.id and serving(other) for other in tasks):
         return ""
     if task.slot not in _slots(service, tasks, nodes):
@@ -79,6 +87,23 @@ def refusal(
     )
 
 
+def missing_member(
+    service: objects.Service, tasks: Sequence[objects.Task], node_id: str, leaving: Collection[str] = ()
+) -> str:
+    """Why maintenance must not stop the members on that host of a stateful service; empty where it may. `leaving`: ids
+    of hosts whose members are about to stop."""
+    there = {
+        task.slot
+        for task in tasks
+        if (serving(task) and task.node_id not in leaving) or (wanted(task) and done_well(task))
+    }
+    homes = {task.slot: task.node_id for task in sorted(filter(assigned, tasks), key=age_key)}
+    for slot in range(1, service.spec.replicas + 1):
+        if slot not in there and homes.get(slot) != node_id:
+            return f"{service.app}/{service.meta.name}.{slot} is not ready, and no further member is stopped meanwhile"
+    return ""
+
+
 def may_disrupt(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     """Whether a planner may stop the task as the plan stands so far, before another is ready in its slot."""
     return not draft_refusal(draft, task, nodes)
@@ -90,7 +115,9 @@ def draft_refusal(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.
     if service is None or service.removing:
         return ""
     for one, each in ((service, task), *sharers_of(draft, task)):
-        if bounded(one.spec) and (why := refusal(one, draft.tasks_of(one.meta.id), nodes, each)):
+        if (bounded(one.spec) or one.spec.HasField("stateful")) and (
+            why := refusal(one, draft.tasks_of(one.meta.id), nodes, each)
+        ):
             return why
     return ""
 

@@ -179,6 +179,8 @@ def as_tasks_see(spec: objects.ServiceSpec) -> objects.ServiceSpec:
             copy.ClearField(first)  # type: ignore[arg-type]
     if spec.http.port:
         copy.http.port = spec.http.port  # a task is ready when it answers there
+    if copy.stateful.unordered_restarts:
+        copy.stateful.unordered_restarts = False  # read from the service
     container = copy.container
     for mount in container.mounts:
         mount.create_host_path = False  # says what happens before a task starts

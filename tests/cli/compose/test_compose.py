@@ -83,6 +83,7 @@ def test_defaults_are_those_docker_users_expect() -> None:
         ("x-note: {anything: [goes]}", "replicas", 1),
         ("x-fairway: {stateful: true}", "stateful", objects_pb2.Stateful()),
         ("x-fairway: {stateful: {order: unordered}}", "stateful.unordered", True),
+        ("x-fairway: {stateful: {restart: unordered}}", "stateful.unordered_restarts", True),
     ],
 )  # fmt: skip
 def test_a_key_becomes_its_field(lines: str, path: str, expected: object) -> None:
@@ -266,6 +267,7 @@ REFUSED = [
     ("deploy: {mode: global, replicas: 3}", "has no effect with a global mode, which runs one task on each host"),
     ("deploy: {mode: global}\nx-fairway: {stateful: true}", "x-fairway.stateful is for replicated services"),
     ("x-fairway: {stateful: {order: odd}}", "'odd' is not ordered or unordered"),
+    ("x-fairway: {stateful: {order: unordered, restart: ordered}}", "needs order: ordered"),
     ("scale: 3\ndeploy: {mode: global}", "has no effect with a global mode, which runs one task on each host"),
     ("deploy: {replicas: 2}\nscale: 3", "remove one of them"),
     ("deploy: {resources: {limits: {memory: 1x}}}", "'1x' is not a size"),

@@ -80,6 +80,23 @@ def test_unordered_slots_start_at_once() -> None:
     assert len([task for task in model.alive() if task.node_id]) == 3
 
 
+def test_with_unordered_restarts_a_crashed_member_does_not_wait_for_an_earlier_one() -> None:
+    spec = stateful()
+    model = deployed(spec)
+    model.settle()
+    first, second, third = model.serving()
+    model.change_node(model.node_of(first).meta.name, state=objects.NODE_STATE_DOWN)
+    model.fails = lambda task: task.meta.id == second.meta.id
+    model.settle()
+    assert [task.slot for task in model.serving()] == [3]
+    assert "restart: unordered" in model.alive()[1].status.message
+    spec.stateful.unordered_restarts, spec.replicas = True, 4
+    model.deploy(app_spec(db=spec, volumes=["data"]))
+    model.settle()
+    assert [task.slot for task in model.serving()] == [2, 3], "a new member still waits for its turn"
+    assert model.serving()[1].meta.id == third.meta.id, "the option replaces no task"
+
+
 def test_scaling_down_and_removing_stop_the_last_slot_first() -> None:
     model = deployed(stateful(4))
     model.settle()

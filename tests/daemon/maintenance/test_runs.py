@@ -15,7 +15,7 @@ from daemon.maintenance.forecast_plan import Forecast, Forecaster
 from daemon.maintenance.runs_plan import chosen_nodes, open_runs
 from daemon.maintenance.turns_plan import in_progress
 from daemon.orchestration.balancing.rebalance import Round, plan_rebalancing
-from daemon.orchestration.state.tasks import gone
+from daemon.orchestration.state.tasks import alive, gone
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceSpec, MaintenanceStep
@@ -56,6 +56,60 @@ def test_hosts_take_turns_with_the_leader_last_and_services_stay_up() -> None:
     assert model.ran == [(f"host-{n}", step) for n in (2, 3, 1) for step in ("action", "reboot", "check")]
     assert all([each.step for each in host.steps if each.ended_unix_ms] == STEPS for host in run.hosts)
     assert model.cluster.rebalancing.asked
+
+
+@pytest.mark.parametrize("since", [steps.PREFLIGHT, steps.DRAIN])
+def test_no_further_member_is_taken_while_one_is_missing(since: int) -> None:
+    model = cluster_with(db=database(3))
+    *_, taken, missing = model.serving()
+    model.start(hosts=[model.node_of(taken).meta.name], command="patch")
+    while not any(each.step == since for each in model.run.hosts[0].steps):
+        model.maintain()
+    model.unready = lambda task: task.slot == missing.slot
+    model.host_step()
+    run = model.finish() if since == steps.PREFLIGHT else None
+    for _ in range(10):
+        model.tick()
+    assert "shop/db.3 is not ready" in (run.message if run else model.run.hosts[0].message)
+    assert (len(model.serving()), model.ran) == (2, [])
+    model.unready = lambda task: False
+    if run:
+        model.steer("resume")
+    assert model.finish().state == DONE
+
+
+@pytest.mark.parametrize(("budget", "downtime"), [({"unavailable_max": 2}, False), ({}, True)])
+def test_a_budget_or_allowed_downtime_lets_a_further_member_go(budget: dict[str, int], downtime: bool) -> None:
+    model = cluster_with(db=database(3, **budget))
+    model.unready = lambda task: task.slot == 3
+    model.host_step()
+    model.start(hosts=[model.node_of(model.serving()[1]).meta.name], command="patch", allow_downtime=downtime)
+    assert model.finish().state == DONE
+
+
+@pytest.mark.parametrize(("hosts", "members"), [(5, 3), (3, 5), (1, 3)])
+def test_members_on_one_host_at_a_time_are_taken(hosts: int, members: int) -> None:
+    model = cluster_with(hosts, db=database(members))
+    homes = {task.slot: task.node_id for task in model.serving()}
+    model.voters = frozenset([model.leader_id])
+    model.start(command="patch", unavailable_max=3, canary=0)
+
+    def holds() -> None:
+        stopped = {task.slot for task in model.tasks() if task.node_id and not alive(task) and not gone(task)}
+        assert len({homes[slot] for slot in stopped | (homes.keys() - {t.slot for t in model.serving()})}) <= 1
+
+    assert model.finish(holds).state == DONE
+
+
+def test_a_step_outlasts_its_deadline_while_the_host_may_be_stopping_the_program() -> None:
+    model = cluster_with()
+    model.start(hosts=["host-2"], command="patch", no_drain=True, deadline_ms=10_000)
+    model.reach(steps.ACTION)
+    model.change_node("host-2", state=objects.NODE_STATE_SILENT)
+    model.now_unix_ms += 30_000
+    model.maintain()
+    assert model.cordoned() == ["host-2"]
+    assert model.finish().state == PAUSED
 
 
 @pytest.mark.parametrize("step", ["action", "reboot", "check"])
