@@ -1,7 +1,7 @@
 """The default system call filter: an allow-list; all else fails with EPERM.
 
 `seccomp_syscalls.json` names the calls. "always": those that act on nothing but what the process already
-has, taken from the kernel's unistd.h (x86, arm64) less those that reach the whole kernel: keyrings, kexec,
+has, taken from the kernel's unistd.h (x86, ARM) less those that reach the whole kernel: keyrings, kexec,
 modules, swap, io_uring, userfaultfd, BPF, raw I/O, clocks, mounts, namespaces, handles to any inode.
 "with_capability": those that are only useful, and only allowed, with a capability.
 """
@@ -18,7 +18,11 @@ from typing import Any
 CLONE_NAMESPACE_FLAGS = 0x7E02_0000
 EPERM = 1
 ENOSYS = 38
-AF_VSOCK = 40  # would reach the hypervisor past every network rule
+# Two socket families are refused: AF_ALG (38), the kernel's cryptography, and AF_VSOCK (40), which reaches the
+# hypervisor past every network rule. Rules on one argument are alternatives, so they name what is allowed. None says
+# "above 40": the filter compares 64 bits, and the kernel reads only the lower 32.
+AF_ALG = 38
+FAMILIES_ABOVE_AF_ALG = (39, 41, 42, 43, 44, 45)
 # PER_LINUX, PER_LINUX32, UNAME26 with each, and the query (linux/personality.h).
 PERSONALITIES = (0x0, 0x8, 0x2_0000, 0x2_0008, 0xFFFF_FFFF)
 ARCHITECTURES = {
@@ -41,7 +45,8 @@ def _profile(architecture: str, capabilities: frozenset[str]) -> dict[str, Any]:
             names.update(more)
     rules: list[dict[str, Any]] = [{"names": sorted(names), "action": "SCMP_ACT_ALLOW"}]
     rules += [_only(["personality"], 0, value, "SCMP_CMP_EQ") for value in PERSONALITIES]
-    rules.append(_only(["socket"], 0, AF_VSOCK, "SCMP_CMP_NE"))
+    rules.append(_only(["socket"], 0, AF_ALG, "SCMP_CMP_LT"))
+    rules += [_only(["socket"], 0, family, "SCMP_CMP_EQ") for family in FAMILIES_ABOVE_AF_ALG]
     if "CAP_SYS_ADMIN" in capabilities:
         rules.append({"names": ["clone"], "action": "SCMP_ACT_ALLOW"})
     else:

@@ -22,7 +22,7 @@ from storage.population import populate
 from tests.runtime.conftest import drive, output_of, request_for
 from tests.spec.reading import read
 
-EPERM, ENOSYS = 1, 38
+EPERM, ENOSYS, ESOCKTNOSUPPORT = 1, 38, 94
 CLONE_NEWUSER, CLONE_NEWNET = 0x1000_0000, 0x4000_0000
 # name -> (number on amd64, number on arm64, first argument, errno); numbers from the kernel's unistd.h.
 CALLS = {
@@ -39,7 +39,15 @@ CALLS = {
     "mount": (165, 40, 0, EPERM),
     "userfaultfd": (323, 282, 0, EPERM),
     "open_by_handle_at": (304, 265, 0, EPERM),
-    "setuid": (105, 146, 0, 0),  # one that is allowed
+    "socket_alg": (41, 198, 38, EPERM),
+    "socket_alg_with_high_bits": (41, 198, 1 << 32 | 38, EPERM),
+    "socket_vsock": (41, 198, 40, EPERM),
+    "socket_vsock_with_high_bits": (41, 198, 1 << 32 | 40, EPERM),
+    # These reach the kernel.
+    "socket_inet": (41, 198, 2, ESOCKTNOSUPPORT),
+    "process_vm_readv": (310, 270, 0, 0),
+    "process_vm_writev": (311, 271, 0, 0),
+    "setuid": (105, 146, 0, 0),
 }
 
 
@@ -48,12 +56,13 @@ def program(number: int, argument: int) -> bytes:
     if host_architecture() == "amd64":
         machine = 62
         code = b"\x31\xf6\x31\xd2\x4d\x31\xd2\x4d\x31\xc0\x4d\x31\xc9"  # xor esi, edx, r10, r8, r9
-        code += b"\xbf" + struct.pack("<I", argument) + b"\xb8" + struct.pack("<I", number) + b"\x0f\x05"
+        code += b"\x48\xbf" + struct.pack("<Q", argument) + b"\xb8" + struct.pack("<I", number) + b"\x0f\x05"
         code += b"\xf7\xd8\x89\xc7\xb8\x3c\x00\x00\x00\x0f\x05"  # neg eax; mov edi, eax; exit
     else:
         machine = 183
         words = [0xD280_0001 + register for register in range(5)]  # movz x1..x5, 0
-        words += [0xD280_0000 | (argument & 0xFFFF) << 5, 0xF2A0_0000 | (argument >> 16) << 5]
+        words += [0xD280_0000 | (argument & 0xFFFF) << 5, 0xF2A0_0000 | (argument >> 16 & 0xFFFF) << 5]
+        words += [0xF2C0_0000 | (argument >> 32) << 5]
         words += [0xD280_0008 | number << 5, 0xD400_0001, 0xCB00_03E0, 0xD280_0BA8, 0xD400_0001]
         code = struct.pack(f"<{len(words)}I", *words)
     base, start = 0x40_0000, 64 + 56
