@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import os
 import signal
-from collections.abc import Iterable
+import threading
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +16,7 @@ log = logging.getLogger(__name__)
 CGROUP_FOLDER = Path("/sys/fs/cgroup")
 ONLINE_CORES = Path("/sys/devices/system/cpu/online")
 NEEDED_CONTROLLERS = ("cpu", "memory", "pids")
+_SUMMING = threading.Lock()  # or an older sum could be written last
 
 
 @dataclass(frozen=True)
@@ -35,6 +37,38 @@ class Groups:
     def of(self, container_id: str) -> list[Path]:
         """Folders of one of them; they need not exist."""
         return container_folders(self.host, self.parent, container_id)
+
+    def holding(self, container_id: str, process_id: int) -> list[Path]:
+        """The groups that a process of the container is in, one in each hierarchy. A container that makes groups of
+        its own has its processes in those, and with cgroup v2 its top group can then take none."""
+        return [
+            next((group for group, members in _members(folder) if process_id in members), folder)
+            for folder in self.of(container_id)
+            if folder.is_dir()
+        ]
+
+    def protects_memory(self) -> bool:
+        return _protected_bytes(CGROUP_FOLDER / self.parent.strip("/")) > 0
+
+    def protect_reserved_memory(self) -> None:
+        """Gives the parent group the sum of the containers' `memory.low`: with cgroup v2, a group is protected no
+        further than its parent. Blocking."""
+        parent = CGROUP_FOLDER / self.parent.strip("/")
+        if self.host.version != "v2" or not (parent / "memory.low").exists():
+            return
+        with _SUMMING:
+            try:
+                total = sum(_protected_bytes(group) for group in parent.iterdir() if group.is_dir())
+                (parent / "memory.low").write_text(str(total))
+            except OSError as error:
+                log.warning("reserved memory of tasks is not protected: %s: %s", parent, error)
+
+
+def _protected_bytes(group: Path) -> int:
+    try:
+        return int((group / "memory.low").read_text())
+    except (OSError, ValueError):  # removed meanwhile, or "max", which is no reservation
+        return 0
 
 
 def detect(folder: Path = CGROUP_FOLDER) -> CgroupHost:
@@ -104,23 +138,36 @@ def _remove_one(group: Path) -> bool:
     return True
 
 
-def first_process(folders: Iterable[Path]) -> int:
-    """Id of the process in these groups that is number 1 of a process id namespace (proc_pid_status(5), NSpid), or of
-    the one that began first where that namespace is another container's; 0: none runs."""
+def process_ids(folders: Iterable[Path]) -> list[int]:
+    """Of a container with these groups, including the groups that it made itself; sorted."""
     for folder in folders:
-        found: list[tuple[int, int]] = []
+        if found := {process_id for _, members in _members(folder) for process_id in members}:
+            return sorted(found)
+    return []
+
+
+def _members(folder: Path) -> Iterator[tuple[Path, list[int]]]:
+    """The group and each group below it, with its processes."""
+    for group, _, _ in os.walk(folder):
+        try:
+            text = Path(group, "cgroup.procs").read_text()
+        except OSError:  # removed meanwhile, or a group of threads
+            continue
+        yield Path(group), [int(line) for line in text.split()]
+
+
+def first_process(folders: Iterable[Path]) -> int:
+    """Id of the oldest process of the container with these groups; 0: none runs. Processes of the host that joined
+    the groups, as those of a chaos experiment do, are not the container's."""
+    found: list[tuple[int, bool, int]] = []
+    for process_id in process_ids(folders):
         with suppress(OSError):
-            for process_id in map(int, (folder / "cgroup.procs").read_text().split()):
-                with suppress(OSError):
-                    status = Path(f"/proc/{process_id}/status").read_text()
-                    numbers = next(line for line in status.splitlines() if line.startswith("NSpid:")).split()[1:]
-                    if len(numbers) > 1 and numbers[-1] == "1":
-                        return process_id
-                    if len(numbers) > 1:
-                        found.append((start_time(process_id), process_id))
-        if found:
-            return min(found)[1]
-    return 0
+            status = Path(f"/proc/{process_id}/status").read_text(errors="replace")
+            numbers = next(line for line in status.splitlines() if line.startswith("NSpid:")).split()[1:]
+            inside = len(numbers) > 1 or not Path(f"/proc/{process_id}/ns/mnt").samefile("/proc/self/ns/mnt")
+            if inside and (started := start_time(process_id)):
+                found.append((started, numbers[1:] != ["1"], process_id))  # within one tick, number 1 was first
+    return min(found)[2] if found else 0
 
 
 _START_TIME = 19  # of the fields of proc_pid_stat(5) that follow the name

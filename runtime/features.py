@@ -8,7 +8,10 @@ import platform
 import re
 import resource
 import shutil
+import socket
+import struct
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 
 import trio
@@ -59,14 +62,35 @@ def oom_score_adj_min() -> int:
     return max(int(Path("/proc/self/oom_score_adj").read_text()), 0)
 
 
-def ulimits_max() -> dict[str, int]:
-    """Hard limits that containers cannot exceed, by their names in Compose files: without CAP_SYS_RESOURCE, as on a
-    host that is itself a container, nobody gets more than was begun with."""
-    if "CAP_SYS_RESOURCE" in bounding_capabilities():
-        return {}
-    numbers = {name: getattr(resource, f"RLIMIT_{name.upper()}", None) for name in ULIMITS}
-    found = {name: resource.getrlimit(number)[1] for name, number in numbers.items() if number is not None}
-    return {name: hard for name, hard in found.items() if hard != resource.RLIM_INFINITY}
+def ulimits_max(containerd_socket: Path) -> dict[str, int]:
+    """Hard limits that containers cannot exceed, by their names in Compose files. Nobody gets more open files than
+    fs.nr_open. On a host that is itself a container, nobody gets more of anything than containerd has."""
+    found = {"nofile": int(Path("/proc/sys/fs/nr_open").read_text())}
+    if _can_raise_limits():
+        return found
+    for process_id in {0, _listening_process(containerd_socket)}:
+        for name in ULIMITS:
+            with suppress(AttributeError, OSError):  # Python lacks some limits; containerd may have ended
+                hard = resource.prlimit(process_id, getattr(resource, f"RLIMIT_{name.upper()}"))[1]
+                if hard != resource.RLIM_INFINITY:
+                    found[name] = min(hard, found.get(name, hard))
+    return found
+
+
+def _can_raise_limits() -> bool:
+    """The capability counts only in the first user namespace (getrlimit(2))."""
+    id_map = Path("/proc/self/uid_map")
+    in_first = not id_map.exists() or id_map.read_text().split() == ["0", "0", str(2**32 - 1)]
+    return in_first and "CAP_SYS_RESOURCE" in bounding_capabilities()
+
+
+def _listening_process(path: Path) -> int:
+    """Id of the process that listens on a Unix socket; 0: not known."""
+    with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as connection:
+        connection.connect(str(path))
+        credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("iII"))
+        return int(struct.unpack("iII", credentials)[0])
+    return 0
 
 
 def has_apparmor() -> bool:

@@ -98,7 +98,7 @@ class Runtime:
             recursive_read_only=features.has_recursive_read_only(),
             init_path=init_path,
             oom_score_adj_min=features.oom_score_adj_min(),
-            ulimits_max=features.ulimits_max(),
+            ulimits_max=features.ulimits_max(settings.socket),
         )
 
     @property
@@ -120,6 +120,7 @@ class Runtime:
         for folder in (self._settings.run_folder, self._settings.log_folder, self._settings.runc_root):
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         await trio.to_thread.run_sync(self._staging.clear)
+        await trio.to_thread.run_sync(self.groups.protect_reserved_memory)
         if self._host.apparmor:
             profile = await trio.to_thread.run_sync(apparmor.load)
             self._host = dataclasses.replace(self._host, apparmor_default=profile)
@@ -259,6 +260,8 @@ class Runtime:
         """
         async with self._deleting:
             await self._containers.delete(container_id)
+            if self.groups.protects_memory():
+                await trio.to_thread.run_sync(self.groups.protect_reserved_memory)
         await self._task_logs().detach(container_id)
         self._out_of_memory.discard(container_id)
         self._started_ms.pop(container_id, None)
@@ -355,6 +358,8 @@ class Runtime:
                 request.id, mounts, stdin, str(stdout), str(stderr) if stderr else "", tty, runtime
             )
             mounted.verify(process_id, request.mounts)
+            if request.resources.memory_reserved_bytes:
+                await trio.to_thread.run_sync(self.groups.protect_reserved_memory)
         except BaseException:
             with trio.move_on_after(KILL_WAIT_MS_MAX / 1000, shield=True):
                 await self._undo(request.id)
@@ -412,6 +417,7 @@ class Runtime:
         self._fan.push(event)
 
     def _on_connected(self) -> None:
+        self._host = dataclasses.replace(self._host, ulimits_max=features.ulimits_max(self._settings.socket))
         self._fan.push(ContainerEvent(EventKind.RESYNC))
 
     def _exit(self, container_id: str, exit_code: int, unix_ms: int) -> ContainerExit:

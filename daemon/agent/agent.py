@@ -87,7 +87,7 @@ class Agent:
         self._host: TaskHost | None = None
         self._runners: dict[str, TaskRunner] = {}
         self._logs = LogAgent(runtime, view, self._runners.__contains__)
-        self._loads = LoadAgent(view, reports)
+        self._loads = LoadAgent(view, reports, runtime.groups)
         self._containers: dict[str, ObservedContainer] = {}
         self._containers_known = False
         self._gone: deque[str] = deque(maxlen=GONE_REMEMBERED_MAX)  # ids, which are never used again

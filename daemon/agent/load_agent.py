@@ -11,13 +11,15 @@ import trio
 from daemon.agent.own_network import address_within
 from daemon.agent.reports import Reports
 from daemon.agent.scraping import Scraping, Source
-from daemon.agent.task_load import connections_of, cpu_seconds_of, memory_bytes_of
+from daemon.agent.task_load import connections_of
 from daemon.host.view import HostView
 from net.errors import NetworkError
 from net.tasks.sockets import TaskSockets
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
 from proto.process import beat
+from runtime.cgroups import Groups
+from runtime.inside import usage
 
 INTERVAL_S_MIN = 1.0
 INTERVAL_S_MAX = 10.0  # what is older soon counts for nothing
@@ -35,9 +37,10 @@ class _Measured:
 class LoadAgent:
     """Does nothing while no service of this host is balanced or scaled by load."""
 
-    def __init__(self, view: HostView, reports: Reports) -> None:
+    def __init__(self, view: HostView, reports: Reports, groups: Groups) -> None:
         self._view = view
         self._reports = reports
+        self._groups = groups
         self._cpu: dict[str, tuple[float, float]] = {}  # task id -> (when, CPU seconds until then)
         self._scraping = Scraping()
         self._wanted = trio.Event()  # set while a service is measured
@@ -107,28 +110,28 @@ class LoadAgent:
         before, self._cpu = self._cpu, {}
         for task in tasks:
             now_s = time.monotonic()
-            connections, cpu_s = connections_of(task.process_id), cpu_seconds_of(task.process_id)
+            connections = connections_of(task.process_id)
             if connections is None:
                 continue
             load = TaskLoad(task_id=task.task_id, connections=connections)
-            if cpu_s is not None:
+            if cpu_s := usage.cpu_ns(self._groups, task.task_id) / 1e9:
                 self._cpu[task.task_id] = (now_s, cpu_s)
                 since_s, used_s = before.get(task.task_id, (now_s, cpu_s))
                 if now_s > since_s:
                     load.cpu_millis = max(round(1000 * (cpu_s - used_s) / (now_s - since_s)), 0)
                     load.cpu_known = True
-            _measure_more(task.process_id, task.scale, load)
+            _measure_more(task, self._groups, load)
             loads.append(load)
         return loads, time.thread_time() - began_s
 
 
-def _measure_more(process_id: int, scale: objects.Autoscale, load: TaskLoad) -> None:
+def _measure_more(task: _Measured, groups: Groups, load: TaskLoad) -> None:
     """What takes longer to find out, and only scaling asks for."""
-    if scale.memory_percent:
-        load.memory_bytes = memory_bytes_of(process_id) or 0
-    if scale.connections:
+    if task.scale.memory_percent:
+        load.memory_bytes = usage.memory_bytes(groups, task.task_id)
+    if task.scale.connections:
         try:
-            with TaskSockets.within(process_id) as sockets:
+            with TaskSockets.within(task.process_id) as sockets:
                 load.clients, load.clients_known = sockets.client_count(), True
         except (NetworkError, OSError):
             pass  # it has ended, or the kernel does not tell

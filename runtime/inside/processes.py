@@ -11,7 +11,7 @@ from pathlib import Path
 import trio
 
 from proto.hands_pb2 import ListProcessesReply, TaskProcess
-from runtime.cgroups import Groups, stat_fields
+from runtime.cgroups import process_ids, stat_fields
 from runtime.errors import NotFound
 from runtime.in_root import open_in_root
 from runtime.oci.id_map import IdMap
@@ -39,7 +39,7 @@ async def processes_of(runtime: Runtime, container_id: str) -> ListProcessesRepl
     groups = runtime.groups
 
     def begin() -> tuple[list[int], Sampled]:
-        ids = process_ids(groups, container_id)
+        ids = process_ids(groups.of(container_id))
         return ids, sample(ids[:PROCESSES_MAX])
 
     ids, before = await trio.to_thread.run_sync(begin)
@@ -54,20 +54,6 @@ async def processes_of(runtime: Runtime, container_id: str) -> ListProcessesRepl
     except OSError as error:
         raise NotFound(f"container {container_id} does not run any more") from error
     return ListProcessesReply(processes=found, more=len(ids) > PROCESSES_MAX)
-
-
-def process_ids(groups: Groups, container_id: str) -> list[int]:
-    """Ids on the host, of groups within the container's too; sorted."""
-    for folder in groups.of(container_id):
-        found: set[int] = set()
-        for path in (folder, *(each for each in folder.rglob("*") if each.is_dir())):
-            try:
-                found |= {int(line) for line in (path / "cgroup.procs").read_text().split()}
-            except OSError:
-                continue
-        if found:
-            return sorted(found)
-    return []
 
 
 def sample(ids: Iterable[int]) -> Sampled:

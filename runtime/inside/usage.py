@@ -30,10 +30,29 @@ def read_usage(groups: Groups, container_id: str, process_id: int) -> TaskUsage:
     """Of a running container whose first process is `process_id`; what the kernel does not tell is 0."""
     folders = [folder for folder in groups.of(container_id) if folder.is_dir()]
     usage = TaskUsage(task_id=container_id, sampled_ns=time.monotonic_ns())
+    usage.cpu_ns, usage.memory_bytes = cpu_ns(groups, container_id), memory_bytes(groups, container_id)
     read = _read_v2 if groups.host.version == "v2" else _read_v1
     read(folders, usage)
     usage.received_bytes, usage.sent_bytes = network_bytes(_text([Path(f"/proc/{process_id}/net")], "dev"))
     return usage
+
+
+def cpu_ns(groups: Groups, container_id: str) -> int:
+    """CPU time that the container has used since it was made; 0: not known."""
+    folders = groups.of(container_id)
+    if groups.host.version == "v2":
+        return _field(_text(folders, "cpu.stat"), "usage_usec") * 1000
+    return _number(_text(folders, "cpuacct.usage"))
+
+
+def memory_bytes(groups: Groups, container_id: str) -> int:
+    """Without file pages that were not used lately, which the kernel can drop at once; 0: not known."""
+    folders = groups.of(container_id)
+    if groups.host.version == "v2":
+        used, idle = "memory.current", "inactive_file"
+    else:
+        used, idle = "memory.usage_in_bytes", "total_inactive_file"
+    return max(_number(_text(folders, used)) - _field(_text(folders, "memory.stat"), idle), 0)
 
 
 def network_bytes(text: str) -> tuple[int, int]:
@@ -48,9 +67,6 @@ def network_bytes(text: str) -> tuple[int, int]:
 
 
 def _read_v2(folders: Sequence[Path], usage: TaskUsage) -> None:
-    usage.cpu_ns = _field(_text(folders, "cpu.stat"), "usage_usec") * 1000
-    cache = _field(_text(folders, "memory.stat"), "inactive_file")
-    usage.memory_bytes = max(_number(_text(folders, "memory.current")) - cache, 0)
     usage.memory_limit_bytes = _number(_text(folders, "memory.max"))
     usage.processes = _number(_text(folders, "pids.current"))
     for line in _text(folders, "io.stat").splitlines():
@@ -60,9 +76,6 @@ def _read_v2(folders: Sequence[Path], usage: TaskUsage) -> None:
 
 
 def _read_v1(folders: Sequence[Path], usage: TaskUsage) -> None:
-    usage.cpu_ns = _number(_text(folders, "cpuacct.usage"))
-    cache = _field(_text(folders, "memory.stat"), "total_inactive_file")
-    usage.memory_bytes = max(_number(_text(folders, "memory.usage_in_bytes")) - cache, 0)
     limit = _number(_text(folders, "memory.limit_in_bytes"))
     usage.memory_limit_bytes = limit if limit < UNLIMITED_BYTES_MIN else 0
     usage.processes = _number(_text(folders, "pids.current"))

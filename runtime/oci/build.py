@@ -151,6 +151,8 @@ def resources(
         result["memory"] = memory
     if cpu := kernel_shares.cpu(wanted, shares, host):
         result["cpu"] = cpu
+    if unified := kernel_shares.unified(wanted, shares, host):
+        result["unified"] = unified
     if wanted.pids_limit >= 0:
         result["pids"] = {"limit": wanted.pids_limit or PIDS_DEFAULT}
     return result
@@ -197,9 +199,8 @@ def _process(
         "capabilities": capability_sets(kept, user.uid),
         "noNewPrivileges": spec.no_new_privileges,
         "oomScoreAdj": container_settings.oom_score(spec, host.oom_score_adj_min),
+        "rlimits": container_settings.limits(spec, host.ulimits_max),
     }
-    if limits := container_settings.limits(spec, host.ulimits_max):
-        process["rlimits"] = limits
     if profile := _apparmor(request, host):
         process["apparmorProfile"] = profile
     if spec.tty:

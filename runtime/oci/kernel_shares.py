@@ -5,15 +5,19 @@ Format: https://github.com/opencontainers/runtime-spec/blob/v1.0.2/config-linux.
 
 from __future__ import annotations
 
+import math
+
 from proto import objects_pb2
-from proto.rules.container_rules import cores_of, cores_problem
+from proto.rules.container_rules import CPU_SHARES_MAX, CPU_SHARES_MIN, cores_of, cores_problem
 from runtime.cgroups import CgroupHost
 from runtime.errors import InvalidRequest
 
 CPU_PERIOD_US = 100_000
 CPU_QUOTA_US_MIN = 1_000
 SHARES_PER_CORE = 1024
-SHARES_MIN = 2
+SHARES_DEFAULT = 1024  # the kernel's, with cgroup v1
+WEIGHT_DEFAULT = 100  # the same with cgroup v2
+WEIGHT_MAX = 10_000
 MEMORY_BYTES_MIN = 6 * 1024 * 1024  # runc itself does not start in less
 
 
@@ -23,10 +27,8 @@ def cpu(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: C
     if wanted.cpu_limit_millis > 0:
         period_us = shares.cpu_period_us or CPU_PERIOD_US
         found |= {"period": period_us, "quota": max(CPU_QUOTA_US_MIN, wanted.cpu_limit_millis * period_us // 1000)}
-    if shares.cpu_shares:
-        found["shares"] = max(SHARES_MIN, shares.cpu_shares)
-    elif wanted.cpu_reserved_millis > 0:
-        found["shares"] = max(SHARES_MIN, wanted.cpu_reserved_millis * SHARES_PER_CORE // 1000)
+    if (count := _cpu_shares(wanted, shares)) != SHARES_DEFAULT:
+        found["shares"] = count
     if shares.cpus:
         if problem := cores_problem(shares.cpus):
             raise InvalidRequest(f"cpuset: {problem}")
@@ -36,6 +38,22 @@ def cpu(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: C
             raise InvalidRequest(f"cpuset {shares.cpus}: this host has no core {lacking[0]}; it has {host.cores}")
         found["cpus"] = shares.cpus
     return found
+
+
+def unified(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: CgroupHost) -> dict[str, str]:
+    """`unified`: files of cgroup v2. The weight is set here because crun and runc before 1.3.2 turn the default of
+    1,024 shares into a weight of 39, while a container without shares has 100."""
+    count = _cpu_shares(wanted, shares)
+    if host.version != "v2" or count == SHARES_DEFAULT:
+        return {}
+    return {"cpu.weight": str(min(math.ceil(count * WEIGHT_DEFAULT / SHARES_DEFAULT), WEIGHT_MAX))}
+
+
+def _cpu_shares(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares) -> int:
+    """A reservation adds to the default. So it never gets a task less CPU than no reservation, tasks without one do
+    not starve, and `cpu_shares` stays relative to 1,024 as in Docker."""
+    reserved = max(wanted.cpu_reserved_millis, 0) * SHARES_PER_CORE // 1000
+    return min(max(shares.cpu_shares or SHARES_DEFAULT + reserved, CPU_SHARES_MIN), CPU_SHARES_MAX)
 
 
 def memory(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: CgroupHost) -> dict[str, int]:

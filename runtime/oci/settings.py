@@ -14,6 +14,7 @@ from runtime.errors import InvalidRequest
 from runtime.model import Device
 
 NO_LIMIT = (1 << 64) - 1  # RLIM_INFINITY
+OPEN_FILES_DEFAULT = 1 << 20
 # As users expect: ping and low ports without privileges, in a network namespace of their own.
 SYSCTLS = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": "0 2147483647"}
 
@@ -29,9 +30,16 @@ def sysctls(spec: objects_pb2.ContainerSpec) -> dict[str, str]:
 
 
 def limits(spec: objects_pb2.ContainerSpec, most: Mapping[str, int] | None = None) -> list[dict[str, Any]]:
-    """`process.rlimits`, at most what the host can give; raises InvalidRequest."""
+    """`process.rlimits`, at most what the host can give; raises InvalidRequest.
+
+    The limit of open files is always set. Otherwise a container inherits containerd's, which is a billion on Debian 13,
+    and programs that size tables by it or close every descriptor take gigabytes or hang.
+    """
+    wanted = list(spec.ulimits)
+    if all(limit.name != "nofile" for limit in wanted):
+        wanted.append(objects_pb2.Ulimit(name="nofile", soft=OPEN_FILES_DEFAULT, hard=OPEN_FILES_DEFAULT))
     found = []
-    for limit in spec.ulimits:
+    for limit in wanted:
         if problem := ulimit_problem(limit.name, limit.soft, limit.hard):
             raise InvalidRequest(f"ulimit {limit.name}: {problem}")
         possible = (most or {}).get(limit.name, NO_LIMIT)

@@ -76,9 +76,15 @@ class Containerd:
 
 @pytest.fixture(scope="session")
 def containerd() -> Iterator[Containerd]:
+    with serving() as server:
+        yield server
+
+
+@contextlib.contextmanager
+def serving(prefix: Sequence[str] = ()) -> Iterator[Containerd]:
     folder = Path(tempfile.mkdtemp(prefix="fwrt-"))
     server = Containerd(folder)
-    server.start()
+    server.start(prefix)
     try:
         yield server
     finally:
@@ -128,6 +134,10 @@ def remove_mounts(folder: Path) -> None:
 
 @pytest.fixture
 def settings(containerd: Containerd, tmp_path: Path) -> RuntimeSettings:
+    return settings_for(containerd, tmp_path)
+
+
+def settings_for(containerd: Containerd, tmp_path: Path) -> RuntimeSettings:
     return RuntimeSettings(
         socket=containerd.socket,
         runc_root=containerd.folder / "runc",
@@ -172,6 +182,10 @@ def leaf(error: BaseException) -> BaseException:
 @pytest.fixture(scope="session")
 def image(containerd: Containerd) -> LoadedImage:
     """busybox, loaded once."""
+    return load_busybox(containerd)
+
+
+def load_busybox(containerd: Containerd) -> LoadedImage:
     settings = RuntimeSettings(
         socket=containerd.socket,
         runc_root=containerd.folder / "runc",

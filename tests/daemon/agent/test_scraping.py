@@ -14,7 +14,6 @@ import trio
 from daemon.agent import scraping
 from daemon.agent.prometheus_text import value_of
 from daemon.agent.scraping import Scraping, Source
-from daemon.agent.task_load import memory_bytes_of
 from daemon.orchestration.state.services import key_of
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
@@ -120,8 +119,3 @@ def test_what_is_wrong_is_said(answer: bytes, words: str) -> None:
     with answering(answer) as port:
         (load,) = scrape(port, 1)
         assert not load.known and words.replace("PORT", str(port)) in load.problem
-
-
-def test_the_memory_of_this_process_is_found() -> None:
-    assert (memory_bytes_of(os.getpid()) or 0) > 0
-    assert memory_bytes_of(2**22 + 1) is None

@@ -5,20 +5,20 @@ from __future__ import annotations
 import os
 import socket
 
-import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
 from daemon.agent.load_agent import LoadAgent
 from daemon.agent.reports import Reports
-from daemon.agent.task_load import connections_of, cpu_seconds_of
+from daemon.agent.task_load import connections_of
 from daemon.host.view import HostView
 from daemon.leader.load_weights import FRESH_S_MAX, Loads
 from daemon.leader.load_weights_plan import AVERAGE, HYSTERESIS, STEPS, plan_weights, step, weights
 from daemon.orchestration.state.endpoints import endpoints
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState, TaskLoad
+from runtime import cgroups
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
 
 BY_LOAD = objects.Balance(policy=objects.BALANCE_POLICY_LEAST_LOADED)
@@ -87,7 +87,7 @@ def test_old_loads_do_not_count() -> None:
     assert sorted(loads.fresh()) == ["b"]
 
 
-def test_a_process_shows_its_connections_and_its_cpu_time() -> None:
+def test_a_process_shows_its_connections() -> None:
     before = connections_of(os.getpid())
     assert before is not None
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -99,10 +99,6 @@ def test_a_process_shows_its_connections_and_its_cpu_time() -> None:
     assert now is not None
     assert now - before >= 50  # others on this machine may end some of theirs meanwhile
     assert connections_of(2**22 + 1) is None
-    used = cpu_seconds_of(os.getpid())
-    if used is None:
-        pytest.skip("this process's control group is not visible here")
-    assert used >= 0
 
 
 def test_a_host_measures_the_tasks_of_services_balanced_by_load_only() -> None:
@@ -117,7 +113,7 @@ def test_a_host_measures_the_tasks_of_services_balanced_by_load_only() -> None:
 
     async def main() -> list[TaskLoad]:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(LoadAgent(view, reports).run)
+            nursery.start_soon(LoadAgent(view, reports, cgroups.Groups(cgroups.detect(), "/none")).run)
             with trio.fail_after(60):
                 while not (loads := list(reports.next().loads)):
                     await trio.sleep(0.01)

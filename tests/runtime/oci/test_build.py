@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from proto.objects_pb2 import ContainerSpec, KernelShares, Resources
+from proto.objects_pb2 import ContainerSpec, KernelShares, Resources, Ulimit
 from runtime import cgroups as cgroup
 from runtime import errors, features
 from runtime.cgroups import CgroupHost
@@ -17,6 +17,7 @@ from runtime.images.users import ProcessUser
 from runtime.model import BindMount, ContainerRequest, ImageConfig, TmpfsMount
 from runtime.oci import build as oci_spec
 from runtime.oci import mounts as oci_mounts
+from runtime.oci import seccomp
 from runtime.oci.build import HostFacts
 
 V1 = CgroupHost("v1", ("cpu", "memory", "pids"), swap_accounting=False)
@@ -86,8 +87,18 @@ def test_a_network_is_shared_with_the_host_only_where_that_is_said() -> None:
             {"pids": {"limit": 7}, "cpu": {"period": 100_000, "quota": 150_000}},
         ),
         (Resources(pids_limit=-1, cpu_limit_millis=1), V1, {"cpu": {"period": 100_000, "quota": 1_000}}),
-        (Resources(pids_limit=-1, cpu_reserved_millis=250), V1, {"cpu": {"shares": 256}}),
-        (Resources(pids_limit=-1, cpu_reserved_millis=1), V1, {"cpu": {"shares": 2}}),
+        (Resources(pids_limit=-1, cpu_reserved_millis=250), V1, {"cpu": {"shares": 1280}}),
+        (Resources(pids_limit=-1, cpu_reserved_millis=1), V1, {"cpu": {"shares": 1025}}),
+        (
+            Resources(pids_limit=-1, cpu_reserved_millis=500),
+            V2,
+            {"cpu": {"shares": 1536}, "unified": {"cpu.weight": "150"}},
+        ),
+        (
+            Resources(pids_limit=-1, cpu_reserved_millis=512_000),
+            V2,
+            {"cpu": {"shares": 262_144}, "unified": {"cpu.weight": "10000"}},
+        ),
         (Resources(pids_limit=-1, memory_limit_bytes=1 << 26), V1, {"memory": {"limit": 1 << 26}}),
         (Resources(pids_limit=-1, memory_limit_bytes=1 << 26), V2, {"memory": {"limit": 1 << 26, "swap": 1 << 26}}),
         (
@@ -108,9 +119,9 @@ def test_limits_are_said_in_the_kernels_numbers(
 @pytest.mark.parametrize(
     ("shares", "expected"),
     [
-        (KernelShares(cpus="0-1,3"), {"cpu": {"cpus": "0-1,3", "period": 100_000, "quota": 50_000, "shares": 256}}),
+        (KernelShares(cpus="0-1,3"), {"cpu": {"cpus": "0-1,3", "period": 100_000, "quota": 50_000, "shares": 1280}}),
         (KernelShares(cpu_shares=73), {"cpu": {"period": 100_000, "quota": 50_000, "shares": 73}}),
-        (KernelShares(cpu_period_us=20_000), {"cpu": {"period": 20_000, "quota": 10_000, "shares": 256}}),
+        (KernelShares(cpu_period_us=20_000), {"cpu": {"period": 20_000, "quota": 10_000, "shares": 1280}}),
         (KernelShares(swap_bytes=1 << 20), {"memory": {"limit": 1 << 26, "swap": (1 << 26) + (1 << 20)}}),
         (KernelShares(swap_bytes=-1), {"memory": {"limit": 1 << 26, "swap": -1}}),
     ],
@@ -121,6 +132,19 @@ def test_shares_stand_beside_limits_or_in_place_of_what_is_usual(
     wanted = Resources(pids_limit=-1, cpu_limit_millis=500, cpu_reserved_millis=250, memory_limit_bytes=1 << 26)
     made = oci_spec.resources(wanted, dataclasses.replace(V2, cores="0-7"), shares)
     assert {name: made[name] for name in expected} == expected
+
+
+@pytest.mark.parametrize(("given", "soft", "hard"), [([], 1 << 20, 1 << 20), ([(5, 9)], 5, 9)])
+def test_the_limit_of_open_files_is_always_set(given: list[tuple[int, int]], soft: int, hard: int) -> None:
+    spec = ContainerSpec(ulimits=[Ulimit(name="nofile", soft=each[0], hard=each[1]) for each in given])
+    assert built(spec)["process"].get("rlimits") == [{"type": "RLIMIT_NOFILE", "soft": soft, "hard": hard}]
+
+
+def test_32_bit_arm_programs_and_debuggers_have_their_system_calls() -> None:
+    needed = {"set_tls", "cacheflush", "breakpoint", "arm_fadvise64_64", "arm_sync_file_range", "send", "recv"}
+    needed |= {"process_vm_readv", "process_vm_writev", "uretprobe"}
+    needed |= {f"{verb}xattrat" for verb in ("get", "set", "list", "remove")}
+    assert needed <= set(seccomp.default_profile("arm64", ())["syscalls"][0]["names"])
 
 
 def test_a_core_that_the_host_has_not_is_named() -> None:

@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 
 from proto.objects_pb2 import ContainerSpec, DeviceMapping, Ulimit
-from runtime import errors
+from runtime import errors, features
 from runtime.images.manifests import host_architecture
 from runtime.model import LoadedImage, RuntimeSettings
 from runtime.oci import devices, seccomp_profile
 from runtime.oci import settings as container_settings
 from runtime.runtime import Runtime
-from tests.runtime.conftest import drive, output_of, request_for
+from tests.runtime.conftest import drive, load_busybox, output_of, request_for, serving, settings_for
 
 RANDOM = Path("/dev/random")
 LOOPS = Path("/dev/loop-control")  # runc itself lets everybody have /dev/net/tun
@@ -165,7 +165,21 @@ def test_what_no_container_may_say(
 def test_no_limit_is_the_kernels_word_for_it() -> None:
     spec = ContainerSpec(ulimits=[Ulimit(name="memlock", soft=-1, hard=-1)])
     limit = container_settings.NO_LIMIT
-    assert container_settings.limits(spec) == [{"type": "RLIMIT_MEMLOCK", "soft": limit, "hard": limit}]
+    assert container_settings.limits(spec)[0] == {"type": "RLIMIT_MEMLOCK", "soft": limit, "hard": limit}
+
+
+def test_unlimited_open_files_are_as_many_as_the_kernel_allows(settings: RuntimeSettings, image: LoadedImage) -> None:
+    spec = ContainerSpec(ulimits=[Ulimit(name="nofile", soft=-1, hard=-1)])
+    (hard,) = run(settings, image, spec, "ulimit -Hn")
+    assert 1024 < int(hard) <= int(Path("/proc/sys/fs/nr_open").read_text())
+
+
+def test_a_container_starts_under_a_containerd_with_few_open_files(tmp_path: Path) -> None:
+    """It has the default where limits can be raised, and containerd's limit where they cannot."""
+    with serving(["prlimit", "--nofile=1000:3000"]) as containerd:
+        own = settings_for(containerd, tmp_path)
+        limit = "1048576" if "CAP_SYS_RESOURCE" in features.bounding_capabilities() else "3000"
+        assert run(own, load_busybox(containerd), ContainerSpec(), "ulimit -Sn; ulimit -Hn") == [limit, limit]
 
 
 def test_a_host_that_cannot_raise_limits_gives_what_it_has() -> None:
