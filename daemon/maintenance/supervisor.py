@@ -136,10 +136,10 @@ def _reap(exit_codes: dict[int, int | None]) -> bool:
 def _signal_descendants(number: signal.Signals) -> None:
     """Whatever their process group or session: orphans become children of this process, which is their subreaper."""
     children: dict[int, list[int]] = {}
-    for name in filter(str.isdecimal, os.listdir("/proc")):
+    for folder in (each for each in Path("/proc").iterdir() if each.name.isdecimal()):
         with contextlib.suppress(OSError, IndexError):
-            parent = int(Path("/proc", name, "stat").read_bytes().rpartition(b")")[2].split()[1])
-            children.setdefault(parent, []).append(int(name))
+            parent = int((folder / "stat").read_bytes().rpartition(b")")[2].split()[1])
+            children.setdefault(parent, []).append(int(folder.name))
     family = children.pop(os.getpid(), [])
     for process_id in family:
         family += children.pop(process_id, [])
