@@ -10,7 +10,7 @@ from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, EXIT_WARNINGS, C
 from cli.printing import output, words
 from proto import doctor_pb2
 
-SECURITY = "security"  # such notes are always shown
+SECURITY = "security"  # always shown; no reason for an exit status, since a distribution may have no fix
 FIREWALL = "packet filters"
 PLACES_MAX = 6  # named; the rest is counted
 _LEVELS = {
@@ -57,7 +57,8 @@ def _check(host: Cluster) -> doctor_pb2.DoctorReply:
 
 
 def _say(reply: doctor_pb2.DoctorReply, options: argparse.Namespace, *, notes: bool = False) -> int:
-    worst = max((finding.level for finding in reply.findings), default=doctor_pb2.FINDING_LEVEL_INFO)
+    levels = (finding.level for finding in reply.findings if finding.check != SECURITY)
+    worst = max(levels, default=doctor_pb2.FINDING_LEVEL_INFO)
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from proto.doctor_pb2 import FINDING_LEVEL_INFO, Finding
+from proto.doctor_pb2 import FINDING_LEVEL_WARNING, Finding
 
 _VERSION = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 _DEBIAN = re.compile(r"(\d+\.\d+\.\d+)\S*\+deb\d+u(\d+)")
@@ -50,13 +50,14 @@ def known_holes(program: str, said: str) -> list[Finding]:
     what = "; ".join(f"it {hole.what} ({hole.names})" for hole in open_ones)
     least = ", ".join(".".join(map(str, each)) for each in open_ones[0].fixed)
     project = {"runc": "opencontainers/runc", "containerd": "containerd/containerd"}[program]
+    place = " as /usr/local/sbin/runc" if program == "runc" else ""  # which comes first in the PATH of containerd
     return [
         Finding(
-            level=FINDING_LEVEL_INFO,
+            level=FINDING_LEVEL_WARNING,
             check="security",
             message=f"{program} {match[0]} has known security holes: {what}",
             advice=f"install the updates of the host's distribution, or {program} {least} or later from "
-            f"https://github.com/{project}/releases",
+            f"https://github.com/{project}/releases{place}",
         )
     ]
 

@@ -11,6 +11,7 @@ from cli.commands.doctor import target_and_port
 from cli.failure import CommandFailed
 from daemon.doctor.neighbour_findings_plan import neighbour_findings
 from daemon.doctor.neighbours import Neighbours
+from daemon.host.known_holes import known_holes
 from net.neighbours.programs import Program
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
@@ -45,6 +46,12 @@ def test_doctors_exit_status_is_that_of_the_worst_finding(
     as_json = fairway("doctor", "-o", "json")
     assert as_json.code == code
     assert len(json.loads(as_json.out)["findings"]) == len(levels)
+
+
+def test_a_runtime_with_known_holes_is_a_warning_that_fails_no_script(server: ControlServer, fairway: Fairway) -> None:
+    server.on("ExamineHost", doctor.DoctorReply(findings=known_holes("runc", "runc version 1.1.15")))
+    ended = fairway("doctor")
+    assert ended.code == 0 and "1 warning" in ended.out and "/usr/local/sbin/runc" in ended.out
 
 
 def test_what_several_hosts_say_is_said_once_and_notes_only_when_asked_for(
