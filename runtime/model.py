@@ -99,6 +99,7 @@ class ContainerRequest:
     environment: Mapping[str, str] = field(default_factory=dict)  # below spec.environment, above the image's
     joined: Joins | None = None  # None: it has namespaces of its own
     confined: bool = False  # by Fairway's AppArmor profile, unless it is privileged or spec names another
+    own_log_receiver: bool = True  # its logs may go to an address of this host, or to its metadata service
 
 
 @dataclass(frozen=True)

@@ -6,8 +6,19 @@ from pathlib import Path
 
 from daemon.agent.task_runner import TaskFailure
 from daemon.host.view import HostView
-from daemon.orchestration.state.permissions import DEVICE, MOUNT, Asker, applies, asks, confines, refused
+from daemon.orchestration.state.permissions import (
+    DEVICE,
+    LOG_RECEIVER,
+    MOUNT,
+    Ask,
+    Asker,
+    applies,
+    asks,
+    confines,
+    refused,
+)
 from proto import objects_pb2 as objects
+from proto.rules.log_receivers import receiver_of
 from storage.volumes import AllowedPaths
 
 
@@ -32,6 +43,11 @@ class HostGuard:
         """Whether tasks that name no AppArmor profile have Fairway's."""
         cluster = self._view.cluster
         return cluster is not None and confines(cluster)
+
+    def own_log_receiver(self, task: objects.Task) -> bool:
+        """Whether the task's logs are sent even if their receiver turns out to be this host."""
+        ask = Ask(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
+        return not refused([ask], Asker.of(task), task.node_id, self._own, self._permissions())
 
     def mounts(self, task: objects.Task) -> AllowedPaths:
         """Besides those of the host's configuration."""

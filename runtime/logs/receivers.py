@@ -27,6 +27,7 @@ class Receiver:
     driver: str  # of log_receivers.DRIVERS
     options: Mapping[str, str]
     words: Mapping[str, str]  # what a tag may speak of, by log_receivers.TAG_WORDS
+    own: bool = True  # it may be on this host
 
     @functools.cached_property
     def address(self) -> log_receivers.Address:
@@ -54,7 +55,7 @@ def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
         "Service": service,
         "DaemonName": node,
     }
-    return Receiver(driver, dict(said.options), words)
+    return Receiver(driver, dict(said.options), words, request.own_log_receiver)
 
 
 def keep(folder: Path, receiver: Receiver) -> None:
@@ -68,7 +69,7 @@ def kept(folder: Path) -> Receiver | None:
     """None where there is none, or all was sent."""
     try:
         found = json.loads((folder / _DESCRIPTION).read_bytes())
-        receiver = Receiver(found["driver"], found["options"], found["words"])
+        receiver = Receiver(found["driver"], found["options"], found["words"], found.get("own", True))
         _ = receiver.address
     except (OSError, ValueError, KeyError, TypeError):
         return None

@@ -6,6 +6,7 @@ acknowledges, OTLP and journald answer, syslog says nothing. It raises OSError w
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import fcntl
 import http.client
@@ -14,15 +15,20 @@ import secrets
 import socket
 import ssl
 import urllib.parse
-from collections.abc import Mapping, Sequence
-from typing import Protocol
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Protocol, TypeVar
 
 import trio
 
 from proto.host_pb2 import LogLine
+from proto.process.own_addresses import reaches_this_host
 from proto.rules import log_receivers
+from proto.rules.addresses import is_metadata
 from runtime.logs import encoders as log_encoders
 from runtime.logs.receivers import Receiver
+
+Result = TypeVar("Result")
 
 HTTP_S_MAX = 10.0
 HTTP_THREADS_MAX = 4
@@ -44,6 +50,30 @@ def sender_to(receiver: Receiver, http_limiter: trio.CapacityLimiter) -> Sender:
     if receiver.driver == "syslog" and receiver.address.scheme in ("tcp", "tcp+tls"):
         return _SyslogStream(receiver)
     return _Datagrams(receiver)
+
+
+async def _hosts(receiver: Receiver) -> list[str]:
+    """What to connect to. Where the receiver must not be on this host, these are the addresses that were checked: its
+    name could resolve to others a moment later. Raises OSError."""
+    address = receiver.address
+    if receiver.own:
+        return [address.host]
+    found = await trio.socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    hosts = [str(each[4][0]) for each in found]
+    for host in hosts:
+        if is_metadata(host) or reaches_this_host(host):
+            raise OSError(
+                f"{host} belongs to this host; run `fairway allow log-receiver {address}` and restart the service"
+            )
+    return hosts
+
+
+async def _first_that_works(receiver: Receiver, use: Callable[[str], Awaitable[Result]]) -> Result:
+    *others, last = await _hosts(receiver)
+    for host in others:
+        with contextlib.suppress(OSError):
+            return await use(host)
+    return await use(last)
 
 
 def _syslog(receiver: Receiver, line: LogLine) -> bytes:
@@ -85,7 +115,8 @@ class _Datagrams:
         family: int = socket.AF_UNIX
         target: object = address.path
         if address.scheme == "udp":
-            found = await trio.socket.getaddrinfo(address.host, address.port, type=socket.SOCK_DGRAM)
+            host, *_ = await _hosts(self._receiver)
+            found = await trio.socket.getaddrinfo(host, address.port, type=socket.SOCK_DGRAM)
             family, target = found[0][0], found[0][4]
         channel = trio.socket.socket(family, socket.SOCK_DGRAM)
         try:
@@ -135,7 +166,7 @@ class _Stream:
         address = self._receiver.address
         if address.scheme == "unix":
             return await trio.open_unix_socket(address.path)
-        stream = await trio.open_tcp_stream(address.host, address.port)
+        stream = await _first_that_works(self._receiver, partial(trio.open_tcp_stream, port=address.port))
         if address.scheme != "tcp+tls":
             return stream
         secured = trio.SSLStream(stream, _tls(self._receiver.options), server_hostname=address.host)
@@ -193,21 +224,30 @@ class _Otlp:
 
     async def send(self, lines: Sequence[LogLine]) -> None:
         body = log_encoders.otlp_request(lines, self._receiver.words)
-        await trio.to_thread.run_sync(self._post, body, limiter=self._limiter, abandon_on_cancel=True)
+
+        async def post(host: str) -> None:
+            await trio.to_thread.run_sync(self._post, body, host, limiter=self._limiter, abandon_on_cancel=True)
+
+        await _first_that_works(self._receiver, post)
 
     async def close(self) -> None:
         """Each request has a connection of its own."""
 
-    def _post(self, body: bytes) -> None:
+    def _post(self, body: bytes, host: str) -> None:
         address, options = self._receiver.address, self._receiver.options
         headers = {**log_receivers.headers_of(options), "Content-Type": "application/x-protobuf"}
         connection: http.client.HTTPConnection
+        context = None
         if address.scheme == "https":
             context = ssl.create_default_context(cafile=options.get("otlp-ca-cert") or None)
             connection = http.client.HTTPSConnection(address.host, address.port, timeout=HTTP_S_MAX, context=context)
         else:
             connection = http.client.HTTPConnection(address.host, address.port, timeout=HTTP_S_MAX)
         try:
+            connection.sock = socket.create_connection((host, address.port), HTTP_S_MAX)
+            connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if context is not None:
+                connection.sock = context.wrap_socket(connection.sock, server_hostname=address.host)
             connection.request("POST", urllib.parse.quote(address.path), body, headers)
             response = connection.getresponse()
             said = response.read(ANSWER_BYTES_MAX)
