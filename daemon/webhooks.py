@@ -5,9 +5,11 @@ from __future__ import annotations
 import functools
 import hashlib
 import hmac
+import html
 import importlib
 import json
 import logging
+import re
 import ssl
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -17,14 +19,17 @@ import certifi
 import trio
 
 from daemon.api.event_log import EventLog
+from daemon.clock import now_unix_ms
 from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.identity.field_sealing import opened_field
+from daemon.orchestration.state import permissions
 from proto import objects_pb2 as objects
+from proto.process.own_addresses import reaches_this_host
 from proto.webhooks_pb2 import Webhook
 from raft.store import Store
 from raft.transaction import TransactionBuilder
-from spec.webhooks import ALL, WARNING, address_problem
+from spec.webhooks import ALL, WARNING, address_problem, origin_of
 
 logger = logging.getLogger(__name__)
 for _name in ("httpx", "httpcore"):  # they log URLs
@@ -34,6 +39,7 @@ WAITING_MAX = 1_000  # events for one webhook; older ones are dropped
 TOGETHER_MAX = 50  # events in one request
 TRY_S_MAX = 10.0
 RETRY_WAITS_S = (1.0, 5.0, 25.0, 60.0, *(300.0,) * 12)  # an hour
+_MARKUP = re.compile(r"(?<!\w)@(?=\w)|\](?=\()")
 
 
 @dataclass(frozen=True)
@@ -54,15 +60,34 @@ def wants(webhook: Webhook, event: objects.Event) -> bool:
     return bool(meant.intersection(webhook.events)) or (event.warning and WARNING in (webhook.events or (WARNING,)))
 
 
-def content(cluster: str, events: Sequence[objects.Event]) -> bytes:
-    """JSON. `text` is what chat services show."""
+def content(cluster: str, events: Sequence[objects.Event], sent_unix_ms: int) -> bytes:
+    """JSON. `text` is what chat services show. The time is in the body so that the signature covers it."""
     lines = []
     for event in events:
         line = f"{event.kind} {event.subject or event.subject_id} {event.action}"
-        lines.append(f"{line}: {event.message}" if event.message else line)
+        lines.append(_plain(f"{line}: {event.message}" if event.message else line))
     names = [field.name for field in objects.Event.DESCRIPTOR.fields]
     said = [{name: getattr(event, name) for name in names} for event in events]
-    return json.dumps({"text": "\n".join(lines), "cluster": cluster, "events": said}).encode()
+    body = {"text": "\n".join(lines), "cluster": cluster, "events": said, "sent_unix_ms": sent_unix_ms}
+    return json.dumps(body).encode()
+
+
+def _plain(text: str) -> str:
+    """One line without markup: a task chooses parts of its messages. A space of no width breaks up the mentions and
+    links of Markdown, which have no escape that Slack reads too."""
+    return _MARKUP.sub("\\g<0>\u200b", html.escape(" ".join(text.splitlines()), quote=False))
+
+
+def refusal(store: Store, url: str, address: str) -> str:
+    """Why nothing is sent to the address that the URL's host resolves to; empty if it may be. Raises OSError."""
+    if problem := address_problem(address):
+        return problem
+    if not permissions.is_strict(store) or not reaches_this_host(address):
+        return ""
+    ask = permissions.Ask(permissions.LOG_RECEIVER, origin_of(url))
+    if permissions.refused([ask], permissions.Asker("", "", ""), "", None, permissions.permissions_of(store)):
+        return f"{address} belongs to the leader; allow it with `fairway allow log-receiver {ask.value}`"
+    return ""
 
 
 @functools.cache
@@ -163,9 +188,9 @@ class WebhookSender:
             await self._note(webhook, refused.message)
             return
         cluster = next((each.meta.name for each in self._context.store.table(objects.Cluster)), "")
-        body = content(cluster, events)
+        guard = functools.partial(refusal, self._context.store, url.decode())
         for wait_s in (*RETRY_WAITS_S, 0.0):
-            answer = await post(url.decode(), body, secret)
+            answer = await post(url.decode(), content(cluster, events, now_unix_ms()), secret, guard)
             await self._note(webhook, answer.problem)
             if not answer.again or self._context.store.get(Webhook, webhook.meta.id) is None:
                 return

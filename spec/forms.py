@@ -28,7 +28,7 @@ class Sealed(Text):
 
 class Form(Table):
     """`needs`: keys that must be given. `rule` checks the fields together. `settle` sets what follows from the other
-    fields, on the leader."""
+    fields, on the leader. `warning` gives what the CLI says of one without problems, or nothing."""
 
     def __init__(
         self,
@@ -36,9 +36,10 @@ class Form(Table):
         needs: tuple[str, ...] = (),
         rule: Callable[[Any, At], None] | None = None,
         settle: Callable[[Any], None] | None = None,
+        warning: Callable[[Any], str] = lambda _: "",
     ) -> None:
         super().__init__(Field("name", "meta.name", NAME, "Unique in the cluster"), *fields)
-        self.needs, self._rule, self._settle = ("name", *needs), rule, settle
+        self.needs, self._rule, self._settle, self.warning = ("name", *needs), rule, settle, warning
 
     def problems(self, message: Any) -> list[Problem]:
         """Everything that is wrong with one, as client and daemon see it."""

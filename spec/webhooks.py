@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 from typing import Any
 from urllib.parse import urlsplit
 
+from proto.rules.addresses import address_in, is_loopback, is_metadata
+from proto.rules.log_receivers import Address
 from spec.app import app_name_problem
 from spec.forms import Form, Sealed
 from spec.kinds import Text, Texts
@@ -15,14 +16,21 @@ from spec.table import Field
 ALL, WARNING = "all", "warning"
 
 
-def address_problem(address: str) -> str:
-    """Why nothing is sent to an IP address. Link-local ones belong to services of the host's own network, such as the
-    metadata service of a cloud, which has its credentials."""
-    value = ipaddress.ip_address(address.partition("%")[0])
-    value = getattr(value, "ipv4_mapped", None) or value
-    if value.is_link_local:
-        return f"{value} is a link-local address, to which nothing is sent"
+def address_problem(host: str) -> str:
+    """Why nothing is sent to an IP address; a name is checked when it is resolved. The metadata service of a cloud has
+    the host's credentials."""
+    value = address_in(host)
+    if value is None:
+        return ""
+    if is_metadata(host):
+        return f"{value} is a link-local or metadata address, to which nothing is sent"
     return f"{value} is not the address of a host" if value.is_multicast or value.is_unspecified else ""
+
+
+def origin_of(url: str) -> str:
+    """Scheme, host and port, as `fairway allow log-receiver` takes them. The rest of the URL may be secret."""
+    parts = urlsplit(url)
+    return str(Address(parts.scheme, "", parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)))
 
 
 def _url_problem(text: str) -> str:
@@ -36,10 +44,17 @@ def _url_problem(text: str) -> str:
         return "is not a URL like https://chat.example.com/hooks/1"
     if " " in text or "@" in url.netloc:
         return "must have no space and no user in it"
-    try:
-        return address_problem(host)
-    except ValueError:  # a name, which is looked at when it is resolved
+    return address_problem(host)
+
+
+def _warning(webhook: Any) -> str:
+    url = webhook.sealed_url.decode()
+    if not is_loopback(urlsplit(url).hostname or ""):
         return ""
+    return (
+        "events go to a port of whichever host is the leader; a strict cluster sends them only after "
+        f"`fairway allow log-receiver {origin_of(url)}`"
+    )
 
 
 def _event_problem(text: str) -> str:
@@ -68,4 +83,5 @@ WEBHOOK = Form(
     Field("app", "only_app", Text(rule=app_name_problem), "only events of this app"),
     needs=("url",),
     settle=_settle,
+    warning=_warning,
 )

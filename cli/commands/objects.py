@@ -35,6 +35,8 @@ def create(options: argparse.Namespace) -> int:
     if problems := findings.problems or form.problems(made):
         raise CommandFailed(asked, "; ".join(map(str, problems)), EXIT_USAGE)
     reply = connect(options).ask(asked).CreateObject(request)
+    if warning := form.warning(made):
+        output.warn(warning)
     return output.print_result(options, getattr(reply.object, row.plural)[0], options.name)
 
 

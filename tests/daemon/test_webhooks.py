@@ -7,6 +7,7 @@ import hmac
 import json
 import threading
 from collections.abc import Iterator
+from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 from typing import Any
@@ -20,6 +21,7 @@ from daemon.api.control.objects import ControlObjects
 from daemon.api.event_log import EventLog
 from daemon.api.events_plan import events_of
 from daemon.api.inspecting import inspect
+from daemon.clock import now_unix_ms
 from daemon.errors import Refused
 from daemon.rpc.caller import Caller
 from daemon.webhooks import Answer, WebhookSender, post, wants
@@ -29,6 +31,8 @@ from proto.webhooks_pb2 import Webhook
 from raft.transaction import TransactionBuilder
 from spec.webhooks import WEBHOOK, address_problem
 from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.deploying.test_implied_permissions import make_strict
+from tests.daemon.orchestration.state.test_permissions import allow
 
 
 class Receiver:
@@ -126,6 +130,7 @@ async def _send_events(receiver: Receiver) -> None:
         headers, body = receiver.got.pop()
         assert json.loads(body)["text"] == "webhook team created"
         assert headers["X-Fairway-Signature"] == "sha256=" + hmac.new(b"s3", body, hashlib.sha256).hexdigest()
+        assert abs(json.loads(body)["sent_unix_ms"] - now_unix_ms()) < 3_600_000
         assert headers["Host"] == receiver.url.split("/")[2]
 
         receiver.statuses = [503, 200]
@@ -149,6 +154,35 @@ async def _send_events(receiver: Receiver) -> None:
         nursery.cancel_scope.cancel()
 
 
+def test_what_a_task_says_is_no_markup_in_a_chat() -> None:
+    message = "<!channel> <https://example.com|a & b> @all [a](b)\nnode x removed"
+    event = objects.Event(kind="task", subject="web.1", action="failed", message=message)
+    body = json.loads(webhooks.content("c", [event], 5))
+    assert body["text"] == (
+        "task web.1 failed: &lt;!channel&gt; &lt;https://example.com|a &amp; b&gt; "
+        "@\u200ball [a]\u200b(b) node x removed"
+    )
+    assert body["events"][0]["message"] == message
+
+
+def test_a_strict_cluster_sends_to_its_leader_only_with_a_permission(receiver: Receiver) -> None:
+    model = ClusterModel(1)
+    allow(model, kind="KIND_LOG_RECEIVER", limit=True)
+
+    def sent() -> str:
+        refused = partial(webhooks.refusal, model.store, receiver.url)
+        return trio.run(post, receiver.url, b"{}", b"", refused).problem
+
+    assert not sent()
+    make_strict(model)
+    origin = receiver.url.removesuffix("/hooks/key")
+    assert sent().endswith(f"`fairway allow log-receiver {origin}`") and len(receiver.got) == 1
+    allow(model, kind="KIND_LOG_RECEIVER", value=origin, app="shop")
+    assert sent()
+    allow(model, kind="KIND_LOG_RECEIVER", value=origin)
+    assert not sent()
+
+
 def test_redirects_are_not_followed_and_refused_addresses_get_nothing(receiver: Receiver) -> None:
     receiver.statuses = [302]
     answer = trio.run(post, receiver.url, b"{}", b"")
@@ -167,6 +201,10 @@ def test_redirects_are_not_followed_and_refused_addresses_get_nothing(receiver: 
         ("169.254.7.7", True),
         ("fe80::7%eth0", True),
         ("::ffff:169.254.7.7", True),
+        ("64:ff9b::169.254.7.7", True),
+        ("0xa9fe0707", True),
+        ("fd00:ec2:0::254", True),
+        ("fd20:ce::254", True),
     ],
 )
 def test_link_local_addresses_are_refused(address: str, refused: bool) -> None:

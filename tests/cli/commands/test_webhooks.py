@@ -47,3 +47,9 @@ def test_a_wrong_webhook_is_refused_before_the_cluster_is_asked(server: ControlS
 def test_completion_knows_webhooks() -> None:
     found = facts()
     assert found["webhook rm"].kinds == "WEBHOOK" and found["webhook create"].values["--app"] == "APP"
+
+
+def test_a_webhook_on_loopback_is_created_with_a_warning(server: ControlServer, fairway: Fairway) -> None:
+    server.on("CreateObject", control_pb2.CreateObjectReply(object=control_pb2.InspectReply(webhooks=[Webhook()])))
+    ended = fairway("webhook", "create", "team", "--url", "http://127.1:9000/key")
+    assert ended.code == 0 and "fairway allow log-receiver http://127.1:9000`" in ended.err
