@@ -216,6 +216,7 @@ class Cluster(_message.Message):
     PERMISSIONS_FIELD_NUMBER: _builtins.int
     STRICT_FIELD_NUMBER: _builtins.int
     CONFINED_FIELD_NUMBER: _builtins.int
+    ROUTE_KEY_EPOCH_FIELD_NUMBER: _builtins.int
     ca_certificate_pem: _builtins.bytes
     ca_private_key_sealed: _builtins.bytes
     """AES-256-GCM under the cluster key, which only voters hold"""
@@ -225,6 +226,8 @@ class Cluster(_message.Message):
     """all of its join tokens are strict"""
     confined: _builtins.bool
     """tasks have Fairway's AppArmor profile unless they name one; clusters of 0.1.0: false"""
+    route_key_epoch: _builtins.int
+    """counts the times that a host with the keys of routes stopped serving them"""
     @_builtins.property
     def meta(self) -> Global___Meta: ...
     @_builtins.property
@@ -253,10 +256,11 @@ class Cluster(_message.Message):
         permissions: _abc.Iterable[_permissions_pb2.Permission] | None = ...,
         strict: _builtins.bool = ...,
         confined: _builtins.bool = ...,
+        route_key_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "meta", b"meta", "network", b"network", "rebalance", b"rebalance", "rebalancing", b"rebalancing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "strict", b"strict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "route_key_epoch", b"route_key_epoch", "strict", b"strict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

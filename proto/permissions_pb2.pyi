@@ -46,6 +46,8 @@ class Permission(_message.Message):
         """without a seccomp filter or an AppArmor profile"""
         KIND_LOG_RECEIVER: Permission._Kind.ValueType  # 110
         """value: a socket or port of the host that logs are sent to, or a file for that"""
+        KIND_ADDRESS: Permission._Kind.ValueType  # 111
+        """value: a CIDR, whose addresses services may take as floating addresses"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     KIND_UNSPECIFIED: Permission.Kind.ValueType  # 0
@@ -65,6 +67,8 @@ class Permission(_message.Message):
     """without a seccomp filter or an AppArmor profile"""
     KIND_LOG_RECEIVER: Permission.Kind.ValueType  # 110
     """value: a socket or port of the host that logs are sent to, or a file for that"""
+    KIND_ADDRESS: Permission.Kind.ValueType  # 111
+    """value: a CIDR, whose addresses services may take as floating addresses"""
 
     KIND_FIELD_NUMBER: _builtins.int
     VALUE_FIELD_NUMBER: _builtins.int
