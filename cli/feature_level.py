@@ -10,6 +10,7 @@ from proto import control_pb2
 FILES_LEVEL = ATTACHING_LEVEL = 2
 SHIPPING_LEVEL = HTTP_LEVEL = TOKEN_LIMITS_LEVEL = 3
 STORAGE_LEVEL = 4
+DATA_LEVEL = 5
 
 
 def level_of(cluster: Cluster, asked: str) -> int:

@@ -77,6 +77,7 @@ from daemon.volumes.disks import Disks, holds_of, unmount_all
 from daemon.volumes.importing import VolumeImports
 from daemon.volumes.keeper import VolumeKeeper
 from daemon.volumes.metrics import volume_metrics
+from daemon.volumes.presence import Presence
 from daemon.volumes.role import Host
 from daemon.volumes.serving import VolumeServing
 from daemon.webhooks import WebhookSender
@@ -125,6 +126,7 @@ class Parts:
     garbage: Collector
     proxy: ProxyAgent
     keeper: VolumeKeeper
+    presence: Presence
 
 
 class ClusterHost:
@@ -177,7 +179,7 @@ class ClusterHost:
                 parts.host_services.attachments,
                 HostGuard(view, own_permissions(config)),
                 parts.proxy.routes_ready,
-                parts.keeper.open,
+                parts.presence.open,
             )
             nursery.start_soon(parts.agent.run, host)
             nursery.start_soon(parts.proxy.run)
@@ -213,6 +215,7 @@ class ClusterHost:
         loops: dict[str, Callable[[], Awaitable[None]]] = {
             "devices": devices.run,
             "unchanged volumes": partial(watch_unchanged, volumes, self._view, reports),
+            "presence of volumes": parts.presence.run,
             "host conditions": ConditionAgent(config, lambda: runtime.error, reports).run,
             "host description": DescriptionAgent(config, runtime, network, reports).run,
             "certificate renewal": parts.renewal.run,
@@ -397,8 +400,9 @@ class ClusterHost:
         keeper = VolumeKeeper(
             Host(identity.node_id, view, reports, peers, Disks(config, holds, reports), holds, agent.may_have), leader
         )
-        serving = VolumeServing(keeper.host, volumes)
-        agent.followers.append(keeper.changed)
+        presence = Presence(keeper.host, volumes, keeper.open)
+        serving = VolumeServing(keeper.host, presence)
+        agent.followers += [keeper.changed, presence.changed]
         doctor.metrics.collect(partial(volume_metrics, keeper.host))
         return Parts(
             config=config,
@@ -439,6 +443,7 @@ class ClusterHost:
             garbage=garbage,
             proxy=proxy,
             keeper=keeper,
+            presence=presence,
         )
 
     def _file_agent(self, peers: Peers, view: HostView, voter: VoterContext | None) -> FileAgent:

@@ -80,6 +80,8 @@ def _one(value: str) -> tuple[Key, ...]:
 
 def _rests_on(volume: objects.Volume) -> tuple[Key, ...]:
     """Of a volume with a claim: its host, if placement has nothing to do for it while that host is well; else ""."""
+    if volume.HasField("search") or volume.HasField("conversion"):
+        return ("",)
     if not volume.HasField("claim"):
         return ()
     troubled = volume.problem or volume.claim.revoked or volume.claim.state != volume.claim.STATE_ACTIVE

@@ -5,8 +5,10 @@ Data that tasks may have written and that no other host is known to have are nev
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
+import os
 import re
 import shutil
 import time
@@ -15,10 +17,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 import trio
+from google.protobuf.message import DecodeError
 
 from proto.process import durable
-from proto.storage_pb2 import CopyHeader, CsiVolume
-from spec.volumes.storage import DEFAULT_POOL, IMAGE, LOCAL, driver_of
+from proto.storage_pb2 import Claim, CopyHeader, CsiVolume, Storage, VolumeFind
+from spec.volumes.storage import IMAGE, LOCAL, driver_of
+from storage import volume_import
 from storage.drivers.driver import Driver
 from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
 from storage.mounting import running
@@ -27,6 +31,7 @@ from storage.volumes import LocalVolume, describe_folder, remove_folder
 log = logging.getLogger(__name__)
 
 RECORD = "claim.json"
+STORAGE = "storage.pb"  # its driver and options, which a restored backup may not know
 COPY_PREFIX = "copy-"  # of points that are no snapshots
 FULL_BYTES = 4 << 20  # left in a file system that counts as full
 _POINT = re.compile(r"[a-z0-9][a-z0-9-]{9,63}")
@@ -40,6 +45,37 @@ class Record:
     point: str = ""
 
 
+class Missing(NotFound):
+    """A volume has held data, and they are not on this host."""
+
+
+def missing(folder: Path) -> Missing:
+    return Missing(f"its data are missing from {folder}")
+
+
+def has_data(folder: Path, names: Collection[str] = ("data", "image")) -> bool:
+    """Whether the folder of a local or image volume has its data; blocking. An import may just be replacing them."""
+    return any(os.path.lexists(folder / name) for name in (*names, volume_import.BESIDE))
+
+
+def find_in(folder: Path) -> VolumeFind:
+    """What the folder of a volume holds; blocking. Raises OSError or ValueError."""
+    record = _read_record(folder)
+    if not record.primary or not has_data(folder):
+        return VolumeFind()
+    find = VolumeFind(kind=VolumeFind.KIND_RELEASED if record.released else VolumeFind.KIND_DATA, claim=record.claim)
+    with contextlib.suppress(FileNotFoundError, DecodeError):
+        find.storage.CopyFrom(Storage.FromString((folder / STORAGE).read_bytes() if record.claim else b""))
+    return find
+
+
+def _read_record(folder: Path) -> Record:
+    try:
+        return Record(**json.loads((folder / RECORD).read_text()))
+    except FileNotFoundError:  # a folder that was never moved has none
+        return Record(primary=(folder / "data").exists())
+
+
 class Replica:
     """Not for two operations at a time. Raises StorageFailure or OSError."""
 
@@ -47,24 +83,26 @@ class Replica:
         self.driver = driver
 
     async def record(self) -> Record:
-        try:
-            return Record(**json.loads(await trio.Path(self.driver.folder / RECORD).read_text()))
-        except FileNotFoundError:  # a folder that was never moved has none
-            return Record(primary=await trio.Path(self.driver.folder / "data").exists())
+        return await trio.to_thread.run_sync(_read_record, self.driver.folder)
+
+    async def check(self) -> None:
+        """Raises Missing unless its data are here. Other drivers keep none in a pool."""
+        name = {LOCAL: "data", IMAGE: "image"}.get(driver_of(self.driver.volume.storage))
+        if name and not await trio.to_thread.run_sync(has_data, self.driver.folder, [name]):
+            raise missing(self.driver.folder)
 
     async def activate(self) -> CsiVolume | None:
         """Makes it the primary under the volume's claim."""
         driver, volume, record = self.driver, self.driver.volume, await self.record()
         found = None
-        # A plain folder is made by its first task, which may never have started.
-        plain = (driver_of(volume.storage), volume.pool, volume.claim.number) == (LOCAL, DEFAULT_POOL, 1)
-        if not record.primary and record.point:
+        if not record.primary and record.point and volume.claim.state != Claim.STATE_ACTIVE:
             await self._promote()
-        elif not volume.created or plain:
+        elif not volume.created:
             await self._write(record)
             found = await driver.create()
         elif not record.primary and driver_of(volume.storage) in (LOCAL, IMAGE):
-            raise NotFound(f"its data are missing from {driver.folder}")
+            raise missing(driver.folder)
+        await self.check()
         if not record.primary or record.claim != volume.claim.number:
             await self._write(Record(volume.claim.number, primary=True))
         return found
@@ -144,6 +182,8 @@ class Replica:
         def blocking(folder: Path) -> None:
             folder.mkdir(mode=0o700, exist_ok=True)  # not its pool, whose disk may be missing
             describe_folder(folder, LocalVolume(volume.meta.id, volume.app, volume.meta.name))
+            if record.primary:
+                durable.write(folder / STORAGE, volume.storage.SerializeToString())
             durable.write(folder / RECORD, f"{json.dumps(vars(record))}\n".encode())
             durable.sync(folder.parent)
 

@@ -130,6 +130,26 @@ STORED: tuple[Command, ...] = (
         ),
     ),
     Command(
+        "volume convert",
+        "cli.commands.volumes.changes:convert",
+        "Give a volume another driver, file system, pool or size, with its data. Its tasks stop meanwhile.",
+        ("fairway volume convert shop/data --driver image --size 20g --copies 1",),
+        (
+            _VOLUME,
+            option("-d", "--driver", metavar="DRIVER", default="image", help="image (default) or local"),
+            TIMEOUT,
+            OUTPUT,
+        ),
+        form="spec.volumes.storage:STORAGE",
+    ),
+    Command(
+        "volume reset",
+        "cli.commands.volumes.changes:reset",
+        "Let a volume whose data are missing start empty. Nothing is deleted on any node.",
+        ("fairway volume reset shop/data",),
+        (_VOLUME, OUTPUT),
+    ),
+    Command(
         "volume why",
         "cli.commands.volumes.views:why",
         "Explain where a volume is, what it waits for, and which nodes could take it over.",

@@ -18,6 +18,8 @@ from spec.words import bytes_text
 
 Stored = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
 
+_ONE_FOR_EACH_HOST = (objects_pb2.SERVICE_KIND_GLOBAL, objects_pb2.SERVICE_KIND_GLOBAL_JOB)
+
 
 def ls_volumes(options: argparse.Namespace) -> int:
     cluster = connect(options)
@@ -30,7 +32,8 @@ def ls_volumes(options: argparse.Namespace) -> int:
         for mount in view.service.spec.container.mounts:
             if mount.kind == objects_pb2.Mount.KIND_VOLUME:
                 external = view.service.spec.external_volumes.get(mount.source)
-                key = ("", external) if external else (view.service.app, mount.source)
+                own = view.service.spec.HasField("stateful") or view.service.spec.kind in _ONE_FOR_EACH_HOST
+                key = ("", external) if external else (view.service.app, mount.source + ".*" * own)
                 users.setdefault(key, []).append(view.service.meta.name)
     now = time.time_ns() // 1_000_000
     rows = [
@@ -51,9 +54,10 @@ def ls_volumes(options: argparse.Namespace) -> int:
 
 
 def _user_keys(volume: objects_pb2.Volume) -> list[tuple[str, str]]:
-    """Services name it by its id, its name, or the name that it has without its slot."""
+    """Services name it by its id, its name, or as NAME.* if each of their slots has its own."""
     stem, _, slot = volume.meta.name.rpartition(".")
-    return [("", volume.meta.id), (volume.app, volume.meta.name), *([(volume.app, stem)] if slot.isdecimal() else [])]
+    slots = f"{stem}.*" if slot.isdecimal() else "" if volume.node_id else f"{volume.meta.name}.*"
+    return [("", volume.meta.id), (volume.app, volume.meta.name), (volume.app, slots)]
 
 
 def ls_networks(options: argparse.Namespace) -> int:

@@ -7,7 +7,7 @@ import trio
 from daemon.host.description import fairway_version
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport, HostReport, TaskLoad, TaskReport
-from proto.storage_pb2 import HostStorage, VolumeReport
+from proto.storage_pb2 import HostStorage, VolumeFind, VolumeReport
 from raft.features import FEATURE_LEVEL
 
 
@@ -40,6 +40,8 @@ class Reports:
         self._storage: HostStorage | None = None
         self._claims: dict[str, VolumeReport] = {}
         self._claims_unsent: set[str] = set()
+        self._finds: dict[str, VolumeFind] = {}
+        self._finds_unsent: set[str] = set()
         self._news = trio.Event()
 
     def task(self, task_id: str, status: objects.TaskStatus, gone: bool, now_unix_ms: int) -> None:
@@ -68,7 +70,7 @@ class Reports:
             self._news.set()
 
     def volume(self, report: VolumeReport) -> None:
-        """Notes all that this host has to say of a volume with a claim."""
+        """Notes all that this host has to say of one of its volumes or copies."""
         known = self._claims.setdefault(report.volume_id, VolumeReport())
         if report != known:
             known.CopyFrom(report)
@@ -78,6 +80,14 @@ class Reports:
     def forget_volume(self, volume_id: str) -> None:
         self._claims.pop(volume_id, None)
         self._claims_unsent.discard(volume_id)
+
+    def finds(self, finds: list[VolumeFind]) -> None:
+        """Notes what this host has of each volume that the cluster is looking for."""
+        before, self._finds = self._finds, {each.volume_id: each for each in finds}
+        changed = {each.volume_id for each in finds if each != before.get(each.volume_id)}
+        self._finds_unsent = self._finds_unsent & self._finds.keys() | changed
+        if changed:
+            self._news.set()
 
     def volumes_discarded(self, ids: list[str]) -> None:
         """Notes the volumes whose data is gone from here as the cluster wished."""
@@ -167,6 +177,7 @@ class Reports:
             fairway_version=fairway_version(),
             encryption=self._encryption,
             volumes=self._claims.values(),
+            finds=self._finds.values(),
             volumes_discarded=self._volumes_discarded,
             volumes_unchanged=self._volumes_unchanged or (),
             volumes_unchanged_known=self._volumes_unchanged is not None,
@@ -185,6 +196,7 @@ class Reports:
             conditions_changed=self._conditions_unsent,
             loads=self._loads,
             volumes=[self._claims[volume_id] for volume_id in sorted(self._claims_unsent)],
+            finds=[self._finds[volume_id] for volume_id in sorted(self._finds_unsent)],
             life=self._life if self._life_unsent else None,
             volumes_discarded=self._volumes_discarded if self._volumes_unsent else (),
             volumes_unchanged=(self._volumes_unchanged or ()) if self._unchanged_unsent else (),
@@ -215,6 +227,7 @@ class Reports:
     def _sent(self) -> None:
         self._unsent.clear()
         self._claims_unsent.clear()
+        self._finds_unsent.clear()
         self._images_unsent = self._description_unsent = self._encryption_unsent = self._conditions_unsent = False
         self._volumes_unsent = self._unchanged_unsent = self._life_unsent = False
         self._news = trio.Event()

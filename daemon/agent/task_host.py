@@ -199,13 +199,12 @@ class ContainerHost:
         }
 
     async def _open_volumes(self, task: objects.Task, progress: Callable[[str], None]) -> dict[str, TaskVolume]:
-        """Those with a claim."""
+        """The named ones. It waits for those whose data are missing."""
         opened = {}
         for name, volume_id in self._volume_ids(task).items():
             if (volume := self._view.volume(volume_id)) is None:
                 raise TaskFailure(f"volume {name} is not on this host")
-            if volume.HasField("claim"):
-                opened[name] = await self._open_volume(task.meta.id, volume, progress)
+            opened[name] = await self._open_volume(task.meta.id, volume, progress)
         return opened
 
     async def _mounts(

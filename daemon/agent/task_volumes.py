@@ -1,4 +1,4 @@
-"""What volumes add to a task's container. daemon/volumes/ mounts those with a claim."""
+"""What volumes add to a task's container. daemon/volumes/ opens the named ones."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def runtime_mount(mount: PreparedMount, runtime: str) -> BindMount | TmpfsMount:
 
 def with_volumes(request: ContainerRequest, opened: Mapping[str, TaskVolume]) -> ContainerRequest:
     """Adds the devices and the fencing number. `opened`: by the names that the task has for them."""
-    if not opened:
+    if not any(each.volume.HasField("claim") for each in opened.values()):
         return request
     spec, devices = objects.ContainerSpec(), []
     spec.CopyFrom(request.spec)

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
+from copy import deepcopy
 
 from daemon.errors import Kind, Refused
+from daemon.orchestration.state.claims import is_lost
 from daemon.orchestration.state.tasks import ended
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.backup_pb2 import BackupHeader
+from proto.storage_pb2 import VolumeSearch
 from raft.recovery import StoredMember
 from raft.store import Store
+from spec.volumes.storage import IMAGE, LOCAL, driver_of
 from spec.words import names_text
 
 NAMES_MAX = 10
@@ -35,6 +39,8 @@ def restore_plan(
     if replaced_names:
         plan.lost.append(f"{_names(replaced_names)}: this host takes its name or address and stands in its place.")
     _add_volumes(plan, store, others)
+    if any(volume.search.restored for volume in store.table(objects.Volume)):
+        plan.kept.append("Its volumes. Their tasks wait until the data are found on a host that has joined.")
     if others:
         plan.next.append(
             f"{_names(others)}: on each host that still exists run `fairway join {node.address} --token TOKEN` "
@@ -43,6 +49,18 @@ def restore_plan(
     plan.next.append("Load images again that no joined host has: `fairway image load`.")
     plan.next.append("Make sure that the old cluster is off, or two clusters will claim the same hosts and addresses.")
     return plan
+
+
+def as_restored(volume: objects.Volume, now_unix_ms: int, node_id: str) -> objects.Volume:
+    """A volume of a backup, whose host is now `node_id`. Its data may be anywhere by now, and newer."""
+    after = deepcopy(volume)
+    after.ClearField("restore")  # repeating it would discard all that was written since
+    if driver_of(volume.storage) in (LOCAL, IMAGE) and not volume.removing and not is_lost(volume):
+        after.node_id, after.problem, after.unchanged = node_id, "", False
+        after.search.CopyFrom(VolumeSearch(since_unix_ms=now_unix_ms, restored=True))
+        if not volume.conversion.copied:
+            after.ClearField("conversion")
+    return after
 
 
 def recover_plan(

@@ -7,7 +7,7 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import BinaryIO
 
-from daemon.backup.disaster_plan import restore_plan
+from daemon.backup.disaster_plan import as_restored, restore_plan
 from daemon.commands.nodes import plan_remove_node
 from daemon.config import Config
 from daemon.errors import Kind, Refused
@@ -89,8 +89,13 @@ def restored(
     node.meta.labels.update(request.labels)
     node.state_since_unix_ms = now_unix_ms
     node.description.CopyFrom(description)
+    homes = {volume.meta.id: volume.node_id for volume in store.table(objects.Volume)}
     replaced = _replace_nodes(store, node, now_unix_ms)
     _doubt_tasks(store, now_unix_ms)
+    for volume in list(store.table(objects.Volume)):
+        inherited = any(other.meta.id == homes[volume.meta.id] for other in replaced)
+        doubted = as_restored(volume, now_unix_ms, node.meta.id if inherited else volume.node_id)
+        _apply(store, TransactionBuilder().update(doubted), now_unix_ms)
     plan = restore_plan(store, header, node, replaced)
     _add_node(store, node, tunnel_mac, now_unix_ms)
     membership = Membership(cluster.meta.id, cluster.meta.name, node.meta.id, name, True, address)

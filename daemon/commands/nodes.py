@@ -10,13 +10,16 @@ from daemon.identity.node_names import labels_error
 from daemon.lookup import find_node
 from daemon.orchestration.state.claims import outlives_host
 from daemon.orchestration.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
+from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.leases import leases_held_by
 from daemon.orchestration.state.task_steps import mark_lost
 from daemon.orchestration.state.tasks import ended
+from daemon.orchestration.state.volume_group import Group
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from spec.volumes.storage import full_name
 from spec.words import names_text
 
 REASON_CHARACTERS_MAX = 300
@@ -98,11 +101,17 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
             builder.update(without_permissions_on(cluster, node.meta.id))
     builder.delete(node)
     message = f"{node.meta.name} was removed."
-    if kept := [each for each in volumes if outlives_host(each)]:
+    draft, nodes = Draft(store, 0, str), {each.meta.id: each for each in store.table(objects.Node)}
+    if kept := [each for each in volumes if _taken_over(Group(draft, each, nodes), each)]:
         message += f" Other hosts take over {_volumes(kept)}."
     if volumes := [each for each in volumes if each not in kept]:
         message += f" What it held of {_volumes(volumes)} is no longer in the cluster; they start empty on other hosts."
     return message, builder
+
+
+def _taken_over(group: Group, volume: objects.Volume) -> bool:
+    """Copies are of no use to tasks that are bound to their host."""
+    return outlives_host(volume) and not (volume.copies and group.why_pinned(by_itself=False))
 
 
 def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: list[objects.Volume]) -> None:
@@ -129,8 +138,8 @@ def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: lis
 
 
 def _volumes(volumes: list[objects.Volume]) -> str:
-    names = sorted(f"{volume.app}/{volume.meta.name}" for volume in volumes)
-    return f"volume {names[0]}" if len(names) == 1 else f"volumes {names_text(names, 'volumes')}"
+    names = sorted(map(full_name, volumes))
+    return f"volume{'s' * (len(names) > 1)} {names_text(names, 'volumes', len(names))}"
 
 
 def _lose(store: Store, builder: TransactionBuilder, task: objects.Task, why: str) -> None:

@@ -10,7 +10,7 @@ from daemon.orchestration.state.claims import needs_claim, storage_of
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.quota import check_volumes
 from daemon.orchestration.state.storage_changes import require
-from daemon.orchestration.state.volumes import bind, check_unused
+from daemon.orchestration.state.volumes import bind, check_found, check_unused
 from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
 from raft.store import Store
@@ -50,6 +50,7 @@ def plan_import(
     if volume.driver_options:
         raise Refused(f"{name} is mounted from elsewhere by its driver_opts; put the data there", Kind.NOT_POSSIBLE)
     require(draft, volume, Can.FILES, "be imported into")
+    check_found(volume)
     check_unused(volume, store.table(objects.Task))
     wanted = lookup.find_node(store, target.node).meta.id if target.node else ""
     if volume.node_id and wanted not in ("", volume.node_id):

@@ -4,36 +4,38 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from daemon.commands.conversion import convert
 from daemon.commands.standalone import new_volume
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_node, find_volume
+from daemon.orchestration.placement.volume_search import explain_search, stop_users, take_found
 from daemon.orchestration.placement.volumes import VolumePlacement, why_busy
 from daemon.orchestration.state import claims
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.services import has_own_volumes, slots_of
 from daemon.orchestration.state.storage_changes import grow, require
 from daemon.orchestration.state.volume_group import Group, users_of
-from daemon.orchestration.state.volumes import bind, check_unused, clones_of
+from daemon.orchestration.state.volumes import bind, check_found, check_unused, clones_of
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
-from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest, VolumeSnapshot
-from raft.features import STORAGE_LEVEL
+from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest, VolumeFind, VolumeSnapshot
+from raft.features import DATA_LEVEL, STORAGE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import part_name_problem
 from spec.volumes.storage import (
     SIZE_BYTES_MAX,
+    SNAPSHOTS_MAX,
     Can,
     capabilities,
     fails_over,
     full_name,
     kind_words,
     lag_ms,
+    snapshot_id,
     state_words,
 )
 from spec.words import bytes_text, duration_text
-
-SNAPSHOTS_MAX = 64
 
 
 def plan_change(
@@ -44,7 +46,10 @@ def plan_change(
     volume = draft.edit(find_volume(store, request.volume, exact=request.remove))
     if volume.removing and not request.remove:
         raise _not_now(volume, "is being removed")
+    if volume.HasField("conversion") and not request.remove:
+        raise _not_now(volume, "is being converted")
     volume.ClearField("failure")
+    level = DATA_LEVEL if request.HasField("convert") else STORAGE_LEVEL
     match request.WhichOneof("change"):
         case "grow_bytes":
             _check_single(draft, volume)
@@ -65,15 +70,20 @@ def plan_change(
             _move(draft, volume, find_node(store, request.move), request.force)
         case "remove" if request.remove:
             _remove(draft, volume, request.force)
+        case "reset" if request.reset:
+            _reset(draft, volume)
+        case "convert":
+            convert(draft, volume, request.convert)
         case _:
             raise Refused("the request names no change")
-    return draft.builder().needs(STORAGE_LEVEL), volume.meta.id
+    return draft.builder().needs(level), volume.meta.id
 
 
 def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, ExportVolumeRequest]:
     """The volume's host, and what to ask it. Raises Refused."""
     volume = find_volume(store, request.volume)
     require(Draft(store, 0, str), volume, Can.FILES, "be exported")
+    check_found(volume)
     if not volume.node_id:
         raise _not_now(volume, "has no data yet")
     if not request.snapshot and not request.live:
@@ -111,6 +121,7 @@ def _check_single(draft: Draft, volume: Volume) -> None:
 def _check_open(draft: Draft, volume: Volume) -> Node:
     _check_single(draft, volume)
     require(draft, volume, Can.SNAPSHOT, "take snapshots")
+    check_found(volume)
     node = draft.store.get(Node, volume.node_id)
     if not volume.created:
         raise _not_now(volume, "has no data yet")
@@ -134,7 +145,7 @@ def _snapshot(draft: Draft, volume: Volume, name: str) -> None:
         raise Refused(f"volume {full_name(volume)} has a snapshot {name} already", Kind.CONFLICT)
     if len(volume.snapshots) >= SNAPSHOTS_MAX:
         raise Refused(f"volume {full_name(volume)} has {SNAPSHOTS_MAX} snapshots; remove one first", Kind.EXHAUSTED)
-    volume.snapshots.add(id=draft.new_id(), name=name, created_unix_ms=draft.now_unix_ms)
+    volume.snapshots.add(id=snapshot_id(draft.new_id(), name), name=name, created_unix_ms=draft.now_unix_ms)
 
 
 def _restore(draft: Draft, volume: Volume, name: str) -> None:
@@ -159,6 +170,11 @@ def _clone(draft: Draft, volume: Volume, name: str, snapshot: str) -> Volume:
 def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     _check_single(draft, volume)
     nodes, name = _nodes(draft.store), target.meta.name
+    if force and volume.search.finds.get(target.meta.id, VolumeFind()).kind:
+        take_found(draft, volume, target)
+        return
+    if not claims.whole_copies(volume) or not force:
+        check_found(volume)
     if volume.node_id == target.meta.id:
         Group(draft, volume, nodes).give_up_move("an operator has cancelled it")
         volume.ClearField("failure")
@@ -171,6 +187,7 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     require(draft, volume, Can.MOVE, "be moved")
     group = Group(draft, volume, nodes)
     lost = group.home is None or group.home.state != objects.NODE_STATE_READY or bool(volume.problem)
+    lost = lost or volume.search.restored
     if why := group.why_pinned(by_itself=lost) or ("" if lost else why_busy(draft, group)):
         raise _not_now(volume, f"cannot move{' while its host fails' if lost else ''}: {why}")
     if lost and not group.has_data(target.meta.id):
@@ -187,6 +204,18 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
         risk = ", and if that host still runs, both write until its lease runs out" if claims.is_leased(volume) else ""
         words = f"With --force, {name} takes over at once: changes that have not reached it are lost{risk}"
         raise _not_now(volume, f"cannot be handed over, because its host fails. {words}")
+
+
+def _reset(draft: Draft, volume: Volume) -> None:
+    """Lets a volume whose data are missing start empty. Nothing is deleted on any host."""
+    if not volume.HasField("search"):
+        raise _not_now(volume, "is not missing its data; to empty it, import an empty archive with --replace")
+    stop_users(draft, volume, f"volume {volume.meta.name} was reset")
+    if volume.HasField("claim"):
+        claims.unbind(volume, draft.new_id)
+        volume.ClearField("copies")
+    volume.node_id, volume.problem, volume.unchanged = "", "", False
+    volume.ClearField("search")
 
 
 def _remove(draft: Draft, volume: Volume, force: bool) -> None:
@@ -211,6 +240,8 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     yield f"{full_name(volume)}: {kind_words(volume.storage)}; {state_words(volume) or 'ready'}"
     if _is_template(draft, volume):
         yield f"Each task has a volume of its own, such as {full_name(volume)}.1."
+    if volume.HasField("search"):
+        yield from explain_search(volume, nodes)
     if not volume.node_id:
         for node in sorted(nodes.values(), key=lambda node: node.meta.name):
             refusal = draft.pools.refusal(node, [volume])

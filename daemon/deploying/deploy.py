@@ -55,7 +55,7 @@ from spec.http.files import all_files
 from spec.kinds import Pairs
 from spec.problems import At, Findings
 from spec.volumes.options import settle_volume_options
-from spec.volumes.storage import settled
+from spec.volumes.storage import settled, volume_and_slots
 
 __all__ = [
     "plan_deploy",
@@ -279,17 +279,16 @@ class _Deploy:
             volume = draft.edit(before)
             volume.shared_name, volume.seeded = spec.shared_name, before.seeded or spec.seeded
             if spec.HasField("storage") or before.HasField("storage"):
-                self._change_storage(draft, name)
+                self._change_storage(draft, before)
         self.builder.extend(draft.builder())
         check_volumes(self.store, self.tenant, len(self.reply.volumes_created))
 
-    def _change_storage(self, draft: Draft, name: str) -> None:
+    def _change_storage(self, draft: Draft, named: objects.Volume) -> None:
         """Of a volume, and of those that slots have of it."""
-        for before in self.store.table(objects.Volume).by("app", self.key):
-            stem, _, slot = before.meta.name.rpartition(".")
-            own = stem == name and slot.isdecimal() and before.meta.name not in self.app.volumes
-            if own or before.meta.name == name:
-                self.reply.warnings.extend(change_storage(draft, before, self.app.volumes[name].storage))
+        name = named.meta.name
+        for before in volume_and_slots(named, self.store.table(objects.Volume).by("app", self.key)):
+            if before.meta.name == name or before.meta.name not in self.app.volumes:
+                self.reply.warnings.extend(change_storage(draft, before, self.app.volumes[name].storage, named))
                 if draft.edit(before).storage != before.storage:
                     self.reply.volumes_changed.append(before.meta.name)
 

@@ -71,7 +71,7 @@ class Observer:
         found += items_plan.log_items(logged, _device(logs), need.in_use, keep_days, need.sure)
         listed = await self._volumes.list()
         folders = {each.id: each for each in await trio.to_thread.run_sync(_folders, volumes, counted)}
-        known = self._view.kept_volume_ids
+        known = self._view.kept_volumes(listed)
         pairs = [(volume, folders[volume.id]) for volume in listed if volume.id in folders]
         left = [volume.id for volume in listed if not volume.task_id and volume.id not in known]
         unchanged = await self._volumes.unchanged(left) if left else ()

@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError
 
 from proto.host_pb2 import HostItem, HostState
 from proto.objects_pb2 import Cluster, Frontend, Image, Node, Task, TaskStatus, Volume
+from storage.volumes import LocalVolume
 
 logger = logging.getLogger(__name__)
 
@@ -136,10 +137,21 @@ class HostView:
         return [item.volume for item in self._of("copy")]
 
     @property
+    def sought(self) -> list[Volume]:
+        """Volumes whose data the cluster is looking for; only their names and ids."""
+        return [item.volume for item in self._of("sought")]
+
+    @property
     def kept_volume_ids(self) -> set[str]:
         """Of all folders in pools that the cluster needs."""
-        known = [*self.volumes, *self.copies]
+        known = [*self.volumes, *self.copies, *self.sought]
         return {each.meta.id for each in known} | {each.source.volume_id for each in known if not each.created}
+
+    def kept_volumes(self, folders: Iterable[LocalVolume]) -> set[str]:
+        """`kept_volume_ids`, and those of `folders` that could be missing data: a volume that was removed and created
+        again since a backup has another id."""
+        names = {(each.app, each.meta.name) for each in self.sought}
+        return self.kept_volume_ids | {each.id for each in folders if (each.app, each.name) in names}
 
     @property
     def images(self) -> list[Image]:

@@ -109,6 +109,8 @@ class HostStates:
                     items[f"frontend/{service.meta.id}"] = _frontend_item(store, service)
             case "nodes":
                 return self._common_of_node(change)
+            case "volumes":
+                return {f"sought/{identifier}": _sought_item(store.get(objects.Volume, identifier))}
             case "leases":
                 lease = store.get(objects.Lease, identifier)
                 return _floating_items(identifier, lease)
@@ -181,6 +183,7 @@ def _all_common(store: Store) -> Iterator[tuple[str, HostItem]]:
     items += [_node_item(node) for node in store.table(objects.Node)]
     items += [_frontend_item(store, service) for service in store.table(objects.Service)]
     items += [_endpoint_item(store, task.meta.id) for task in store.table(objects.Task)]
+    items += [_sought_item(volume) for volume in store.table(objects.Volume)]
     for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS):
         items += _floating_items(lease.meta.id, lease).values()
     for item in items:
@@ -276,6 +279,16 @@ def _as_its_host_sees(task: objects.Task) -> objects.Task:
     if task.absence.reported.state:
         kept.status.CopyFrom(task.absence.reported)
     return kept
+
+
+def _sought_item(volume: objects.Volume | None) -> HostItem | None:
+    """Every host looks for the data of a volume with a search, and keeps whatever could be those data."""
+    if volume is None or not volume.HasField("search"):
+        return None
+    item = HostItem(key=f"sought/{volume.meta.id}")
+    item.volume.meta.id, item.volume.meta.name, item.volume.app = volume.meta.id, volume.meta.name, volume.app
+    item.volume.search.since_unix_ms = volume.search.since_unix_ms
+    return item
 
 
 def _volume_items(volume: objects.Volume | None) -> list[OwnItem]:

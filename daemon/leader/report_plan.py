@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
 from daemon.leader.conditions_plan import merged
 from daemon.leader.reported_address_plan import address_problem
 from daemon.leader.status_plan import StatusMerge
-from daemon.leader.volume_report_plan import merge_report
+from daemon.leader.volume_report_plan import merge_find, merge_report
+from daemon.orchestration.state.claims import has_held_data
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport, HostReport
-from proto.storage_pb2 import VolumeReport
+from proto.storage_pb2 import VolumeFind, VolumeReport
+from raft.features import DATA_LEVEL
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
 
@@ -20,6 +22,7 @@ logger = logging.getLogger(__name__)
 
 KEYS_MAX, KEY_BYTES = 2, 32
 PROBLEM_CHARACTERS_MAX = 500
+Told = tuple[str, VolumeReport | VolumeFind]  # and by which node
 
 
 def plan_reports(store: Store, reports: Iterable[tuple[str, HostReport]], now_unix_ms: int) -> TransactionBuilder:
@@ -37,7 +40,7 @@ def plan_some(
     images: dict[str, objects.Image] = {}
     volumes: dict[str, objects.Volume] = {}
     discarded: set[tuple[str, str]] = set()  # (volume, host)
-    claimed: dict[str, list[tuple[str, VolumeReport]]] = {}  # by volume
+    told: dict[str, list[Told]] = {}  # by volume
     for node_id, report in reports:
         if report.tasks:
             tasks.add(node_id, report.tasks)
@@ -53,33 +56,54 @@ def plan_some(
         if report.volumes_unchanged_known:
             _note_unchanged(store, volumes, node_id, set(report.volumes_unchanged))
         discarded |= {(volume_id, node_id) for volume_id in report.volumes_discarded}
-        for each in report.volumes:
-            claimed.setdefault(each.volume_id, []).append((node_id, each))
+        said: list[VolumeReport | VolumeFind] = [*report.volumes, *report.finds]
+        said += _assumed_finds(store, node_id, report)
+        for each in said:
+            told.setdefault(each.volume_id, []).append((node_id, each))
     builder = tasks.builder()
     for volume_id, node_id in sorted(discarded):
         volume = store.get(objects.Volume, volume_id)
         if volume is not None and volume.discard and volume.node_id == node_id and not volume.HasField("claim"):
             builder.delete(volume)
             volumes.pop(volume_id, None)
+            told.pop(volume_id, None)
     for node in nodes.values():
         builder.update(node)
-    for stored in (*images.values(), *volumes.values()):
+    for stored in (*images.values(), *(volume for volume_id, volume in volumes.items() if volume_id not in told)):
         builder.update(stored)
-    return builder, _note_claimed(store, builder, claimed, now_unix_ms) and not tasks.full
+    return builder, _note_volumes(store, builder, told, volumes, now_unix_ms) and not tasks.full
 
 
-def _note_claimed(
-    store: Store, builder: TransactionBuilder, reports: dict[str, list[tuple[str, VolumeReport]]], now_unix_ms: int
+def _assumed_finds(store: Store, node_id: str, report: HostReport) -> Iterator[VolumeFind]:
+    """An older build does not look for volumes. It is taken to have what the cluster says it has."""
+    for volume in store.table(objects.Volume) if report.address and report.feature_level < DATA_LEVEL else ():
+        if volume.HasField("search"):
+            find = VolumeFind(volume_id=volume.meta.id, since_unix_ms=volume.search.since_unix_ms)
+            if volume.node_id == node_id and has_held_data(volume):
+                find.kind, find.pool, find.claim = VolumeFind.KIND_DATA, volume.pool, volume.claim.number
+            yield find
+
+
+def _note_volumes(
+    store: Store,
+    builder: TransactionBuilder,
+    reports: dict[str, list[Told]],
+    changed: dict[str, objects.Volume],
+    now_unix_ms: int,
 ) -> bool:
-    """False where not all fit into the transaction."""
+    """`changed`: volumes that differ from the store already. False where not all fit into the transaction."""
     for volume_id, told in reports.items():
-        if (stored := store.get(objects.Volume, volume_id)) is None or not stored.HasField("claim"):
+        if (stored := store.get(objects.Volume, volume_id)) is None:
             continue
         if builder.size_bytes >= PLAN_BYTES_MAX:
             return False
         volume = objects.Volume()
-        volume.CopyFrom(stored)
-        if any(merge_report(volume, node_id, report, now_unix_ms) for node_id, report in told):
+        volume.CopyFrom(changed.get(volume_id, stored))
+        for node_id, find in told:
+            if isinstance(find, VolumeFind):
+                merge_find(volume, node_id, find)
+        own = ((node_id, report) for node_id, report in told if isinstance(report, VolumeReport))
+        if any(merge_report(volume, node_id, report, now_unix_ms) for node_id, report in own):
             builder.delete(stored)
         elif volume != stored:
             builder.update(volume)

@@ -284,6 +284,6 @@ def _says_something(report: HostReport) -> bool:
     """Whether any of it goes into the store: heartbeats do not."""
     if report.tasks or report.images_changed or report.conditions_changed:
         return True
-    if report.volumes or report.volumes_discarded or report.volumes_unchanged_known:
+    if report.volumes or report.finds or report.volumes_discarded or report.volumes_unchanged_known:
         return True
     return report.HasField("description") or report.HasField("encryption") or report.HasField("life")

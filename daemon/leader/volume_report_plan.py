@@ -7,14 +7,17 @@ from daemon.orchestration.state.claims import (
     GROW,
     MESSAGE_CHARACTERS_MAX,
     copy_on,
+    grant,
     is_lost,
     note_failure,
 )
 from daemon.orchestration.state.volume_group import LOST_KEPT_MS
-from proto.objects_pb2 import Volume
-from proto.storage_pb2 import Claim, VolumeReport
+from proto.objects_pb2 import Meta, Node, Volume
+from proto.storage_pb2 import Claim, VolumeFind, VolumeReport
+from spec.volumes.storage import SNAPSHOT_ID_CHARACTERS_MAX, SNAPSHOTS_MAX, snapshot_name
 
 CSI_BYTES_MAX = 16 << 10
+FIND_BYTES_MAX = 2 << 10
 
 
 def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms: int) -> bool:
@@ -22,13 +25,18 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
     copy, claim = copy_on(volume, node_id), volume.claim
     if copy is not None and copy.discard and report.discarded == copy.id:
         volume.copies.remove(copy)
-    if not claim.number or (volume.node_id, claim.number) != (node_id, report.claim):
+    if (volume.node_id, claim.number) != (node_id, report.claim) or volume.search.restored:
+        return False
+    if not claim.number:
+        volume.fresh = volume.fresh and not report.active
+        if not volume.fresh:
+            _merge_problem(volume, report, now_unix_ms)
         return False
     if report.discarded == volume.meta.id:
         return volume.discard or (is_lost(volume) and not volume.created)
     if claim.state >= Claim.STATE_RELEASED:
         return False
-    volume.problem = report.problem[:MESSAGE_CHARACTERS_MAX]
+    _merge_problem(volume, report, now_unix_ms)
     if report.active and claim.state == Claim.STATE_GRANTED and report.csi.ByteSize() <= CSI_BYTES_MAX:
         if report.HasField("csi") and not volume.created:
             volume.csi.CopyFrom(report.csi)
@@ -45,7 +53,53 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
     if claim.state == Claim.STATE_RELEASING and report.released:
         claim.state = Claim.STATE_RELEASED
     _merge_results(volume, report, now_unix_ms)
+    _merge_snapshots(volume, report, now_unix_ms)
+    _merge_conversion(volume, report, now_unix_ms)
     return False
+
+
+def merge_find(volume: Volume, node_id: str, find: VolumeFind) -> None:
+    """Changes `volume` in place."""
+    current = volume.HasField("search") and volume.search.since_unix_ms == find.since_unix_ms
+    if current and find.ByteSize() <= FIND_BYTES_MAX:
+        noted = volume.search.finds[node_id]
+        noted.CopyFrom(find)
+        noted.volume_id, noted.since_unix_ms = "", 0
+
+
+def _merge_problem(volume: Volume, report: VolumeReport, now_unix_ms: int) -> None:
+    volume.problem = report.problem[:MESSAGE_CHARACTERS_MAX]
+    if not report.missing or volume.removing:
+        volume.ClearField("search")
+    elif not volume.HasField("search"):
+        volume.search.since_unix_ms = now_unix_ms
+
+
+def _merge_snapshots(volume: Volume, report: VolumeReport, now_unix_ms: int) -> None:
+    """Takes back those that were taken after the backup that the cluster was restored from."""
+    for found in report.unknown_snapshots:
+        known = any(each.id == found for each in volume.snapshots) or DELETE + found in report.done
+        if not known and len(found) <= SNAPSHOT_ID_CHARACTERS_MAX and len(volume.snapshots) < 2 * SNAPSHOTS_MAX:
+            name = snapshot_name(found)
+            if any(each.name == name for each in volume.snapshots):
+                name = found
+            volume.snapshots.add(id=found, handle=found, name=name, created_unix_ms=now_unix_ms)
+
+
+def _merge_conversion(volume: Volume, report: VolumeReport, now_unix_ms: int) -> None:
+    conversion = volume.conversion
+    if conversion.copied:
+        if report.active:
+            volume.ClearField("conversion")
+    elif conversion.id in report.failed or (conversion.id and report.problem):
+        why = report.failed.get(conversion.id, report.problem)
+        note_failure(volume, f"it was not converted: {why}", now_unix_ms)
+        volume.ClearField("conversion")
+    elif conversion.id in report.done:
+        volume.storage.CopyFrom(conversion.storage)
+        volume.size_bytes, volume.grow_problem = conversion.storage.size_bytes, ""
+        pool, conversion.pool, conversion.copied = conversion.pool, volume.pool, True
+        grant(volume, Node(meta=Meta(id=volume.node_id)), pool)
 
 
 def _merge_results(volume: Volume, report: VolumeReport, now_unix_ms: int) -> None:

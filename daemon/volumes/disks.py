@@ -16,7 +16,7 @@ from daemon.ids import new_id
 from daemon.systemd import detaching
 from proto.objects_pb2 import Volume
 from proto.process import beat
-from proto.storage_pb2 import HostStorage, Pool
+from proto.storage_pb2 import HostStorage, Pool, VolumeFind
 from spec.volumes.storage import BLOCK, BTRFS, CSI, DEFAULT_POOL, IMAGE, MEMORY
 from storage import pools
 from storage.csi.plugins import Endpoint, Plugins
@@ -26,6 +26,7 @@ from storage.drivers.image import Image
 from storage.drivers.simple import Block, Local, Memory
 from storage.errors import NotFound, StorageFailure
 from storage.holds import Holds
+from storage.replica import find_in
 
 logger = logging.getLogger(__name__)
 
@@ -78,6 +79,16 @@ class Disks:
             CSI: self._plugins.driver,
         }
         return makers.get(kind, Local)(volume, folder, self._mounts / volume.meta.id)
+
+    async def find(self, volume_id: str) -> VolumeFind:
+        """The newest data of a volume in any pool. A disk that fails or hangs has none."""
+        found = [VolumeFind()]
+        for name, place in self._places.items():
+            with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError, ValueError):
+                look, limiter = partial(find_in, place.path / volume_id), self._threads[name]
+                found.append(await trio.to_thread.run_sync(look, abandon_on_cancel=True, limiter=limiter))
+                found[-1].pool = name
+        return max(found, key=lambda each: (each.kind, each.claim))
 
     def check(self, pool: str) -> None:
         """Raises StorageFailure where its disk fails."""

@@ -13,6 +13,7 @@ from daemon.clock import now_unix_ms
 from daemon.ids import new_id
 from daemon.orchestration.state.claims import DELETE, GROW, is_lost, live_copies
 from daemon.orchestration.state.volumes import uses
+from daemon.volumes import converting
 from daemon.volumes.role import Host, Role, words
 from daemon.volumes.sending import Point, Sending
 from proto.objects_pb2 import Volume
@@ -22,7 +23,7 @@ from storage import fence, volume_import
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
 from storage.mounting import running
-from storage.replica import COPY_PREFIX
+from storage.replica import COPY_PREFIX, Missing
 
 LOOK_S = 0.1  # while it waits for other volumes or tasks of this host
 IDLE_S = 2.0  # a volume stays mounted, for the task that follows
@@ -53,7 +54,8 @@ class Primary(Role):
     def usable(self) -> bool:
         """Only once the cluster knows that this host has the data: until then it may give them to another one."""
         volume = self.volume
-        busy = volume.HasField("restore") or volume.discard or self.scope.cancel_called
+        busy = volume.HasField("restore") or volume.HasField("conversion") or volume.search.restored
+        busy = busy or volume.discard or self.scope.cancel_called
         return volume.claim.state == Claim.STATE_ACTIVE and self.report.active and self.leased and not busy
 
     @property
@@ -67,6 +69,11 @@ class Primary(Role):
     @property
     def _in_use(self) -> bool:
         return bool(self.hold.tasks or self.host.visits[self.id])
+
+    @property
+    def _has_users(self) -> bool:
+        """Also tasks that got the folder before it had a claim."""
+        return self._in_use or any(uses(task, self.volume) for task in self.host.view.tasks)
 
     async def open(self, task_id: str = "") -> Driver:
         """Mounts it for a task, or for a visit."""
@@ -84,6 +91,7 @@ class Primary(Role):
                     await self._mount()
                 except (StorageFailure, OSError) as error:
                     self.report.problem = "" if self._fenced_since(began_s) else words(error)
+                    self.report.missing = bool(self.report.problem) and isinstance(error, Missing)
                     raise
                 if not self._opened and Can.FILES in capabilities(self.volume.storage):
                     self._opened = True
@@ -101,7 +109,10 @@ class Primary(Role):
         self._forget_tasks()
         if report.released or report.discarded or volume.claim.state == Claim.STATE_EXPIRED:
             return math.inf
-        self.host.disks.check(self.pool)
+        try:
+            self.host.disks.check(self.pool)
+        except StorageFailure as error:
+            raise (Missing if volume.created else StorageFailure)(str(error)) from None
         if is_lost(volume) and not volume.created:
             if volume.source.volume_id in self.host.roles:
                 return LOOK_S
@@ -144,6 +155,8 @@ class Primary(Role):
             if report.released:
                 return math.inf
         await self._change()
+        if volume.HasField("conversion") and self._has_users:
+            return LOOK_S
         if volume.claim.state == Claim.STATE_RELEASING:
             try:
                 return await self._release()
@@ -163,12 +176,14 @@ class Primary(Role):
     async def _discard(self) -> float:
         self._sending.follow(())
         if not self._in_use and not self._sending.busy:
+            await converting.discard(self)
             await self.replica.delete()
             self.report.discarded = self.id
         return math.inf
 
     async def _activate(self) -> None:
         volume, report, replica = self.volume, self.report, self.replica
+        await converting.finish(self)
         record = await replica.record()
         if record.released and record.claim == report.claim and volume.claim.state != Claim.STATE_ACTIVE:
             report.released = True
@@ -186,14 +201,16 @@ class Primary(Role):
                 report.csi.CopyFrom(found)
             if volume.created and (report.problem or volume.claim.state == Claim.STATE_GRANTED):
                 await self._mount()  # the host before keeps its data until this one is sure
-        if volume.storage.driver != CSI and volume.claim.state == Claim.STATE_GRANTED and volume.snapshots:
+        has_snapshots = volume.storage.driver != CSI and Can.SNAPSHOT in capabilities(volume.storage)
+        if has_snapshots and volume.claim.state == Claim.STATE_GRANTED:
             here = await self.driver.points()
             await self._mount()  # raises where the fence has hidden them
             for missing in {each.id for each in volume.snapshots if each.handle} - {*here}:
-                report.failed[missing] = "it had not been copied when the volume's host was lost"
+                report.failed[missing] = "it had not been copied when the volume's host was lost, or it was removed"
+            self.note_snapshots(here)
         if volume.claim.state == Claim.STATE_GRANTED:
             self._used_s = trio.current_time()
-        report.active, report.problem = True, ""
+        report.active, report.problem, report.missing = True, "", False
         self.changed.set()
 
     async def _clone(self) -> None:
@@ -210,6 +227,7 @@ class Primary(Role):
             if not self._used_s:
                 self.host.holds.save()
             self._used_s = trio.current_time()
+            await self.replica.check()
             await driver.mount()
         if not self.leased:
             raise StorageFailure("its lease has run out")
@@ -219,7 +237,7 @@ class Primary(Role):
             await self._mount()
 
     async def _change(self) -> None:
-        """Growth, snapshots and a restore. Each is tried once; the report has the result until the cluster knows it."""
+        """Growth, snapshots, a restore or a conversion. Each is tried once, and reported until the cluster knows."""
         volume, report, driver = self.volume, self.report, self.driver
         asked: dict[str, Callable[[], Awaitable[str | None]]] = {}
         if volume.created and volume.storage.size_bytes > volume.size_bytes:
@@ -231,6 +249,9 @@ class Primary(Role):
                 asked[each.id] = partial(driver.snapshot, each.id)
         if volume.HasField("restore") and not self._in_use:
             asked[volume.restore.id] = partial(driver.restore, volume.restore.snapshot.handle)
+        if volume.HasField("conversion") and not volume.conversion.copied and not self._has_users:
+            asked[volume.conversion.id] = partial(converting.copy, self)
+        self.note_snapshots([*report.unknown_snapshots])
         for key, change in asked.items():
             if key not in report.done and key not in report.failed:
                 try:
@@ -300,7 +321,7 @@ class Primary(Role):
 
     async def _release(self) -> float:
         volume, sending = self.volume, self._sending
-        if self._in_use or any(uses(task, volume) for task in self.host.view.tasks):
+        if self._has_users:
             return LOOK_S
         if Can.ATTACH not in capabilities(volume.storage) and not self._delivered:
             if self._dirty or sending.newest is None:
@@ -325,7 +346,7 @@ async def usable(host: Host, volume_id: str, waiting: Callable[[], None] = lambd
     while True:
         role = host.roles.get(volume_id)
         if isinstance(role, Primary) and role.report.problem:
-            raise StorageFailure(role.report.problem)
+            raise (Missing if role.report.missing else StorageFailure)(role.report.problem)
         if isinstance(role, Primary) and role.usable:
             return role
         if not told and trio.current_time() > began_s + 1:

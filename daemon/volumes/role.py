@@ -6,7 +6,7 @@ import contextlib
 import logging
 import math
 from collections import Counter
-from collections.abc import AsyncIterable, Callable, Iterator
+from collections.abc import AsyncIterable, Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -22,12 +22,12 @@ from daemon.volumes.disks import Disks
 from daemon.volumes.promises import Promises
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, VolumeReport
-from spec.volumes.storage import IMAGE, LOCAL, driver_of, full_name
+from spec.volumes.storage import IMAGE, LOCAL, SEARCHING, driver_of, full_name
 from storage import fence
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
 from storage.holds import Hold, Holds
-from storage.replica import Replica
+from storage.replica import COPY_PREFIX, Missing, Replica
 
 logger = logging.getLogger(__name__)
 
@@ -125,17 +125,24 @@ class Role:
             changed = self.changed.next
             try:
                 async with self.lock:
-                    wait_s = await self.step()
+                    wait_s = math.inf if self.volume.search.restored else await self.step()
             except Exception as error:
                 if (problem := words(error)) != self.report.problem:
                     logger.warning("volume %s: %s", full_name(self.volume), problem)
-                self.report.problem = problem
+                self.report.problem, self.report.missing = problem, isinstance(error, Missing)
                 self.tell()
                 await trio.sleep(RETRY_S)
                 continue
             self.tell()
             with trio.move_on_after(wait_s):
                 await changed.wait()
+
+    def note_snapshots(self, points: Collection[str]) -> None:
+        """Reports those that the cluster does not know, as after a restore. It adds them to the volume again."""
+        known = {self.volume.source.snapshot.id, *(each.id for each in self.volume.snapshots)}
+        self.report.unknown_snapshots[:] = sorted(
+            each for each in {*points} - known if not each.startswith(COPY_PREFIX)
+        )
 
     def tell(self) -> None:
         self.host.reports.volume(self.report)
@@ -202,6 +209,8 @@ class Copy(Role):
                 await self.replica.receive(header, stream, [each.id for each in self.volume.snapshots])
 
     async def _prepare(self) -> None:
+        if self.volume.search.restored:
+            raise StorageFailure(SEARCHING)
         if self._entry.discard:
             raise StorageFailure("its copy there is being removed")
         self.host.disks.check(self.pool)

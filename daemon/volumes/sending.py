@@ -83,9 +83,11 @@ class Sending:
     async def prune(self) -> None:
         """Deletes the points that no copy builds on."""
         driver = self._role.driver
+        points = await driver.points()
         if self._inherited is None:
-            self._inherited = {*await driver.points()}
-        kept = {each.id for each in self._role.volume.snapshots}
+            self._inherited = {*points}
+        self._role.note_snapshots(points)
+        kept = {*self._role.report.unknown_snapshots, *(each.id for each in self._role.volume.snapshots)}
         for each in self._senders.values():
             kept |= self._inherited if each.needs is None else each.needs
         await driver.keep_points(kept | ({self.newest.name} if self.newest else set()))

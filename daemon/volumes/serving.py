@@ -11,6 +11,7 @@ import trio
 
 from daemon.errors import Kind, Refused
 from daemon.rpc.service import Receive, Send
+from daemon.volumes.presence import Presence
 from daemon.volumes.primary import LOOK_S, visit
 from daemon.volumes.role import Copy, Host
 from proto import storage_pb2 as messages
@@ -18,15 +19,14 @@ from proto.formats.tar_out import Packing
 from proto.rules.copy_rules import CopyRefused
 from storage import fence
 from storage.errors import NoSpace, StorageFailure
-from storage.volumes import LocalVolumes
 
 NEWS_S_MAX = 5.0  # the caller may have heard of a change before this host
 
 
 class VolumeServing:
-    def __init__(self, host: Host, plain: LocalVolumes) -> None:
+    def __init__(self, host: Host, presence: Presence) -> None:
         self._host = host
-        self._plain = plain
+        self._presence = presence
 
     def promise(self, request: messages.PromiseRequest, node_id: str) -> messages.PromiseReply:
         given = self._host.promises.give(node_id, {*request.volume_ids}, self._host.view.copies, fence.now_s())
@@ -79,7 +79,7 @@ class VolumeServing:
                 yield driver.data_at(snapshot_id) if snapshot_id else driver.data
         else:
             with self._host.visited(volume_id):
-                yield await self._plain.ensure(volume_id, volume.app, volume.meta.name)
+                yield await self._presence.folder(volume)
 
     async def export(self, request: messages.ExportVolumeRequest, send: Send) -> None:
         with _refusing():

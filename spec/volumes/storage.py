@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator, MutableMapping
+import re
+from collections.abc import Iterable, Iterator, MutableMapping
 from dataclasses import dataclass
 
 from proto.objects_pb2 import Network, Volume
@@ -20,7 +21,10 @@ DEFAULT_POOL = "default"
 INTERVAL_MS_DEFAULT = 60_000
 LEASE_MS_DEFAULT = 10_000
 COPIES_MAX = 4
+SNAPSHOTS_MAX = 64
+SNAPSHOT_ID_CHARACTERS_MAX = 64
 SIZE_BYTES_MAX = 1 << 50
+SEARCHING = "the cluster is looking for its data after a restore"
 POOL_NAME = r"[A-Za-z0-9][A-Za-z0-9._=-]{0,62}"
 
 
@@ -60,6 +64,7 @@ DRIVERS = {
     ),
 }
 _OF_IMAGES = {XFS: Can.REPLICATE, BTRFS: Can.REPLICATE | Can.SNAPSHOT}
+_SIZE_UNITS = (("g", 30), ("m", 20), ("k", 10), ("", 0))
 _NAME = Text(POOL_NAME, what="a name (letters, digits, _, ., = and -)")
 
 SIZE = Size(1 << 20, SIZE_BYTES_MAX)
@@ -89,6 +94,15 @@ STORAGE = Table(
 def full_name(stored: Volume | Network) -> str:
     """APP/NAME; NAME where it belongs to no app."""
     return f"{stored.app}/{stored.meta.name}".removeprefix("/")
+
+
+def volume_and_slots(named: Volume, volumes: Iterable[Volume]) -> Iterator[Volume]:
+    """Of `volumes`: `named` itself, and those that slots have of it, as `data.2` of `data`."""
+    for each in volumes:
+        stem, _, slot = each.meta.name.rpartition(".")
+        own = named.app and (each.app, stem) == (named.app, named.meta.name) and slot.isdecimal()
+        if own or each.meta.id == named.meta.id:
+            yield each
 
 
 def driver_of(storage: Storage) -> str:
@@ -127,6 +141,18 @@ def kind_words(storage: Storage) -> str:
     """ "image (xfs)" """
     detail = storage.plugin or file_system_of(storage)
     return driver_of(storage) + (f" ({detail})" if detail else "")
+
+
+def options_of(storage: Storage) -> Iterator[str]:
+    """As a command line gives them."""
+    for field in STORAGE.fields:
+        value = getattr(storage, field.target)
+        for each in value if isinstance(field.kind, Texts) else filter(None, [value]):
+            if isinstance(field.kind, Size):
+                each = next(f"{each >> bits}{unit}" for unit, bits in _SIZE_UNITS if not each % (1 << bits))
+            elif isinstance(field.kind, Duration):
+                each = f"{each}ms" if each % 1000 else f"{each // 1000}s"
+            yield f"--{field.key} {each}"
 
 
 def check_together(storage: Storage, at: At) -> None:
@@ -188,11 +214,27 @@ def reservations(volume: Volume) -> Iterator[tuple[str, str]]:
     yield from ((copy.node_id, copy.pool) for copy in volume.copies)
 
 
+def snapshot_id(unique: str, name: str) -> str:
+    """The id is all that a disk has of a snapshot, so it ends with the name, as far as that fits."""
+    return f"{unique}-{re.sub('[^a-z0-9]', '-', name.lower())}"[:SNAPSHOT_ID_CHARACTERS_MAX]
+
+
+def snapshot_name(identifier: str) -> str:
+    """For a snapshot that the cluster has forgotten. Older builds put no name into the id."""
+    return identifier.partition("-")[2] or f"found-{identifier}"
+
+
 def lag_ms(copy: VolumeCopy, now_unix_ms: int) -> int | None:
     """None: it is not complete."""
     if not copy.taken_unix_ms:
         return None
     return 0 if copy.current else max(now_unix_ms - copy.taken_unix_ms, 1)
+
+
+def missing_words(volume: Volume, problem: str = "") -> str:
+    """Why a task waits."""
+    name, why = full_name(volume), problem or volume.problem or SEARCHING
+    return f"waits for volume {name}: {why}; see `fairway volume why {name}`"
 
 
 def state_words(volume: Volume) -> str:
@@ -208,6 +250,8 @@ def _phase_words(volume: Volume) -> str:
         (volume.removing, "removing"),
         (volume.problem, volume.problem),
         (not volume.node_id, "no host yet"),
+        (volume.search.restored, SEARCHING),
+        (volume.HasField("conversion"), "converting"),
         (volume.claim.state == Claim.STATE_EXPIRED, "its lease has run out"),
         (volume.HasField("move"), "moving"),
         (volume.HasField("restore"), "restoring"),

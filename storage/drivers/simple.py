@@ -19,7 +19,7 @@ from storage.trees import remove_tree
 
 _TAR = ("tar", "--numeric-owner", "--xattrs", "--xattrs-include=*", "--acls", "--file=-", "--directory")
 _INCOMING, _RECEIVED = ".incoming", ".received"
-_CONTENT = ("data", following.RECORD, population.FILLED)
+CONTENT = ("data", following.RECORD, population.FILLED)
 
 
 class Local(Driver):
@@ -41,7 +41,7 @@ class Local(Driver):
         await trio.to_thread.run_sync(checked_folder, self.data)
 
     def sender(self, point: str, parent: str) -> Command:
-        names = [name for name in _CONTENT if (self.folder / name).exists()]
+        names = [name for name in CONTENT if (self.folder / name).exists()]
         return [*_TAR, self.folder, "--create", "--sparse", "--format=posix", *names]
 
     async def receiver(self, parent: str) -> Command:
@@ -56,7 +56,7 @@ class Local(Driver):
 
     async def restore(self, point: str) -> None:
         def blocking() -> None:
-            for name in _CONTENT:
+            for name in CONTENT:
                 fresh = self.folder / _RECEIVED / name
                 if fresh.exists() and not fresh.is_symlink():
                     remove_tree(self.folder / name)

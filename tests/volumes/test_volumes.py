@@ -124,6 +124,48 @@ def test_the_volumes_of_a_task_move_together(site):
     site.wait(lambda: not left.exists(), "the old host has deleted its data")
 
 
+def test_tasks_wait_for_missing_data(site):
+    site.app("lost", {"plain": {}, "ext4": image("ext4", "16m")})
+    site.sh("lost", "echo kept | tee /plain/a > /ext4/a; sync")
+    site.fairway("scale", "lost/s=0")
+    site.wait(lambda: site.fairway("volume", "export", "lost/plain", "/dev/null", ok=False).returncode == 0, "unused")
+    pool = site.lab.paths.host_state(site.home("lost/plain")) / "fairway/volumes"
+    plain, ext4 = (pool / site.volumes()[f"lost/{name}"]["meta"]["id"] for name in ("plain", "ext4"))
+    for folder in (plain, ext4):
+        folder.rename(pool.parent / folder.name)
+    for name in ("plain", "ext4"):
+        assert "its data are missing" in site.refused("volume", "export", f"lost/{name}", "/dev/null")
+    site.fairway("scale", "lost/s=1")
+    site.wait(lambda: "its data are missing" in site.fairway("ps", "lost").stdout, "the task says why it waits")
+    site.wait(lambda: "volume reset lost/plain" in site.fairway("volume", "why", "lost/plain").stdout, "and what to do")
+    assert not plain.exists()
+
+    (pool.parent / ext4.name).rename(ext4)
+    site.fairway("volume", "reset", "lost/plain")
+    site.wait(lambda: site.ready("lost/s", 1, "host-1"), "it runs again")
+    assert site.sh("lost", "ls /plain; cat /ext4/a") == "kept"
+    assert "not missing" in site.refused("volume", "reset", "lost/plain")
+
+
+def test_one_command_gives_a_plain_volume_copies(site):
+    site.app("notes", {"data": {}})
+    look = "cd /data; md5sum *; stat -c '%n %u %a %h %Y' . *; [ $(du -k hole | cut -f1) -lt 100 ]"
+    before = site.sh("notes", f"cd /data; date > a; ln a b; chown 7 a .; truncate -s 20M hole; {look}")
+    copied = {"data": {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "4s"}}}
+    command = site.app("notes", copied, ok=False).partition("deploy again: fairway ")[2].splitlines()[0]
+    assert command == "volume convert notes/data --driver image --size 300m --copies 1 --interval 4s"
+    site.fairway(*command.split())
+    site.app("notes", copied)
+    site.wait(lambda: site.copied("notes/data"), "it has a copy")
+    assert site.sh("notes", look) == before
+
+    file = site.folder / "notes.yaml"
+    file.write_text("{name: notes, services: {s: {image: 'shop-api:1', volumes: ['data:/data']}}, volumes: {data: {}}}")
+    site.fairway("down", "-f", str(file))
+    assert "Removing its volumes: data" in site.fairway("down", "-v", "-f", str(file)).stdout
+    assert "notes/data" not in site.volumes()
+
+
 def test_a_drain_loses_nothing_and_a_stopped_daemon_is_fenced(site):
     apps = {"on-btrfs": {}, "on-xfs": {"filesystem": "xfs", "pool": "fast"}}
     for app, options in apps.items():

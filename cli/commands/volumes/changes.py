@@ -1,39 +1,52 @@
-"""`volume create`, `grow`, `snapshot`, `restore`, `clone`, `move` and `rm`. Each waits for the volume's host."""
+"""`volume create`, `grow`, `snapshot`, `restore`, `clone`, `move`, `convert`, `reset` and `rm`."""
 
 from __future__ import annotations
 
 import argparse
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from cli.commands import standalone
 from cli.commands.inspect import fetch
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
-from cli.feature_level import STORAGE_LEVEL, level_of, require_level
+from cli.feature_level import DATA_LEVEL, STORAGE_LEVEL, level_of, require_level
 from cli.moments import option_duration_ms
 from cli.printing import output
 from proto.objects_pb2 import Volume
 from proto.standalone_pb2 import StandalonePart
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, Storage
 from spec.problems import At, Findings
-from spec.volumes.storage import SIZE, STORAGE, standalone_problems, take_driver_options
+from spec.volumes.storage import (
+    SIZE,
+    STORAGE,
+    full_name,
+    kind_words,
+    standalone_problems,
+    take_driver_options,
+    volume_and_slots,
+)
 
 POLL_S_MIN, POLL_S_MAX = 0.02, 1.0
 Done = Callable[[Volume], bool]
 
 
-def create(options: argparse.Namespace) -> int:
+def _asked_storage(options: argparse.Namespace, asked: str, driver_options: Sequence[str] = ()) -> Storage:
     storage, findings = Storage(driver=options.driver), Findings()
     given = {field.key: getattr(options, field.key) for field in STORAGE.fields}
     STORAGE.read({key: value for key, value in given.items() if value}, storage, At(findings))
-    said = dict(each.partition("=")[::2] for each in options.opt)
+    said = dict(each.partition("=")[::2] for each in driver_options)
     take_driver_options(said, storage, At(findings))
     if said:
         At(findings)["opt"].refuse("needs the driver image, memory, block or csi; define others in a Compose file")
     if problems := findings.problems or standalone_problems(storage):
-        raise CommandFailed("create a volume", "; ".join(map(str, problems)), EXIT_USAGE)
+        raise CommandFailed(asked, "; ".join(map(str, problems)), EXIT_USAGE)
+    return storage
+
+
+def create(options: argparse.Namespace) -> int:
+    storage = _asked_storage(options, "create a volume", options.opt)
     cluster = connect(options)
     if storage.ByteSize() or options.node:
         require_level(cluster, "create a volume", STORAGE_LEVEL, "drivers and pools")
@@ -103,6 +116,26 @@ def clone(options: argparse.Namespace) -> int:
 def move(options: argparse.Namespace) -> int:
     volume = _change(options, "move", _is_settled, move=options.node, force=options.force)
     return _tell(options, volume, f"Volume {options.volume} is on {options.node}")
+
+
+def convert(options: argparse.Namespace) -> int:
+    asked = f"convert volume {options.volume}"
+    storage, cluster = _asked_storage(options, asked), connect(options)
+    require_level(cluster, asked, DATA_LEVEL, "conversions")
+
+    def converted(volume: Volume) -> bool:
+        return not volume.HasField("conversion")
+
+    named = _change(options, "convert", converted, convert=storage)
+    for each in volume_and_slots(named, fetch(cluster, "volume", "").volumes):
+        _wait(cluster, options, f"convert volume {full_name(each)}", each.meta.id, converted)
+    return _tell(options, named, f"Volume {options.volume} has the driver {kind_words(named.storage)}")
+
+
+def reset(options: argparse.Namespace) -> int:
+    cluster, request = connect(options), ChangeVolumeRequest(volume=options.volume, reset=True)
+    volume_id = cluster.ask(f"reset volume {options.volume}").ChangeVolume(request).volume_id
+    return _tell(options, fetch(cluster, "volume", volume_id).volumes[0], f"Volume {options.volume} starts empty")
 
 
 def _take_snapshot(options: argparse.Namespace, name: str) -> Volume:

@@ -7,6 +7,7 @@ from functools import cached_property
 
 from daemon.orchestration.placement.filters import availability_refusals
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
+from daemon.orchestration.placement.volume_search import follow_search, stop_users
 from daemon.orchestration.state import claims
 from daemon.orchestration.state.budget import may_disrupt
 from daemon.orchestration.state.cordons import comes_back
@@ -40,8 +41,11 @@ class VolumePlacement:
         for stored in self._restless():
             if draft.full:
                 return
+            if (volume := draft.get(Volume, stored.meta.id)) is not None and volume.HasField("search"):
+                follow_search(draft, volume, self._nodes)
             for step in (self._tidy, lambda volume: self._change_host(volume, seen), self._keep_copies):
-                if (volume := draft.get(Volume, stored.meta.id)) is not None:
+                volume = draft.get(Volume, stored.meta.id)
+                if volume is not None and volume.HasField("claim") and not volume.search.restored:
                     step(volume)
 
     def _restless(self) -> list[Volume]:
@@ -96,6 +100,8 @@ class VolumePlacement:
         draft = self._draft
         for each in [each for each in volume.copies if each.node_id not in self._nodes]:
             draft.edit(volume).copies.remove(each)
+        if volume.HasField("conversion"):
+            stop_users(draft, volume, f"volume {volume.meta.name} is converted")
         if claims.is_lost(volume):
             if volume.node_id not in self._nodes:
                 draft.delete(volume)
@@ -123,6 +129,9 @@ class VolumePlacement:
             self._plan_group(group, down, drains)
 
     def _plan_group(self, group: Group, down: bool, drains: bool) -> None:
+        volumes = group.volumes
+        if any(each.search.restored for each in volumes):
+            return
         self._revoke(group)
         volumes = group.volumes
         if any(each.HasField("move") for each in volumes):
@@ -270,6 +279,10 @@ def why_busy(draft: Draft, group: Group) -> str:
         unsettled = each.HasField("claim") and each.claim.state != Claim.STATE_ACTIVE
         if unsettled or each.HasField("move") or each.HasField("restore") or each.removing:
             return f"volume {each.meta.name} is being created, moved, restored or removed"
+        if each.HasField("conversion"):
+            return f"volume {each.meta.name} is being converted"
+        if each.HasField("search"):
+            return f"the data of volume {each.meta.name} have not been found"
         if clones_of(draft.store, each):
             return f"volume {each.meta.name} is being cloned"
     return ""

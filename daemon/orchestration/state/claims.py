@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Claim, Failover, Storage, VolumeCopy
-from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, fails_over, full_name
+from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, fails_over, full_name, missing_words
 
 GROW, DELETE = "grow ", "delete "  # keys of results in a VolumeReport
 CSI_NODES_MAX = 8
@@ -25,6 +25,11 @@ def storage_of(volume: Volume) -> Storage | None:
 
 def needs_claim(volume: Volume) -> bool:
     return volume.HasField("storage") or volume.HasField("claim")
+
+
+def has_held_data(volume: Volume) -> bool:
+    """A folder that an older build has given a host counts as one that has."""
+    return bool(volume.node_id) and (volume.created if volume.HasField("claim") else not volume.fresh)
 
 
 def is_leased(volume: Volume) -> bool:
@@ -73,6 +78,7 @@ def grant(volume: Volume, node: Node, pool: str) -> None:
         volume.copies.remove(copy)
     volume.node_id, volume.pool, volume.problem, volume.unchanged = node.meta.id, pool, "", False
     volume.ClearField("move")
+    volume.ClearField("search")
     if not volume.created:
         volume.size_bytes = volume.storage.size_bytes
 
@@ -80,7 +86,7 @@ def grant(volume: Volume, node: Node, pool: str) -> None:
 def claim_folder(volume: Volume, node: Node) -> None:
     """Gives a plain folder on that host its first claim."""
     if not volume.HasField("claim"):
-        volume.created = True
+        volume.created, volume.fresh = not volume.fresh, False
         grant(volume, node, DEFAULT_POOL)
 
 
@@ -93,7 +99,7 @@ def unbind(volume: Volume, new_id: Callable[[], str]) -> None:
         each.discard = True
     volume.node_id, volume.pool, volume.created, volume.problem = "", "", False, ""
     volume.claim.state = Claim.STATE_RELEASED
-    for name in ("move", "snapshots", "restore"):
+    for name in ("move", "snapshots", "restore", "search", "conversion"):
         volume.ClearField(name)
 
 
@@ -110,8 +116,12 @@ def why_closed(volume: Volume, nodes: Mapping[str, Node]) -> str:
     name, state = f"volume {volume.meta.name}", volume.claim.state
     if volume.removing:
         return f"waits until {name} is removed"
+    if volume.HasField("search"):
+        return missing_words(volume)
     if not volume.node_id:
         return ""
+    if volume.HasField("conversion"):
+        return f"waits until {name} is converted"
     if state == Claim.STATE_EXPIRED:
         more = f"`fairway volume why {full_name(volume)}` says why"
         return f"no host can take over {name} from {name_of(volume.node_id)}: {more}"

@@ -8,10 +8,46 @@ from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.pools import needs_reflinks
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Pool, Storage
-from spec.volumes.storage import Can, capabilities, driver_of, full_name, kind_words, reservations, settled
+from spec.volumes.storage import (
+    IMAGE,
+    LOCAL,
+    Can,
+    capabilities,
+    driver_of,
+    full_name,
+    kind_words,
+    options_of,
+    reservations,
+    settled,
+)
 from spec.words import bytes_text
 
 _ANEW = "export its data and import them into a new volume"
+
+
+def is_convertible(storage: Storage) -> bool:
+    return driver_of(storage) in (LOCAL, IMAGE)
+
+
+def _how_to_get(volume: Volume, had: Storage, asked: Storage) -> str:
+    """For a change that needs the data to be copied."""
+    if not is_convertible(had) or not is_convertible(asked):
+        return _ANEW
+    words = ["fairway volume convert", full_name(volume), "--driver", driver_of(asked), *options_of(asked)]
+    return f"convert it with its data, and deploy again: {' '.join(words)}"
+
+
+def fixed_difference(had: Storage, asked: Storage) -> str:
+    """The first option that differs and cannot change in place; empty if there is none."""
+    fixed = {
+        "driver": (driver_of(had), driver_of(asked)),
+        "filesystem": (had.file_system, asked.file_system or had.file_system),
+        "plugin": (had.plugin, asked.plugin),
+        "pool": (had.pool, asked.pool),
+        "class": (sorted(had.classes), sorted(asked.classes)),
+        "driver_opts": (had.parameters, asked.parameters),
+    }
+    return next((key for key, (before, after) in fixed.items() if before != after), "")
 
 
 def require(draft: Draft, volume: Volume, can: Can, what: str) -> None:
@@ -30,7 +66,8 @@ def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
     require(draft, volume, Can.GROW, "grow")
     name, more = full_name(volume), size_bytes - volume.storage.size_bytes
     if more < 0:
-        raise Refused(f"volume {name} has {bytes_text(volume.storage.size_bytes)} and cannot shrink; {_ANEW}")
+        way = "`fairway volume convert` copies it to a smaller one" if is_convertible(volume.storage) else _ANEW
+        raise Refused(f"volume {name} has {bytes_text(volume.storage.size_bytes)} and cannot shrink; {way}")
     for node, pool in _pools_of(draft, volume):
         if (left := draft.pools.left_bytes(node.meta.id, pool)) < more:
             words = f"pool {pool.name} on {node.meta.name} has {bytes_text(left)} left"
@@ -41,8 +78,8 @@ def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
         edited.storage.size_bytes, edited.grow_problem = size_bytes, ""
 
 
-def change_storage(draft: Draft, volume: Volume, asked: Storage) -> list[str]:
-    """As a file says now; returns warnings. Raises Refused where that needs another volume."""
+def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume | None = None) -> list[str]:
+    """As a file says now; returns warnings. `named`: the declared one, if `volume` is a slot's. Raises Refused."""
     had, name = volume.storage, f"volume {volume.meta.name}"
     if not volume.node_id and not volume.copies:
         if asked.ByteSize():
@@ -50,18 +87,13 @@ def change_storage(draft: Draft, volume: Volume, asked: Storage) -> list[str]:
         else:
             draft.edit(volume).ClearField("storage")
         return []
-    fixed = {
-        "driver": (driver_of(had), driver_of(asked)),
-        "filesystem": (had.file_system, asked.file_system or had.file_system),
-        "plugin": (had.plugin, asked.plugin),
-        "pool": (had.pool, asked.pool),
-        "class": (sorted(had.classes), sorted(asked.classes)),
-        "driver_opts": (had.parameters, asked.parameters),
-    }
-    for key in (key for key, (before, after) in fixed.items() if before != after):
-        raise Refused(f"{name} exists, so its {key} cannot change; {_ANEW}", Kind.NOT_POSSIBLE)
-    if asked.copies:
-        require(draft, volume, Can.REPLICATE, "have copies")
+    if volume.HasField("conversion"):
+        raise Refused(f"{name} is being converted; try again when that is done", Kind.NOT_POSSIBLE)
+    way = _how_to_get(named or volume, had, asked)
+    if key := fixed_difference(had, asked):
+        raise Refused(f"{name} exists, so its {key} cannot change; {way}", Kind.NOT_POSSIBLE)
+    if asked.copies and Can.REPLICATE not in capabilities(had):
+        raise Refused(f"{name} has the driver {kind_words(had)}, which cannot have copies; {way}", Kind.NOT_POSSIBLE)
     if asked.size_bytes > had.size_bytes:
         grow(draft, volume, asked.size_bytes)
     copied, edited = had.copies, draft.edit(volume)
@@ -71,7 +103,7 @@ def change_storage(draft: Draft, volume: Volume, asked: Storage) -> list[str]:
     for node, pool in _pools_of(draft, volume) if needs_reflinks(edited.storage) and not copied else ():
         if not pool.reflinks:
             words = f"pool {pool.name} on {node.meta.name} is not on xfs or btrfs, which copies of xfs need"
-            raise Refused(f"{name}: {words}; {_ANEW} with btrfs", Kind.NOT_POSSIBLE)
+            raise Refused(f"{name}: {words}; {way}", Kind.NOT_POSSIBLE)
     if edited.HasField("storage") and (home := draft.store.get(Node, edited.node_id)) is not None:
         claim_folder(edited, home)
     if lease_ms_of(edited.storage) > edited.claim.lease_ms:  # a shorter one must wait for the next claim

@@ -16,8 +16,9 @@ from daemon.orchestration.state.quota import own_volume_refusal
 from daemon.orchestration.state.services import follows_hosts, has_own_volumes
 from daemon.orchestration.state.tasks import gone, named_volumes
 from proto import objects_pb2 as objects
+from raft.features import DATA_LEVEL
 from raft.store import Store
-from spec.volumes.storage import full_name
+from spec.volumes.storage import SEARCHING, full_name
 
 
 def spec_of_slot(spec: objects.ServiceSpec, slot: int) -> objects.ServiceSpec:
@@ -61,8 +62,12 @@ def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, o
 
 def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
     """Gives a volume its first host, in place. Raises Refused (NOT_POSSIBLE)."""
+    if volume.search.restored:
+        check_found(volume)
     if not needs_claim(volume):
-        volume.node_id = node.meta.id
+        volume.node_id, volume.problem = node.meta.id, ""
+        volume.fresh = node.description.feature_level >= DATA_LEVEL  # an older host would never say that it is made
+        volume.ClearField("search")
     elif (refusal := draft.pools.refusal(node, [volume])) is not None:
         raise Refused(f"volume {full_name(volume)}: {node.meta.name} {refusal.verb_one}", Kind.NOT_POSSIBLE)
     else:
@@ -91,6 +96,15 @@ def leave_lost_hosts(draft: Draft, volumes: Sequence[objects.Volume], nodes: Map
 
 def _named(mount: objects.Mount) -> bool:
     return mount.kind == objects.Mount.KIND_VOLUME and bool(mount.source)
+
+
+def check_found(volume: objects.Volume) -> None:
+    """Raises Refused (NOT_POSSIBLE) while its data are missing."""
+    if volume.HasField("search"):
+        name = full_name(volume)
+        raise Refused(
+            f"volume {name}: {volume.problem or SEARCHING}; see `fairway volume why {name}`", Kind.NOT_POSSIBLE
+        )
 
 
 def check_unused(volume: objects.Volume, tasks: Iterable[objects.Task], other_way: str = "") -> None:

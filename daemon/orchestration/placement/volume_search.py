@@ -1,0 +1,115 @@
+"""Finds the data of a volume among what the hosts say they have. Pure.
+
+A search begins when a volume's host reports its data missing, and for every volume when a backup is restored: it may
+have moved or failed over since. No task gets the volume meanwhile. Each change of host raises the claim's number, so
+the data with the highest number are the newest. Older data are used only on an operator's word.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from daemon.orchestration.state import claims
+from daemon.orchestration.state.draft import Draft
+from daemon.orchestration.state.task_steps import stop_and_follow
+from daemon.orchestration.state.tasks import alive
+from daemon.orchestration.state.volumes import uses
+from proto.objects_pb2 import Node, Task, Volume
+from proto.storage_pb2 import VolumeFind
+from spec.volumes.storage import full_name, kind_words
+from spec.words import names_text
+
+
+def follow_search(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> None:
+    """One step for a volume with a search."""
+    search = volume.search
+    finds = {node_id: find for node_id, find in search.finds.items() if node_id in nodes}
+    if volume.removing or not (volume.node_id or search.restored):
+        _end(draft.edit(volume))
+    elif (best := _newest(volume, finds)) is not None:
+        if not search.restored or _may_have_taken_over(volume) & nodes.keys() <= finds.keys():
+            take_found(draft, draft.edit(volume), nodes[best])
+    elif search.restored:
+        _not_found(draft.edit(volume), nodes, everywhere=finds.keys() == nodes.keys())
+
+
+def _newest(volume: Volume, finds: Mapping[str, VolumeFind]) -> str | None:
+    def counts(node_id: str, find: VolumeFind) -> bool:
+        if find.kind != VolumeFind.KIND_DATA:
+            return False
+        if node_id == volume.node_id:
+            return volume.search.restored  # otherwise its report ends the search
+        return find.claim > volume.claim.number or not (volume.node_id or volume.claim.number)
+
+    found = sorted(node_id for node_id, find in finds.items() if counts(node_id, find))
+    return max(found, key=lambda node_id: finds[node_id].claim, default=None)
+
+
+def _may_have_taken_over(volume: Volume) -> set[str]:
+    """After a failover the old host still has data, so the first ones that are found need not be the newest."""
+    return {volume.node_id, *(each.node_id for each in volume.copies)} if volume.storage.copies else set()
+
+
+def _not_found(volume: Volume, nodes: Mapping[str, Node], everywhere: bool) -> None:
+    home = nodes.get(volume.node_id)
+    had_data = home is not None and claims.has_held_data(volume)
+    if everywhere and (not had_data or (volume.storage.copies and claims.whole_copies(volume))):
+        _end(volume)  # it is created, or a copy takes over
+        if home is not None and volume.HasField("claim"):
+            claims.grant(volume, home, volume.pool)
+    elif had_data and home is not None and home.meta.id in volume.search.finds:
+        volume.problem = f"its data are missing from {home.meta.name}"
+
+
+def take_found(draft: Draft, volume: Volume, node: Node) -> None:
+    """Makes what that host has found the volume's data, in place."""
+    find = VolumeFind()
+    find.CopyFrom(volume.search.finds[node.meta.id])
+    if node.meta.id != volume.node_id:
+        stop_users(draft, volume, f"the data of volume {volume.meta.name} were found on {node.meta.name}")
+    _end(volume)
+    volume.fresh = False
+    if not (find.claim or claims.needs_claim(volume)):
+        volume.node_id = node.meta.id
+        return
+    if find.HasField("storage"):
+        if kind_words(find.storage) != kind_words(volume.storage):  # it was converted
+            volume.storage.CopyFrom(find.storage)
+            for name in ("copies", "snapshots", "conversion"):
+                volume.ClearField(name)
+        if volume.storage.size_bytes:
+            volume.storage.size_bytes = max(volume.storage.size_bytes, find.storage.size_bytes)
+    for copy in volume.copies:
+        copy.current = False
+    volume.claim.number = max(volume.claim.number, find.claim)
+    claims.grant(volume, node, find.pool)
+    volume.created = True
+
+
+def _end(volume: Volume) -> None:
+    volume.ClearField("search")
+    volume.problem = ""
+
+
+def stop_users(draft: Draft, volume: Volume, why: str) -> None:
+    """Replaces the tasks that have the volume on its present host."""
+    for stored in draft.store.table(Task).by("node", volume.node_id) if volume.node_id else ():
+        if (task := draft.get(Task, stored.meta.id)) is not None and alive(task) and uses(task, volume):
+            stop_and_follow(draft, task, why)
+
+
+def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:
+    """Sentences for `volume why`."""
+    name, finds = full_name(volume), volume.search.finds
+    lines = []
+    if silent := sorted(node.meta.name for node_id, node in nodes.items() if node_id not in finds):
+        lines.append(
+            f"The cluster looks for its data on all hosts, and waits for {names_text(silent, 'hosts', 10)}. "
+            "Start or join each, or remove it: fairway node rm --force NODE"
+        )
+    lines += [
+        f"{host} has data that may be out of date. To use them: fairway volume move {name} {host} --force"
+        for host in sorted(nodes[each].meta.name for each in finds if each in nodes and finds[each].kind)
+    ]
+    lines.append(f"If a disk is not mounted, mount it. To start without the data: fairway volume reset {name}")
+    return lines

@@ -1,0 +1,77 @@
+"""Gives a volume another driver, file system or pool on its host.
+
+Its files are copied to POOL/.converting-ID, which is renamed when it is complete. The old data stay whole until
+the cluster has stored the new storage, and only then does the new folder take their place.
+Every step may be interrupted and repeated.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import trio
+
+from proto.process import durable
+from storage.drivers.driver import Driver
+from storage.drivers.simple import CONTENT
+from storage.errors import StorageFailure
+from storage.mounting import run
+from storage.replica import Replica
+from storage.volumes import remove_folder
+
+# --archive alone ignores extended attributes that it cannot copy.
+_COPY = ("cp", "--archive", "--preserve=xattr", "--sparse=auto", "--reflink=auto", "--no-target-directory")
+
+
+def _converted(folder: Path, conversion_id: str) -> Path:
+    return folder.with_name(f".converted-{folder.name}-{conversion_id}")
+
+
+async def copy_into(source: Driver, target: Driver, conversion_id: str) -> None:
+    """`source` is mounted and unused. `target` is a driver for the new storage, and is used up.
+
+    Raises StorageFailure or OSError, and then leaves nothing."""
+    converted = _converted(target.folder, conversion_id)
+    if await trio.Path(converted).exists():  # the cluster may already count on it
+        return
+    await discard(target)
+    try:
+        await Replica(target).activate()
+        await target.mount()
+        for name in CONTENT:
+            if await trio.Path(old := source.data.with_name(name)).exists():
+                await run([*_COPY, old, target.data.with_name(name)])
+        await trio.to_thread.run_sync(durable.sync_file_system, target.data)
+        await target.unmount()
+        await trio.to_thread.run_sync(durable.rename, target.folder, converted)
+    except (StorageFailure, OSError):
+        await Replica(target).delete()
+        raise
+
+
+async def discard(target: Driver) -> None:
+    """Deletes what earlier conversions have left, and points `target` at the place for the next one."""
+    folder = target.folder
+    for left in await trio.Path(folder.parent).glob(_converted(folder, "*").name):
+        await trio.to_thread.run_sync(remove_folder, Path(left))
+    target.folder = folder.with_name(f".converting-{folder.name}")
+    target.mount_point = target.mount_point.with_suffix(".converting")
+    await Replica(target).delete()
+
+
+async def replace_old(old_folder: Path, target: Driver, conversion_id: str) -> None:
+    """`target` is the volume's driver with its new storage."""
+    await target.unmount()
+
+    def blocking() -> None:
+        converted = _converted(target.folder, conversion_id)
+        replaced = old_folder.with_name(f".replaced-{old_folder.name}")
+        if converted.exists():
+            if old_folder.exists():
+                remove_folder(replaced)
+                durable.rename(old_folder, replaced)
+            durable.rename(converted, target.folder)
+        if target.folder.exists():
+            remove_folder(replaced)
+
+    await trio.to_thread.run_sync(blocking)
