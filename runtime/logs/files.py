@@ -81,14 +81,13 @@ class LogFiles:
 
     def append(self, records: bytes) -> None:
         """Blocking; raises OSError where the disk refuses. A batch is not split over files."""
-        if self._size_bytes and (self._size_bytes + len(records) > self._size_bytes_max or self._is_old()):
+        rotates = self._size_bytes and (self._size_bytes + len(records) > self._size_bytes_max or self._is_old())
+        if rotates:
             os.close(self._file)
             self._number += 1
             self._open()
             self.rotated = True
-            for number in numbers(self._folder)[: -self._files_max]:
-                path_of(self._folder, number).unlink(missing_ok=True)
-                archive_of(self._folder, number).unlink(missing_ok=True)
+            self._keep_newest(max(self._files_max, 2))  # a reader must never find only an empty file
         written = 0
         try:
             while written < len(records):
@@ -96,10 +95,18 @@ class LogFiles:
         except OSError:
             os.ftruncate(self._file, self._size_bytes)  # no record is there in part
             raise
+        finally:
+            if rotates and self._files_max == 1:
+                self._keep_newest(1)
         self._size_bytes += written
 
     def close(self) -> None:
         os.close(self._file)
+
+    def _keep_newest(self, count: int) -> None:
+        for number in numbers(self._folder)[:-count]:
+            path_of(self._folder, number).unlink(missing_ok=True)
+            archive_of(self._folder, number).unlink(missing_ok=True)
 
     def _is_old(self) -> bool:
         return 0 < self._age_s_max <= time.time() - self._begun_unix_s

@@ -25,13 +25,12 @@ from runtime.containerd.fifos import FifoKeeper, NoKeeper
 from runtime.errors import NotFound
 from runtime.logs import files as log_files
 from runtime.logs import ids as log_ids
-from runtime.logs import reader as log_reader
 from runtime.logs import receivers as log_receiver
 from runtime.logs.choice import ALL, LogChoice
-from runtime.logs.format import LineJoiner
 from runtime.logs.intake import TAKE_BYTES_MAX, path_of
 from runtime.logs.live import STREAMS, LiveLog, Output
 from runtime.logs.policy import LogPolicy, usual
+from runtime.logs.reader import LogReader
 from runtime.logs.rounds import Rounds
 from runtime.logs.shipping import LogShipping, Shipment
 from runtime.model import ContainerRequest, RuntimeSettings
@@ -376,7 +375,7 @@ def _folders(folder: Path) -> list[str]:
 
 
 class LogLines:
-    """An async iterator that may be let go of at any time: it holds nothing but its place."""
+    """An async iterator that may be let go of at any time: its open files are closed with it."""
 
     def __init__(self, logs: TaskLogs, task_id: str, follow: bool, choice: LogChoice) -> None:
         self._logs = logs
@@ -384,9 +383,7 @@ class LogLines:
         self._folder = logs.folder(task_id)
         self._follow = follow
         self._choice = choice
-        self._position: log_reader.Position | None = None
-        self._end: log_reader.Position | None = None  # where the log ended when it was asked for; None: it is followed
-        self._joiner = LineJoiner()
+        self._reader: LogReader | None = None
         self._pending: deque[LogLine] = deque()
 
     def __aiter__(self) -> LogLines:
@@ -405,22 +402,17 @@ class LogLines:
 
     async def _advance(self) -> bool:
         """Reads on; False at the end."""
-        if self._position is None:
-            if not self._follow:
-                self._end = await trio.to_thread.run_sync(log_reader.end_of, self._folder)
-            self._position = await trio.to_thread.run_sync(log_reader.beginning, self._folder, self._choice)
+        if self._reader is None:
+            self._reader = await trio.to_thread.run_sync(LogReader, self._folder, self._choice, self._follow)
         changed = self._logs.change_of(self._task_id)  # before reading: no change goes unseen
-        lines, after = await trio.to_thread.run_sync(
-            log_reader.read_batch, self._folder, self._position, self._joiner, self._end
-        )
-        self._pending.extend(filter(self._choice.has, lines))
-        if after == self._position:
-            if not self._follow or changed is None:
-                self._pending.extend(filter(self._choice.has, self._joiner.rest()))
-                return bool(self._pending)
+        lines = await trio.to_thread.run_sync(self._reader.read)
+        if lines is not None:
+            self._pending.extend(filter(self._choice.has, lines))
+            return True
+        if self._follow and changed is not None:
             return await self._wait(changed)
-        self._position = after
-        return True
+        self._pending.extend(filter(self._choice.has, self._reader.rest()))
+        return bool(self._pending)
 
     async def _wait(self, changed: trio.Event) -> bool:
         """For more; False where what comes from now on is not asked for."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,6 +12,7 @@ from runtime.logs import files as log_files
 from runtime.logs import format as log_format
 from runtime.logs.choice import LogChoice
 from runtime.logs.format import LineJoiner
+from runtime.logs.snapshot import Opened, Snapshot, open_by_name
 
 BATCH_BYTES_MAX = 256 * 1024
 LOOKED_AT_MAX = 10_000  # of more lines, those that are several records count as several
@@ -24,39 +24,51 @@ class Position:
     offset_bytes: int
 
 
-def beginning(folder: Path, choice: LogChoice) -> Position:
+class LogReader:
+    """Reads the lines that are asked for. Unless it follows the log, it ends where the log ended when it was made,
+    however fast the task writes meanwhile."""
+
+    def __init__(self, folder: Path, choice: LogChoice, follow: bool) -> None:
+        self._folder = folder
+        self._snapshot = snapshot = Snapshot(folder)
+        self._joiner = LineJoiner()
+        self._position = _beginning(folder, snapshot, choice)
+        self._end = None if follow else Position(max(snapshot.numbers, default=0), snapshot.size_bytes)
+
+    def read(self) -> list[LogLine] | None:
+        """The next lines, which may be none; None: there is no more yet."""
+        records, after = _next_records(self._folder, self._position, self._end, self._snapshot)
+        if after == self._position:
+            return None
+        self._position = after
+        self._snapshot.release_before(after.number)
+        return [line for record in records for line in self._joiner.feed(record)]
+
+    def rest(self) -> list[LogLine]:
+        """Lines whose end is not in the log."""
+        return self._joiner.rest()
+
+
+def _beginning(folder: Path, snapshot: Snapshot, choice: LogChoice) -> Position:
     """Before the last records that are asked for, and after files that ended before."""
-    present = log_files.numbers(folder)
+    present = snapshot.numbers
     if choice.tail_lines > 0 and (not choice.counts_all or choice.tail_lines <= LOOKED_AT_MAX):
-        return _before_last_chosen(folder, present, choice)
+        return _before_last_chosen(snapshot, choice)
     if choice.tail_lines >= 0:
-        return _before_last(folder, present, choice.tail_lines)
+        return _before_last(snapshot, choice.tail_lines)
     for number in present:
         try:
-            changed_ms = log_files.changed_unix_ms(folder, number)
+            if log_files.changed_unix_ms(folder, number) < choice.since_unix_ms:
+                continue
         except OSError:
-            continue
-        if changed_ms >= choice.since_unix_ms:
-            return Position(number, 0)
+            pass  # removed just now: the snapshot may still have it
+        return Position(number, 0)
     return Position(present[-1], 0) if present else Position(0, 0)
 
 
-def end_of(folder: Path) -> Position:
-    """Where the log ends now."""
-    for number in reversed(log_files.numbers(folder)):
-        with suppress(FileNotFoundError):  # compressed, since another file was begun meanwhile
-            return Position(number, log_files.path_of(folder, number).stat().st_size)
-    return Position(0, 0)
-
-
-def read_batch(
-    folder: Path, position: Position, joiner: LineJoiner | None = None, end: Position | None = None
-) -> tuple[list[LogLine], Position]:
-    """The next whole records, at most up to `end`, and the position after them; an unmoved position: there is no more
-    yet. With a `joiner`: the lines that end in them."""
-    records, after = _next_records(folder, position, end)
-    if joiner is not None:
-        return [line for record in records for line in joiner.feed(record)], after
+def read_batch(folder: Path, position: Position) -> tuple[list[LogLine], Position]:
+    """The next whole records and the position after them; an unmoved position: there is no more yet."""
+    records, after = _next_records(folder, position)
     parsed = (log_format.parse(record) for record in records)
     return [line for line in parsed if line is not None], after
 
@@ -74,8 +86,11 @@ def texts_after(folder: Path, position: Position, stream: str) -> Iterator[tuple
         position = after
 
 
-def _next_records(folder: Path, position: Position, until: Position | None = None) -> tuple[list[bytes], Position]:
-    present = log_files.numbers(folder)  # listed before reading: a file with a successor is complete
+def _next_records(
+    folder: Path, position: Position, until: Position | None = None, snapshot: Snapshot | None = None
+) -> tuple[list[bytes], Position]:
+    # Listed before reading: a file with a successor is complete.
+    present = sorted({*log_files.numbers(folder), *(snapshot.numbers if snapshot else ())})
     if position.number not in present:
         later = [number for number in present if number > position.number]
         if not later:
@@ -87,7 +102,8 @@ def _next_records(folder: Path, position: Position, until: Position | None = Non
         if left_bytes <= 0:
             return [], position
     try:
-        data = _data_at(folder, position)[:left_bytes]
+        opened = snapshot.open(position.number) if snapshot else open_by_name(folder, position.number)
+        data = _data_at(opened, position.offset_bytes)[:left_bytes]
     except FileNotFoundError:
         return [], Position(position.number + 1, 0)
     end = data.rfind(b"\n") + 1
@@ -98,40 +114,40 @@ def _next_records(folder: Path, position: Position, until: Position | None = Non
     return data[:end].split(b"\n"), Position(position.number, position.offset_bytes + end)
 
 
-def _data_at(folder: Path, position: Position) -> bytes:
-    try:
-        with log_files.path_of(folder, position.number).open("rb") as file:
-            file.seek(position.offset_bytes)
-            return file.read(BATCH_BYTES_MAX)
-    except FileNotFoundError:  # it may be compressed
-        with log_files.archive_of(folder, position.number).open("rb") as file:
-            return log_archive.read_from(file, position.offset_bytes)
+def _data_at(opened: Opened, offset_bytes: int) -> bytes:
+    file, compressed = opened
+    with file:
+        if compressed:
+            return log_archive.read_from(file, offset_bytes)
+        file.seek(offset_bytes)
+        return file.read(BATCH_BYTES_MAX)
 
 
-def _backwards(folder: Path, number: int) -> Iterator[tuple[int, bytes]]:
+def _backwards(snapshot: Snapshot, number: int) -> Iterator[tuple[int, bytes]]:
     """(offset, data) of the blocks of a file, the last one first."""
-    try:
-        with log_files.path_of(folder, number).open("rb") as file:
-            offset = file.seek(0, 2)
-            while offset > 0:
-                start = max(0, offset - BATCH_BYTES_MAX)
-                file.seek(start)
-                yield start, file.read(offset - start)
-                offset = start
-    except FileNotFoundError:
-        with log_files.archive_of(folder, number).open("rb") as file:
+    file, compressed = snapshot.open(number)
+    with file:
+        if compressed:
             for member in reversed(list(log_archive.members(file))):
                 yield member.plain_offset_bytes, log_archive.content(file, member)
+            return
+        offset = snapshot.size_bytes if number == snapshot.numbers[-1] else file.seek(0, 2)
+        while offset > 0:
+            start = max(0, offset - BATCH_BYTES_MAX)
+            file.seek(start)
+            yield start, file.read(offset - start)
+            offset = start
 
 
-def _before_last(folder: Path, present: list[int], lines: int) -> Position:
+def _before_last(snapshot: Snapshot, lines: int) -> Position:
     """Reads backwards, block by block, until `lines` line ends were seen."""
+    present = snapshot.numbers
     if not present:
         return Position(0, 0)
     wanted = lines + 1  # the end of the record before counts too
     for number in reversed(present):
         try:
-            for start, data in _backwards(folder, number):
+            for start, data in _backwards(snapshot, number):
                 count = data.count(b"\n")
                 if count >= wanted:
                     place = len(data)
@@ -144,13 +160,13 @@ def _before_last(folder: Path, present: list[int], lines: int) -> Position:
     return Position(present[0], 0)
 
 
-def _before_last_chosen(folder: Path, present: list[int], choice: LogChoice) -> Position:
+def _before_last_chosen(snapshot: Snapshot, choice: LogChoice) -> Position:
     """The same for some records only, or where lines may be several records: each has to be looked at."""
-    wanted, found = choice.tail_lines, Position(0, 0)
+    present, wanted, found = snapshot.numbers, choice.tail_lines, Position(0, 0)
     for number in reversed(present):
         begun = b""  # the end of a record whose beginning is in the block before
         try:
-            for start, block in _backwards(folder, number):
+            for start, block in _backwards(snapshot, number):
                 data = block + begun
                 whole = data.find(b"\n") + 1 if start > 0 else 0
                 if start > 0 and whole == 0:

@@ -17,11 +17,11 @@ from runtime.logs import files as log_files
 from runtime.logs import format as log_format
 from runtime.logs import intake as log_intake
 from runtime.logs import reader as log_reader
-from runtime.logs.choice import LogChoice
+from runtime.logs.choice import ALL, LogChoice
 from runtime.logs.files import LogFiles
-from runtime.logs.format import JOINED_BYTES_MAX, LINE_BYTES_MAX, LineJoiner, LineSplitter
+from runtime.logs.format import JOINED_BYTES_MAX, LINE_BYTES_MAX, LineSplitter
 from runtime.logs.intake import Intake, path_of
-from runtime.logs.reader import Position
+from runtime.logs.reader import LogReader, Position
 
 SECOND_NS = 1_000_000_000
 START_NS = 1_795_000_000 * SECOND_NS + 123_456_789
@@ -35,16 +35,13 @@ def records(count: int, first: int = 0) -> bytes:
     )
 
 
-def read(folder: Path, tail_lines: int = -1, since_unix_ms: int = 0, end: Position | None = None) -> list[bytes]:
-    choice, joiner = LogChoice(tail_lines, since_unix_ms), LineJoiner()
-    position = log_reader.beginning(folder, choice)
-    texts: list[bytes] = []
-    while True:
-        lines, after = log_reader.read_batch(folder, position, joiner, end)
-        texts += [line.text for line in lines if choice.has(line)]
-        if after == position:
-            return texts
-        position = after
+def read(folder: Path, tail_lines: int = -1, since_unix_ms: int = 0) -> list[bytes]:
+    choice = LogChoice(tail_lines, since_unix_ms)
+    return texts_of(LogReader(folder, choice, follow=False), choice)
+
+
+def texts_of(reader: LogReader, choice: LogChoice = ALL) -> list[bytes]:
+    return [line.text for lines in iter(reader.read, None) for line in lines if choice.has(line)]
 
 
 def names(first: int, end: int) -> list[bytes]:
@@ -102,12 +99,12 @@ def test_a_log_ends_where_it_ended_when_it_was_asked_for(tmp_path: Path) -> None
     files = LogFiles(tmp_path, size_bytes_max=400, files_max=100)
     for number in range(20):
         files.append(records(1, number))
-    end = log_reader.end_of(tmp_path)
+    reader = LogReader(tmp_path, ALL, follow=False)
     for number in range(20, 50):
         files.append(records(1, number))
-    assert read(tmp_path, end=end) == names(0, 20)
+    assert texts_of(reader) == names(0, 20)
     assert read(tmp_path) == names(0, 50)
-    assert log_reader.end_of(tmp_path / "none") == Position(0, 0)
+    assert read(tmp_path / "none") == []
     files.close()
 
 
@@ -374,16 +371,10 @@ def test_the_last_lines_of_a_stream_before_a_moment_are_the_last_of_all_such(
             files.append(LineSplitter(tag).feed(text + b"\n", START_NS + number * SECOND_NS))
         files.close()
         until_ms = (START_NS + until_s * SECOND_NS) // 1_000_000
-        position = log_reader.beginning(folder, LogChoice(tail_lines, 0, until_ms, stream))
-        patch.undo()
         choice = LogChoice(tail_lines, 0, until_ms, stream)
-        found = []
-        while True:
-            lines, after = log_reader.read_batch(folder, position)
-            found += [int(line.text.rstrip(b"x")) for line in lines if choice.has(line)]
-            if after == position:
-                break
-            position = after
+        reader = LogReader(folder, choice, follow=False)
+        patch.undo()
+        found = [int(text.rstrip(b"x")) for text in texts_of(reader, choice)]
         tags = {"": ("out", "err"), "stdout": ("out",), "stderr": ("err",)}[stream]
         chosen = [number for number, (tag, _) in enumerate(written) if tag in tags and number <= until_s]
         assert found == (chosen[-tail_lines:] if tail_lines else [])

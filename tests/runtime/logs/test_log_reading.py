@@ -285,3 +285,35 @@ def test_tail_and_since_of_a_task(settings: RuntimeSettings, image: LoadedImage)
         assert not (settings.log_folder / request.id).exists()
 
     drive(settings, body)
+
+
+WRITER = """
+import itertools, sys, time
+from pathlib import Path
+from runtime.logs.files import LogFiles
+from runtime.logs.format import LineSplitter
+
+files, splitter = LogFiles(Path(sys.argv[1]), 4000, int(sys.argv[2])), LineSplitter("out")
+for number in itertools.count(0, 10):
+    files.append(splitter.feed(b"".join(b"%d\\n" % each for each in range(number, number + 10)), time.time_ns()))
+    if not number:
+        print("written", flush=True)
+"""
+
+
+@pytest.mark.parametrize("files_max", [1, 3])
+@pytest.mark.parametrize("tail_lines", [2, -1])
+def test_a_log_is_read_however_fast_its_files_rotate(tmp_path: Path, files_max: int, tail_lines: int) -> None:
+    async def body(logs: TaskLogs) -> None:
+        command = [sys.executable, "-c", WRITER, str(logs.folder("task")), str(files_max)]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as writer:
+            try:
+                assert writer.stdout is not None and writer.stdout.readline() == b"written\n"
+                for _ in range(30):
+                    numbers = [int(line.text) async for line in logs.read("task", False, LogChoice(tail_lines))]
+                    assert len(numbers) == 2 if tail_lines == 2 else numbers
+                    assert numbers == list(range(numbers[0], numbers[-1] + 1))
+            finally:
+                writer.kill()
+
+    with_logs(tmp_path, body)
