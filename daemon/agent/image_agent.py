@@ -7,8 +7,9 @@ a task needs now does not wait for others. Where the disk fills, those that no t
 
 from __future__ import annotations
 
+import contextlib
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from functools import partial
 
 import trio
@@ -33,6 +34,7 @@ from runtime.images.manifests import Blob
 from runtime.images.space import ImageSpaces
 from runtime.images.store import ImageStore
 from runtime.model import LoadedImage
+from spec.words import bytes_text
 
 logger = logging.getLogger(__name__)
 
@@ -45,6 +47,8 @@ OFFERED_KEPT_S = 120.0  # after the last one, for the rest of the image
 NEEDED_AT_ONCE_MAX = 2  # images
 UNKNOWN_KEPT_S = 60.0  # before an image that the cluster does not have is removed
 LOOK_INTERVAL_S = 30.0
+PROGRESS_LOOK_S = 0.5
+PROGRESS_STEP_PERCENT = 10  # each step is a write to the store
 
 
 class ImageAgent:
@@ -74,6 +78,7 @@ class ImageAgent:
         self._reported = trio.lowlevel.ParkingLot()
         self._wake = trio.Event()
         self._fetching: dict[str, trio.Lock] = {}  # by digest
+        self._fetched: dict[str, tuple[int, int]] = {}  # by digest, during a fetch: bytes so far, and of the image
         self._in_advance = trio.Lock()  # one image at a time: they share the link and the disk
         self._at_once = trio.Semaphore(NEEDED_AT_ONCE_MAX)  # what tasks wait for does not queue behind those
 
@@ -179,24 +184,48 @@ class ImageAgent:
     async def ensure(self, digest: str, name: str, progress: Callable[[str], None]) -> None:
         """The image is here and unpacked when this returns. Raises TaskFailure."""
         lock = self._ensuring.setdefault(digest, trio.Lock())  # tasks of one image often come together
-        async with lock:
+        async with self._watched(digest, f"image {name}", progress), lock:
             if digest not in self._ready:
-                await self._make_ready(digest, name, progress)
+                await self._make_ready(digest, name)
 
     async def hold(self, digest: str, name: str, progress: Callable[[str], None]) -> objects.Image:
         """Files of a project are here when this returns; nothing is unpacked. Raises TaskFailure."""
-        async with self._ensuring.setdefault(digest, trio.Lock()):
-            await self._make_ready(digest, name, progress, unpack=False)
+        async with self._watched(digest, name, progress), self._ensuring.setdefault(digest, trio.Lock()):
+            await self._make_ready(digest, name, unpack=False)
         return next((i for i in self._view.images if i.manifest_digest == digest), objects.Image())
 
-    async def _make_ready(
-        self, digest: str, name: str, progress: Callable[[str], None], *, unpack: bool = True
-    ) -> None:
+    @contextlib.asynccontextmanager
+    async def _watched(self, digest: str, name: str, progress: Callable[[str], None]) -> AsyncIterator[None]:
+        """Tells how far the image is, whichever task is doing the work."""
+
+        async def tell() -> None:
+            while True:
+                progress(self._step(digest, name))
+                await trio.sleep(PROGRESS_LOOK_S)
+
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(tell)
+                yield
+                nursery.cancel_scope.cancel()
+        except ExceptionGroup as group:
+            raise group.exceptions[0] from None
+
+    def _step(self, digest: str, name: str) -> str:
+        fetched_bytes, size_bytes = self._fetched.get(digest, (0, 0))
+        layer = self._images.unpacking(digest)
+        if layer is not None:
+            return f"unpacking {name}: layer {layer.number} of {layer.count} ({bytes_text(layer.size_bytes)})"
+        if size_bytes:
+            percent = min(100 * fetched_bytes // size_bytes, 100) // PROGRESS_STEP_PERCENT * PROGRESS_STEP_PERCENT
+            return f"fetching {name}: {percent}% of {bytes_text(size_bytes)}"
+        return f"checking {name}" if digest in self._held else f"waits to fetch {name}"
+
+    async def _make_ready(self, digest: str, name: str, *, unpack: bool = True) -> None:
         failure = "no host holds it"
         for _ in range(ENSURE_TRIES_MAX):
             try:
                 if not await self._images.has(digest):
-                    progress(f"fetching {'image ' if unpack else ''}{name}")
                     image = next((i for i in self._view.images if i.manifest_digest == digest), None)
                     if image is None:
                         break
@@ -258,15 +287,26 @@ class ImageAgent:
             if not sources.holders:
                 raise Unavailable("no host that is up holds it; load or pull it again")
             began_s = trio.current_time()
-            fetched = await self._images.import_blobs(
-                image.meta.name,
-                digest,
-                sources.read,
-                layers_at_once=LAYERS_AT_ONCE_MAX,
-                in_turn=sources.order,
-                keep_part=True,
-                unpack=lane is self._at_once and not project_files,
-            )
+            self._fetched[digest] = 0, image.size_bytes
+            try:
+                fetched = await self._images.import_blobs(
+                    image.meta.name,
+                    digest,
+                    partial(self._read_counted, sources, digest),
+                    layers_at_once=LAYERS_AT_ONCE_MAX,
+                    in_turn=sources.order,
+                    keep_part=True,
+                    unpack=lane is self._at_once and not project_files,
+                )
+            finally:
+                del self._fetched[digest]
             await self._report()
             taken_s = trio.current_time() - began_s
             logger.info("image %s (%d bytes) fetched in %.1f s", image.meta.name, fetched.size_bytes, taken_s)
+
+    async def _read_counted(self, sources: ImageSources, digest: str, blob: str) -> AsyncGenerator[bytes, None]:
+        async with contextlib.aclosing(sources.read(blob)) as chunks:
+            async for data in chunks:
+                fetched_bytes, size_bytes = self._fetched[digest]
+                self._fetched[digest] = fetched_bytes + len(data), size_bytes
+                yield data

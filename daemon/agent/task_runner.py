@@ -13,6 +13,7 @@ from typing import Protocol
 
 import trio
 
+from daemon.agent.start_progress import StartProgress
 from daemon.agent.step_plan import ENDED, Container, Observation, Step, next_step
 from proto import objects_pb2 as objects
 from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
@@ -216,12 +217,13 @@ class TaskRunner:
     async def _start(self) -> None:
         self._set(objects.TASK_STATE_PREPARING)
         failure: Exception | None = None
-        pid = 0
+        pid, progress = 0, StartProgress(self._progress)
         with trio.CancelScope() as scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._cancel_when_unwanted, scope)
+                nursery.start_soon(progress.run)
                 try:
-                    pid = await self._host.start(self.task, self._progress)
+                    pid = await self._host.start(self.task, progress.note)
                 except Exception as error:  # raised below, outside of the nursery that would wrap it
                     failure = error
                 nursery.cancel_scope.cancel()

@@ -24,7 +24,7 @@ from runtime.images.archive_layouts import Found
 from runtime.images.content import ContentStore
 from runtime.images.manifests import Blob, Manifest
 from runtime.images.names import normalise_reference, with_digest
-from runtime.images.unpack import Unpacker
+from runtime.images.unpack import LayerProgress, Unpacker
 from runtime.model import ImageConfig, LoadedImage
 
 log = logging.getLogger(__name__)
@@ -195,6 +195,10 @@ class ImageStore:
         found = {digest: await self._content.labels(digest) for digest in digests}
         label = image_model.PROJECT_FILES_LABEL
         return {digest: labels.get(label, "") for digest, labels in found.items() if labels is not None}
+
+    def unpacking(self, manifest_digest: str) -> LayerProgress | None:
+        """None where no layer of the image is being unpacked."""
+        return self._unpacker.under_way.get(manifest_digest)
 
     async def unpack(self, manifest_digest: str) -> str:
         """Makes the image's snapshots where they lack; returns the name of the top one. Repeatable."""

@@ -6,6 +6,7 @@ import contextlib
 import random
 import shutil
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
 from pathlib import Path
 
 import trio
@@ -22,12 +23,22 @@ APPLY_TIMEOUT_MS = 30 * 60 * 1000
 CLEAN_WAIT_MS = 5_000
 
 
+@dataclass(frozen=True)
+class LayerProgress:
+    """The layer of an image that is being unpacked; `number` counts from 1."""
+
+    number: int
+    count: int
+    size_bytes: int
+
+
 class Unpacker:
     def __init__(self, connection: Connection, content: ContentStore, snapshotter: str) -> None:
         self._connection = connection
         self._content = content
         self._snapshotter = snapshotter
         self._locks: dict[str, trio.Lock] = {}  # chain id -> held by who applies it
+        self.under_way: dict[str, LayerProgress] = {}  # by manifest digest
 
     async def unpack(self, manifest: Manifest, config: ImageConfig) -> str:
         """Makes the image's snapshots where they are lacking; returns the top one's name (chain id)."""
@@ -49,10 +60,14 @@ class Unpacker:
         """Makes the snapshots that lack, under a lease; `ready` returns when a layer is here."""
         parent = ""
         chain = image_model.chain_ids(config.diff_ids)
-        for layer, diff_id, name in zip(manifest.layers, config.diff_ids, chain, strict=True):
+        for number, (layer, diff_id, name) in enumerate(zip(manifest.layers, config.diff_ids, chain, strict=True), 1):
             if ready is not None:
                 await ready(layer)
-            await self._once(lease, layer, diff_id, parent, name)
+            self.under_way[manifest.digest] = LayerProgress(number, len(chain), layer.size_bytes)
+            try:
+                await self._once(lease, layer, diff_id, parent, name)
+            finally:
+                self.under_way.pop(manifest.digest, None)
             parent = name
 
     async def keep(self, manifest: Manifest, config: ImageConfig) -> None:

@@ -250,3 +250,23 @@ def test_an_operator_ends_it_as_if_it_had_ended_by_itself() -> None:
     assert story.runner.status.message == "stopped by an operator"
     assert story.host.grace_ms == 250
     assert story.task.spec.container.stop_grace_ms == 0
+
+
+@pytest.mark.parametrize(("step_s", "reports"), [(0.0005, 0), (0.06, 30)])
+def test_only_the_steps_of_a_slow_start_are_reported(step_s: float, reports: int) -> None:
+    async def start(task: objects.Task, progress: Callable[[str], None]) -> int:
+        for number in range(1000):
+            progress(f"step {number}")
+            await trio.sleep(step_s)
+        return 42
+
+    async def script(story: Story) -> None:
+        while not story.runner.status.ready:
+            await trio.sleep(1)
+        story.ask_to_stop()
+
+    story, messages = Story(), []
+    story.host.start = start  # type: ignore[method-assign]
+    story.runner = TaskRunner(story.task, story.host, lambda it: messages.append(it.status.message), lambda: 1, 5_000)
+    run(story, script)
+    assert sum(each.startswith("step") for each in messages) == reports
