@@ -19,6 +19,7 @@ import certifi
 import trio
 
 from daemon.api.event_log import EventLog
+from daemon.api.events_plan import RECOVERED
 from daemon.clock import now_unix_ms
 from daemon.context import VoterContext
 from daemon.errors import Refused
@@ -56,8 +57,9 @@ def wants(webhook: Webhook, event: objects.Event) -> bool:
         return event.action == "created"
     if webhook.only_app not in ("", event.app):
         return False
+    about_warning = event.warning or event.action == RECOVERED  # who hears of a problem hears of its end
     meant = {ALL, event.kind, f"{event.kind}.{event.action.replace(' ', '-')}"}
-    return bool(meant.intersection(webhook.events)) or (event.warning and WARNING in (webhook.events or (WARNING,)))
+    return bool(meant.intersection(webhook.events)) or (about_warning and WARNING in (webhook.events or (WARNING,)))
 
 
 def content(cluster: str, events: Sequence[objects.Event], sent_unix_ms: int) -> bytes:
