@@ -20,7 +20,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from lab import cgroups, formation, neighbours, switch, trees
+from lab import cgroups, disk, formation, neighbours, switch, trees
 from lab import host as hosts_on
 from lab import record as records
 from lab.layout import (
@@ -82,6 +82,7 @@ class Lab:
         bare: bool = False,
         systemd: bool = False,
         settings: dict[str, str] | None = None,
+        disk_bytes: int = 0,
         keep_on_failure: bool = False,
         on_failure: Callable[[Lab], None] | None = None,
         progress: Progress = _silent,
@@ -95,6 +96,7 @@ class Lab:
         trees.RELEASES), the machine's own system by default. `beside`: other programs that each host runs (keys of
         neighbours.NEIGHBOURS). `bare`: hosts without Fairway, to install it there; no cluster is formed.
         `systemd`: such hosts, booted by systemd. `settings`: by host, further tables for its fairwayd.toml.
+        `disk_bytes`: each host has /var/lib/fairway on a disk of this size, which loses unsynced writes in a power cut.
         """
         checked_name(name, "lab name")
         if not 1 <= hosts <= HOST_COUNT_MAX:
@@ -103,6 +105,8 @@ class Lab:
         paths = lab_paths(name, state_folder)
         check_state_folder(paths.state)
         others = neighbours.checked(beside)
+        if disk_bytes and (bare or systemd):
+            raise LabError("hosts without Fairway cannot have disks of their own")
         if systemd and others:
             raise LabError("hosts that systemd boots run no other programs beside Fairway")
         bare = bare or systemd
@@ -122,6 +126,7 @@ class Lab:
             bare=bare,
             systemd=systemd,
             settings=settings or {},
+            disk_bytes=disk_bytes,
         )
         with records.locked(name):
             if paths.record.exists():
@@ -285,6 +290,7 @@ class Lab:
         with self._changing() as record:
             self._host(host)
             hosts_on.power_off(record, self._paths, host)
+            disk.unmount(self._paths.disk(host))
             shutil.rmtree(self._paths.host_state(host), ignore_errors=True)
             shutil.rmtree(self._paths.host_run(host), ignore_errors=True)
             del record.hosts[host]
@@ -385,6 +391,8 @@ class Lab:
                 kill_and_wait(client.holder)
             if record.switch is not None:
                 kill_and_wait(record.switch)
+            for host in record.hosts:
+                disk.unmount(self._paths.disk(host))
             left = cgroups.remove(f"/fairway-lab-{record.name}")
             shutil.rmtree(self._paths.state, ignore_errors=True)
             shutil.rmtree(self._paths.run, ignore_errors=True)

@@ -36,6 +36,7 @@ def up(arguments: argparse.Namespace) -> int:
             beside=arguments.beside,
             host_cpu_millis=arguments.cpu_millis,
             host_memory_bytes=arguments.memory_mib << 20,
+            disk_bytes=max(arguments.disk_mib, 0) << 20,
             keep_on_failure=arguments.keep,
             on_failure=_print_log_tails,
             progress=progress,

@@ -8,9 +8,10 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
-from lab import cgroups, neighbours, switch
+from lab import cgroups, disk, neighbours, switch
 from lab.host_init import LAB_PROGRAMS, SETUP_FILE, DaemonSetup, HostSetup
 from lab.layout import LabError, LabPaths
 from lab.processes import ProcessMark, alive, kill_and_wait, mark, namespace_pids
@@ -43,6 +44,8 @@ def program_folder() -> Path:
 def prepare_disk(record: LabRecord, paths: LabPaths, host: str) -> None:
     """Makes the folders that outlive a power cut, and the configuration in them."""
     state = paths.host_state(host)
+    if record.disk_bytes:
+        disk.make(paths.disk(host), record.disk_bytes)
     for folder in ("fairway", "containerd", "docker", "log", "etc", "versions"):
         (state / folder).mkdir(parents=True, exist_ok=True)
     with contextlib.suppress(FileExistsError):
@@ -72,6 +75,7 @@ def power_on(record: LabRecord, paths: LabPaths, host: str) -> ProcessMark:
         )
     state = paths.host_state(host)
     _wipe(paths.host_run(host))
+    disk.flush(paths.disk(host))
     setup_file = write_setup(record, paths, host)
     with (state / "init.log").open("ab") as log:
         launcher = subprocess.Popen(
@@ -124,7 +128,7 @@ def _setup(record: LabRecord, paths: LabPaths, host: str) -> HostSetup:
     else:
         containerd += ["--config", CONTAINERD_CONFIG]
         binds |= {
-            "/var/lib/fairway": str(state / "fairway"),
+            "/var/lib/fairway": str(paths.disk(host)),
             "/var/lib/fairway-versions": str(state / "versions"),
             "/etc/fairway": str(state / "etc"),
             "/run/fairway": str(paths.host_run(host)),
@@ -183,7 +187,9 @@ def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
     """A power cut: everything on the host ends at once; what was in memory, /run included, is lost."""
     entry = record.hosts[host]
     if entry.init is not None:
-        end_processes(entry.init)
+        entry.power_cuts += 1
+        end_processes(entry.init, lambda: disk.stop(paths.disk(host), commit_journal=entry.power_cuts % 2 == 1))
+        disk.restart(paths.disk(host))
     if record.switch is not None and alive(record.switch):
         switch.disconnect(record.switch, host)
     left = cgroups.remove(cgroups.cgroup_parent(record.name, host))
@@ -192,8 +198,9 @@ def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
     _wipe(paths.host_run(host))
 
 
-def end_processes(init: ProcessMark) -> None:
-    """The kernel outlives a host's power cut, and with it the freeze of a volume that was being copied."""
+def end_processes(init: ProcessMark, then: Callable[[], None] = lambda: None) -> None:
+    """The kernel outlives a host's power cut, and with it the freeze of a volume that was being copied. `then` runs
+    before the host's volumes are unmounted, which would sync them."""
     found = []
     with contextlib.suppress(OSError):
         for path in Path(f"/proc/{init.pid}/root/run/fairway-volumes").iterdir() if alive(init) else ():
@@ -201,6 +208,7 @@ def end_processes(init: ProcessMark) -> None:
                 found.append(os.open(path, os.O_RDONLY | os.O_DIRECTORY))
     try:
         kill_and_wait(init, thaw=found)
+        then()
     finally:
         for each in found:
             os.close(each)

@@ -71,6 +71,10 @@ class LabPaths:
     def host_state(self, host: str) -> Path:
         return self.state / host
 
+    def disk(self, host: str) -> Path:
+        """The host's /var/lib/fairway."""
+        return self.state / host / "fairway"
+
     def socket(self, host: str) -> Path:
         return self.run / host / "fairwayd.sock"
 

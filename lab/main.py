@@ -58,6 +58,13 @@ def build_parser() -> argparse.ArgumentParser:
         default="",
         help="run hosts on this release of Debian, with its containerd and Python; default: this machine's system",
     )
+    up.add_argument(
+        "--disk-mib",
+        type=int,
+        default=0,
+        metavar="MIB",
+        help="give each host a disk of this size for /var/lib/fairway; a power cut then loses unsynced writes",
+    )
     up.add_argument("--keep", action="store_true", help="leave what was made when something fails")
     verb("ls", "list the labs of this machine", commands.ls)
     verb("status", "show hosts, daemons, clients and partitions", commands.status)

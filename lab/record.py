@@ -23,6 +23,7 @@ class HostRecord:
     address: str
     init: ProcessMark | None = None  # None: powered off
     build: str = ""  # source tree that its fairwayd runs from; empty: this one
+    power_cuts: int = 0
 
 
 @dataclass
@@ -52,6 +53,7 @@ class LabRecord:
     bare: bool = False  # hosts have no Fairway until it is installed there
     systemd: bool = False  # is the first process of bare hosts
     settings: dict[str, str] = field(default_factory=dict)  # by host: the end of its fairwayd.toml
+    disk_bytes: int = 0  # of each host's own disk (disk.py); 0: hosts write to the machine's
 
 
 def boot_id() -> str:
@@ -78,8 +80,7 @@ def load(name: str) -> tuple[LabRecord, LabPaths]:
     record = LabRecord(**value)
     record.switch = _mark(value["switch"])
     record.hosts = {
-        host: HostRecord(entry["number"], entry["address"], _mark(entry["init"]), entry.get("build", ""))
-        for host, entry in value["hosts"].items()
+        host: HostRecord(**{**entry, "init": _mark(entry["init"])}) for host, entry in value["hosts"].items()
     }
     record.clients = {
         client: ClientRecord(entry["address"], ProcessMark(**entry["holder"]))

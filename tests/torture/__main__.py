@@ -22,7 +22,7 @@ from proto import control_pb2_grpc as control_grpc
 from raft.simulation.linearizable import Operation, TooComplex, explain
 from tests.torture.clients import Clients, read_register
 from tests.torture.clocks import own_clock_build
-from tests.torture.disks import small_disks
+from tests.torture.disks import DISK_BYTES
 from tests.torture.faults import FAULTS, Faults
 
 CLIENTS = 6
@@ -60,15 +60,16 @@ def _torture(hosts: int, seconds: float, seed: int, only: list[str]) -> bool:
     choose = random.Random(seed)
     with (
         tempfile.TemporaryDirectory(prefix="fairway-torture-", dir="/var/tmp") as folder,
-        Lab.make(f"torture-{secrets.token_hex(3)}", hosts, build=own_clock_build(Path(folder))) as lab,
-        small_disks(lab, Path(folder)) as disks,
+        Lab.make(
+            f"torture-{secrets.token_hex(3)}", hosts, build=own_clock_build(Path(folder)), disk_bytes=DISK_BYTES
+        ) as lab,
     ):
         sockets = [lab.socket(host) for host in lab.hosts()]
         say(f"{hosts} hosts, each with a disk and a clock of its own")
         back = _recovered(sockets)
         clients = Clients(sockets, seed, CLIENTS)
         clients.start()
-        faults = Faults(lab, disks, choose, say, only)
+        faults = Faults(lab, {host: lab.paths.disk(host) for host in lab.hosts()}, choose, say, only)
         try:
             faults.run(time.monotonic() + seconds)
         finally:

@@ -1,7 +1,8 @@
 """Faults on a lab, one after the other, each healed before the next begins.
 
-Power cuts, killed daemons and containerds, freezes (SIGSTOP), slow processors (SIGSTOP by turns), partitions in both
-directions (another bridge) and in one (nftables), slow networks (tc), full, slow and failing disks, clocks that jump.
+Power cuts of some or all hosts, which lose unsynced writes; killed daemons and containerds, freezes (SIGSTOP), slow
+processors (SIGSTOP by turns), partitions in both directions (another bridge) and in one (nftables), slow networks (tc),
+full, slow and failing disks, clocks that jump.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ FAULTS = (
     "disk slow",
     "disk failing",
     "clock moved",
+    "blackout",
 )
 
 
@@ -72,6 +74,7 @@ class Faults:
         """One fault, healed on return."""
         name = self._choose.choice(self._names)
         hosts = self._choose.sample(self._lab.hosts(), self._victims())
+        hosts = self._lab.hosts() if name == "blackout" else hosts
         self.counts[name] = self.counts.get(name, 0) + 1
         self._say(f"{name}: {', '.join(hosts)}")
         cause: Callable[[list[str], float], None] = getattr(self, f"_{name.replace(' ', '_')}")
@@ -88,6 +91,8 @@ class Faults:
         time.sleep(seconds)
         for host in hosts:
             self._lab.start(host)
+
+    _blackout = _power_cut
 
     def _daemon_killed(self, hosts: list[str], _seconds: float) -> None:
         for host in hosts:

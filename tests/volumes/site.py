@@ -12,9 +12,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from lab.cluster import Lab
+from proto.process import durable
 from tests.system.cluster import Cluster, run_in_task
 from tests.system.conftest import keep_logs, unique_name
 
+DISK_BYTES = 32 << 30
 # Each record goes to the volume, and then to a file that all hosts share: that one has the order of all writes.
 WRITER = """
 import os, signal, time, zlib
@@ -108,30 +110,28 @@ def _run(*command: object) -> str:
 
 @contextlib.contextmanager
 def site_with_pools(folder: Path, pool_bytes: int = 2 << 30) -> Iterator[Site]:
-    """Each host has the pool `fast` on xfs; host-2 also has a raw device, and host-3 the pool `spare`."""
+    """Each host has a disk with xfs that loses unsynced writes in a power cut, and on it the pools `default` and `fast`
+    (FOLDER/disk/HOST leads there). host-2 also has a raw device, and host-3 the pool `spare`."""
     with contextlib.ExitStack() as stack:
         for name in ("disk", "witness", "spare", "project"):
             (folder / name).mkdir()
-        _run("truncate", "--size", 4 * pool_bytes, folder / "disk.img")
-        stack.callback((folder / "disk.img").unlink)
-        _run("mkfs.xfs", "-q", folder / "disk.img")
-        _run("mount", "-o", "loop", folder / "disk.img", folder / "disk")
-        stack.callback((folder / "disk").rmdir)  # which unmounts it in labs that have started meanwhile
-        stack.callback(_run, "umount", "--lazy", folder / "disk")
         _run("truncate", "--size", "8M", folder / "raw.img")
         device = _run("losetup", "--find", "--show", folder / "raw.img")
         stack.callback(_run, "losetup", "--detach", device)
         settings = {}
         for host, more in {"host-1": {}, "host-2": {"raw": device}, "host-3": {"spare": folder / "spare"}}.items():
-            (folder / "disk" / host).mkdir()
             settings[host] = (
                 f'[storage]\nallowed_bind_mounts = ["{folder}/witness"]\n'
-                f'[[storage.pools]]\nname = "fast"\npath = "{folder}/disk/{host}"\n'
+                f'[[storage.pools]]\nname = "fast"\npath = "/var/lib/fairway/fast"\n'
                 f'classes = ["ssd"]\nsize_bytes = {pool_bytes}\n'
             ) + "".join(f'[[storage.pools]]\nname = "{name}"\npath = "{path}"\n' for name, path in more.items())
-        lab = stack.enter_context(Lab.make(unique_name(), 3, settings=settings))
+        lab = stack.enter_context(Lab.make(unique_name(), 3, settings=settings, disk_bytes=DISK_BYTES))
+        for host in lab.hosts():
+            durable.make_folder(lab.paths.disk(host) / "fast")
+            (folder / "disk" / host).symlink_to(lab.paths.disk(host) / "fast")
         site = Site(lab, folder / "project")
         site.load_image("shop-api")
+        site.wait(lambda: not any(each["problem"] for each in site.json("volume", "pools")), "all pools work")
         try:
             yield site
         finally:
