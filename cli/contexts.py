@@ -6,16 +6,15 @@ The folder holds `contexts.json` and a folder of PEM files a context; all are re
 from __future__ import annotations
 
 import json
-import os
 import re
 import shutil
 import stat
-import tempfile
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from cli.failure import CommandFailed
+from proto.process import durable
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 _PEM_FILES = ("certificate", "key", "ca")
@@ -148,7 +147,7 @@ def load_export(contexts: Contexts, text: str, name: str = "") -> str:
 
 def _make_private_folder(path: Path) -> None:
     try:
-        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        durable.make_folder(path, 0o700)
     except OSError as error:
         raise CommandFailed(f"write {path}", error.strerror or str(error)) from error
 
@@ -163,15 +162,7 @@ def _write(folder: Path, current: str, known: Mapping[str, Context]) -> None:
 
 
 def _write_private(path: Path, data: bytes) -> None:
-    """Replaces the file at once: a reader sees the old or the new one. mkstemp makes it mode 0600."""
     try:
-        descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(data)
-            Path(temporary).replace(path)
-        except BaseException:
-            Path(temporary).unlink(missing_ok=True)
-            raise
+        durable.write(path, data)
     except OSError as error:
         raise CommandFailed(f"write {path}", error.strerror or str(error)) from error

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import shutil
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -43,6 +42,7 @@ from daemon.identity.identity import Identity
 from daemon.identity.tls import NodeTls
 from daemon.life import Life
 from daemon.local.api import LocalApi
+from daemon.local.disaster import set_aside
 from daemon.only_daemon import only_daemon
 from daemon.rpc.access import Gate, Standing
 from daemon.rpc.caller import Caller
@@ -52,6 +52,7 @@ from daemon.stopping import say_goodbye
 from daemon.systemd import DescriptorStore
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
+from proto.process import durable
 from proto.process.grpc_trio import Portal
 from proto.store_pb2 import Transaction
 
@@ -247,12 +248,9 @@ class Fairwayd:
         """Forgets the cluster that removed this host; its raft state is kept once, for a person."""
         self._belongs = False
         identity.forget()
-        raft = self._config.host.state_folder / "raft"
-        kept = raft.with_name("raft.removed")
-        shutil.rmtree(kept, ignore_errors=True)
-        if raft.exists():
-            raft.rename(kept)
+        set_aside(self._config.host.state_folder / "raft")
         (self._config.host.state_folder / "host-state.pb").unlink(missing_ok=True)
+        durable.sync(self._config.host.state_folder)
 
     # ---- who may call what ---------------------------------------------------------------------------
 

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from itertools import chain
 from pathlib import Path
 
+from proto.process import durable
 from raft.errors import DatabaseBusy, DiskFull, MemberFault, NotWritten
 from raft.schema import KINDS
 from raft.wal_check import SUFFIX as WAL_SUFFIX
@@ -111,7 +112,7 @@ def open_database(path: Path | str) -> sqlite3.Connection:
     """
     try:
         if path != ":memory:":
-            Path(path).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            durable.make_folder(Path(path).parent, 0o700)
             _read_from_disk(Path(path))
             check_wal(Path(path))
         database = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=BUSY_SECONDS_MAX)

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
+from proto.process import durable
 from proto.store_pb2 import Transaction
 from raft.database import FILE_NAME, open_database
 from raft.entry import TRANSACTION
@@ -87,6 +88,8 @@ def keep_copy(state_folder: Path, into: Path) -> None:
             source.close()
     except sqlite3.Error as error:
         raise MemberFault(f"the cluster's state in {state_folder} cannot be copied: {error}") from error
+    durable.sync_tree(into)
+    durable.sync(into.parent)
 
 
 def begin_anew(state_folder: Path, me: Peer, store: Store, last_index: int, term: int, now_unix_ms: int) -> None:

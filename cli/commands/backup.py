@@ -17,6 +17,7 @@ from cli.printing import output, words
 from proto import control_pb2
 from proto.backup_pb2 import BackupSeal
 from proto.formats import backup_envelope, backup_file, passphrase
+from proto.process import durable
 
 CALL_SECONDS_MAX = 3600.0
 CHUNK_BYTES = 512 << 10
@@ -41,10 +42,8 @@ def create(options: argparse.Namespace) -> int:
                 (envelope or file).write(reply.data)
             if envelope is not None:
                 envelope.finish()
-            file.flush()
-            os.fsync(file.fileno())
         contents = _verified(asked, unfinished, request.sealing_key)
-        unfinished.replace(path)
+        durable.replace(unfinished, path)
     except OSError as error:
         raise CommandFailed(asked, f"{error.strerror or error}") from error
     finally:

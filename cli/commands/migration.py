@@ -18,6 +18,7 @@ from cli.migration.compose_text import text_of
 from cli.migration.docker_api import Docker
 from cli.migration.hidden_values import dotenv
 from cli.printing import output, words
+from proto.process import durable
 
 COMPOSE_FILE = "compose.yaml"
 
@@ -88,12 +89,10 @@ def _files(app: App, where: str, with_secrets: bool) -> dict[str, tuple[bytes, i
 
 
 def _save(folder: Path, files: dict[str, tuple[bytes, int]]) -> None:
-    folder.mkdir(parents=True, exist_ok=True)
+    durable.make_folder(folder)
+    os.umask(umask := os.umask(0o077))
     for name, (content, mode) in files.items():
-        (folder / name).unlink(missing_ok=True)  # so that the mode is the new file's
-        descriptor = os.open(folder / name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(content)
+        durable.write(folder / name, content, mode & ~umask)
 
 
 def _check(app: App, folder: Path) -> None:

@@ -20,10 +20,10 @@ from daemon.backup.schedule_plan import file_name, plan_schedule
 from daemon.backup.writing import backup_pieces
 from daemon.config import BackupConfig
 from daemon.errors import Kind, Refused
-from daemon.identity.atomic_files import sync_folder
 from daemon.identity.identity import Identity
 from proto.formats.backup_envelope import Envelope
 from proto.formats.passphrase import WrongPassphrase, new_seal, passphrase_of, sealing_key
+from proto.process import durable
 from raft.member import Member
 
 logger = logging.getLogger(__name__)
@@ -83,7 +83,7 @@ class ScheduledBackups:
         return max(step.wait_ms / 1000, 1.0)
 
     def _listed(self) -> list[str]:
-        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        durable.make_folder(self._folder, 0o700)
         return [path.name for path in self._folder.iterdir() if path.is_file()]
 
     async def _write(self, cluster_name: str) -> None:
@@ -104,12 +104,10 @@ class ScheduledBackups:
                 if envelope is not None:
                     await trio.to_thread.run_sync(envelope.finish)
                 await trio.to_thread.run_sync(file.flush)
-                await trio.to_thread.run_sync(os.fsync, file.fileno())
-            unfinished.replace(path)
+            await trio.to_thread.run_sync(durable.replace, unfinished, path)
         except BaseException:
             unfinished.unlink(missing_ok=True)
             raise
-        await trio.to_thread.run_sync(sync_folder, self._folder)
         logger.info("wrote the backup %s (%d bytes)", path, path.stat().st_size)
 
     def _passphrase(self) -> bytes:

@@ -14,7 +14,7 @@ from pathlib import Path
 from cryptography import x509
 
 from daemon.identity import certificates, keys
-from daemon.identity.atomic_files import sync_folder, write_atomically
+from proto.process import durable
 
 KNOWN_NODES_MAX = 64  # a host keeps the places of this many voters
 _FORMAT = 1
@@ -127,11 +127,11 @@ class Identity:
         Raises OSError. The first host of a cluster calls `save` once its first transaction is durable.
         """
         _prepare_folder(self.folder)
-        write_atomically(self.key_path, keys.private_key_pem(self.key), 0o600)
-        write_atomically(self.certificate_path, certificates.certificate_pem(self.certificate), 0o644)
-        write_atomically(self.folder / _CA_FILE, self.ca_pem, 0o644)
+        durable.write(self.key_path, keys.private_key_pem(self.key), 0o600)
+        durable.write(self.certificate_path, certificates.certificate_pem(self.certificate), 0o644)
+        durable.write(self.folder / _CA_FILE, self.ca_pem, 0o644)
         if self.cluster_key is not None:
-            write_atomically(self.folder / _CLUSTER_KEY_FILE, self.cluster_key, 0o600)
+            durable.write(self.folder / _CLUSTER_KEY_FILE, self.cluster_key, 0o600)
 
     def save(self) -> None:
         """Writes everything; when it returns, the host belongs to the cluster. Raises OSError."""
@@ -148,7 +148,7 @@ class Identity:
         certificates.check_issued_by(certificate, self.ca_certificate, now_unix_ms)
         self._require_own(certificate)
         # The key never changes, so that one rename is the whole swap.
-        write_atomically(self.certificate_path, certificate_pem, 0o644)
+        durable.write(self.certificate_path, certificate_pem, 0o644)
         self.certificate = certificate
         self.generation += 1
 
@@ -172,7 +172,7 @@ class Identity:
         """The host leaves its cluster: certificates and keys are removed, cluster.json first."""
         for name in (_CLUSTER_FILE, _CLUSTER_KEY_FILE, _CERTIFICATE_FILE, _CA_FILE, _KEY_FILE):
             (self.folder / name).unlink(missing_ok=True)
-        sync_folder(self.folder)
+        durable.sync(self.folder)
 
     def _require_own(self, certificate: x509.Certificate) -> None:
         peer = certificates.parse_peer(certificates.certificate_der(certificate), self.cluster_id)
@@ -183,7 +183,7 @@ class Identity:
 
     def _write_membership(self, membership: Membership) -> None:
         document = {"format": _FORMAT, **asdict(membership)}
-        write_atomically(self.folder / _CLUSTER_FILE, json.dumps(document, indent=2).encode() + b"\n", 0o600)
+        durable.write(self.folder / _CLUSTER_FILE, json.dumps(document, indent=2).encode() + b"\n", 0o600)
 
 
 def load_or_create_key(folder: Path) -> keys.PrivateKey:
@@ -200,7 +200,7 @@ def load_or_create_key(folder: Path) -> keys.PrivateKey:
         raise IdentityBroken(f"{path} is damaged: {error}. Remove it; the host then gets a new id.") from error
     key = keys.new_private_key()
     _prepare_folder(folder)
-    write_atomically(path, keys.private_key_pem(key), 0o600)
+    durable.write(path, keys.private_key_pem(key), 0o600)
     return key
 
 
@@ -210,7 +210,7 @@ _REMEDY = (
 
 
 def _prepare_folder(folder: Path) -> None:
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    durable.make_folder(folder, 0o700)
     folder.chmod(0o700)
 
 

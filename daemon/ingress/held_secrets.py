@@ -11,9 +11,9 @@ import grpc
 import trio
 
 from daemon.errors import Refused
-from daemon.identity.atomic_files import write_atomically
 from net.proxy.model import ProxySettings, SecretName
 from proto.http_pb2 import ProxySecret, ReadProxySecretsReply, ReadProxySecretsRequest
+from proto.process import durable
 
 logger = logging.getLogger(__name__)
 
@@ -75,7 +75,7 @@ class HeldSecrets:
     def save(self) -> None:
         """The folder must be in memory by now."""
         if self._unsaved:
-            write_atomically(self._path, ReadProxySecretsReply(secrets=self._held.values()).SerializeToString(), 0o600)
+            durable.write(self._path, ReadProxySecretsReply(secrets=self._held.values()).SerializeToString(), 0o600)
             self._unsaved = False
 
     def _take(self, reply: ReadProxySecretsReply) -> None:

@@ -23,6 +23,7 @@ from daemon.rpc.service import Receive
 from net.addresses import tunnel_mac
 from proto import control_pb2 as control
 from proto.formats.backup_file import DATA_BYTES_MAX
+from proto.process import durable
 from raft.errors import MemberFault
 from runtime.errors import RuntimeFailure
 
@@ -120,4 +121,4 @@ def set_aside(raft_folder: Path) -> None:
     if raft_folder.exists():
         kept = raft_folder.with_name("raft.removed")
         shutil.rmtree(kept, ignore_errors=True)
-        raft_folder.rename(kept)
+        durable.rename(raft_folder, kept)

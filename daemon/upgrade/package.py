@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from daemon.upgrade.versions import NotUpgraded, Versions
+from proto.process import durable
 
 BUILD_IN_PACKAGE = "usr/lib/fairway/build"
 COMMAND_S_MAX = 300.0
@@ -91,7 +92,7 @@ def _place(unpacked: Path, versions: Versions) -> Build:
         compiling = (unpacked / "bin/python", "-I", "-m", "compileall", "-qq", unpacked / "lib/shared")
         run("the build's Python files do not compile", "nice", *compiling)
         run("the build cannot be written", "sync", "--file-system", unpacked)
-        unpacked.rename(build.folder)
+        durable.rename(unpacked, build.folder)
     return build
 
 

@@ -14,6 +14,8 @@ import time
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
+from proto.process import durable
+
 FOLDER = Path("/var/lib/fairway-versions")
 LOCK_S_MAX = 2.0  # who only looks at the lock has it for a moment
 _LOCK_LOOK_S = 0.02
@@ -69,12 +71,7 @@ class Versions:
 
     def accept(self) -> None:
         """The build on trial is the current one, also after a power cut."""
-        self._trial.replace(self._current)
-        folder = os.open(self.folder, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
+        durable.rename(self._trial, self._current)
 
     def keep_only(self, builds: Collection[Path | None]) -> None:
         """Removes all others but the current one."""

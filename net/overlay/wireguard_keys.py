@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import os
 from collections.abc import Collection
 from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from net.errors import NetworkError
+from proto.process import durable
 
 KEY_BYTES = 32
 
@@ -63,13 +63,6 @@ def _read(path: Path) -> bytes | None:
 def _make(path: Path) -> bytes:
     """A new key, on the disk before it is used: others are told the public one, and a restart must not change it."""
     key = X25519PrivateKey.generate().private_bytes_raw()
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    temporary = path.with_suffix(".new")
-    temporary.unlink(missing_ok=True)
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(key)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)
+    durable.make_folder(path.parent, 0o700)
+    durable.write(path, key)
     return key

@@ -26,7 +26,7 @@ def replacing(path: Path, mode: int = 0o600) -> Iterator[BinaryIO]:
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
         with os.fdopen(descriptor, "wb") as file:
-            if mode != 0o600 or os.fstat(descriptor).st_mode & 0o600 != 0o600:  # FAT and some shares refuse a chmod
+            with contextlib.suppress(PermissionError):  # FAT and some network shares have no modes
                 os.fchmod(descriptor, mode)
             yield file
         replace(temporary, path)

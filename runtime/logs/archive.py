@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
 
+from proto.process import durable
+
 MEMBER_BYTES_MAX = 256 * 1024  # plain; one that has a longer record is as long as that
 LEVEL = 3  # lines of text shrink to a tenth or less with it, at a third of the time of the usual 6
 # ID1 ID2 CM FLG(FEXTRA) MTIME XFL OS XLEN, then SI1 SI2 LEN and the two lengths.
@@ -48,7 +50,7 @@ def compress(source: Path, target: Path, going: Callable[[], None] = lambda: Non
                 file.write(_member(data))
             seen = os.fstat(plain.fileno())
         os.utime(fresh, ns=(seen.st_atime_ns, seen.st_mtime_ns))
-        fresh.replace(target)
+        durable.replace(fresh, target)
     except BaseException:
         fresh.unlink(missing_ok=True)
         raise

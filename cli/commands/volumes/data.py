@@ -7,8 +7,8 @@ import contextlib
 import gzip
 import io
 import os
+import stat
 import sys
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, cast
@@ -17,6 +17,7 @@ from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto import volume_data_pb2 as messages
+from proto.process import durable
 from proto.storage_pb2 import ExportVolumeRequest
 
 CHUNK_BYTES = 256 << 10
@@ -56,7 +57,6 @@ def export_volume(options: argparse.Namespace) -> int:
         with _written(options.file) as file:
             for reply in connect(options).stream(asked, lambda control: control.ExportVolume(request)):
                 file.write(reply.data)
-            file.flush()
     except OSError as error:
         raise CommandFailed(asked, f"{options.file}: {error.strerror or error}") from error
     return EXIT_OK
@@ -66,22 +66,18 @@ def export_volume(options: argparse.Namespace) -> int:
 def _written(name: str) -> Iterator[BinaryIO]:
     """A file is replaced only by a whole archive."""
     path = Path(name)
-    if name == "-":
-        yield sys.stdout.buffer
-    elif path.exists() and not path.is_file():
-        with path.open("wb") as file:
+    if name == "-" or (path.exists() and not path.is_file()):
+        with contextlib.nullcontext(sys.stdout.buffer) if name == "-" else path.open("wb") as file:
             yield file
+            file.flush()
+            with contextlib.suppress(io.UnsupportedOperation):
+                if stat.S_IFMT(os.fstat(file.fileno()).st_mode) in (stat.S_IFREG, stat.S_IFBLK):
+                    os.fsync(file.fileno())
     else:
-        with tempfile.TemporaryDirectory(dir=path.resolve().parent, prefix=".fairway-") as folder:
-            fresh = Path(folder, path.name)
-            with fresh.open("wb") as file:
-                fresh.chmod(0o600)
-                packed = path.suffix in (".gz", ".tgz")
-                with gzip.GzipFile(fileobj=file, mode="wb") if packed else contextlib.nullcontext(file) as out:
-                    yield cast(BinaryIO, out)
-                file.flush()
-                os.fsync(file.fileno())
-            fresh.replace(path.resolve())
+        with durable.replacing(path.resolve()) as file:
+            packed = path.suffix in (".gz", ".tgz")
+            with gzip.GzipFile(path.name, "wb", fileobj=file) if packed else contextlib.nullcontext(file) as out:
+                yield cast(BinaryIO, out)
 
 
 class _Sending:
