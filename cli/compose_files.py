@@ -28,7 +28,9 @@ def read_model(paths: Sequence[str], choices: model.Choices) -> model.Model:
 
 def read_project(options: argparse.Namespace) -> project.Project:
     """The app that the files of the command's COMPOSE options define together; warnings are printed."""
-    choices = model.Choices(options.name, options.profile, options.env_file, options.project_directory)
+    choices = model.Choices(
+        options.name, options.profile, options.env_file, options.project_directory, readable=options.allow_read
+    )
     return _warned(_read(lambda: project.load([*options.file, *options.files], os.environ, choices)))
 
 

@@ -5,8 +5,11 @@ https://docs.docker.com/reference/compose-file/build/ has the keys, in the shape
 
 from __future__ import annotations
 
+import csv
+import itertools
 import posixpath
-from collections.abc import Callable, Iterator, Mapping
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -43,6 +46,24 @@ def needed_services(section: Mapping[str, Any]) -> Iterator[str]:
     for context in (section.get("additional_contexts") or {}).values():
         if str(context).startswith(_SERVICE):
             yield str(context).removeprefix(_SERVICE)
+
+
+def local_paths(context: str, options: Sequence[str]) -> Iterator[str]:
+    """What may be files or folders of this machine in a builder's arguments; URLs among them exist as no path."""
+    values = [context]
+    for flag, value in itertools.pairwise(options):
+        if flag == "--file":
+            values.append(value)
+        elif flag == "--build-context":
+            values.append(value.partition("=")[2])
+        elif flag == "--ssh":
+            values += value.partition("=")[2].split(",")
+        elif flag in ("--secret", "--cache-from", "--cache-to"):
+            pairs = (field.partition("=") for field in next(csv.reader([value.replace("\n", " ")]), []))
+            values += [path for key, _, path in pairs if key.strip().lower() in ("src", "source", "dest")]
+    for value in filter(None, values):
+        layout = re.fullmatch(r"(?:oci-layout|file)://([^:@#]+).*", value)
+        yield layout[1] if layout else value
 
 
 def options_of(builder: Builder, section: Mapping[str, Any], around: Surroundings) -> list[str]:

@@ -11,13 +11,15 @@ from pathlib import Path
 from typing import Any, TextIO
 
 from cli import pulling
+from cli.boundary import Forbidden
 from cli.building import builders, images
 from cli.building.builders import Builder
-from cli.building.options import NotSupported, Surroundings, is_remote, needed_services, options_of
+from cli.building.options import NotSupported, Surroundings, is_remote, local_paths, needed_services, options_of
 from cli.compose.model import Model
 from cli.compose.problems import ComposeRefused
 from cli.connection import Cluster
 from cli.failure import CommandFailed
+from cli.outside_files import report_crossings
 from cli.printing import output
 from proto import control_pb2
 
@@ -128,7 +130,8 @@ def build(
     around = Surroundings(_secrets(model), names)
     ordered = list(dict.fromkeys(_ordered(found, services)))
     hosts = _architectures(cluster) if ordered else frozenset()
-    orders, problems = {}, []
+    orders: dict[str, images.Order] = {}
+    problems: list[tuple[tuple[str, ...], str]] = []
     for name in ordered:
         section = dict(found[name])
         section["no_cache"] = section.get("no_cache") or wishes.no_cache
@@ -144,6 +147,11 @@ def build(
         except NotSupported as error:
             problems.append(((*path, error.key), str(error)))
             continue
+        for file in local_paths(context, options):
+            try:
+                model.findings.boundary.check(file, model.findings.key(model.place(path), path), filtered=True)
+            except Forbidden as error:
+                problems.append((path, f"{file} cannot be read: {error.strerror}"))
         orders[name] = images.Order(
             names[name],
             context,
@@ -156,6 +164,7 @@ def build(
         model.refuse(problems)
     except ComposeRefused as refused:
         raise CommandFailed("", str(refused)) from refused
+    report_crossings(cluster, f"build {app or model.name}", model.findings.boundary)
     done: list[images.Order] = []
     for order in orders.values():
         if order not in done:  # several services may be built alike

@@ -99,6 +99,7 @@ COMPOSE = (
         default="",
         help="folder of .env and relative paths (default: the folder of the first file)",
     ),
+    repeated("--allow-read", metavar="FOLDER", help="let the files read FOLDER outside the project; may be repeated"),
 )
 BUILDER = option(
     "--builder",

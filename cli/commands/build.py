@@ -18,7 +18,7 @@ def build(options: argparse.Namespace) -> int:
     files = [each for each in options.file if is_file_name(each)]
     services = [each for each in options.file if each not in files]
     profiles = [ALL_PROFILES] if services else options.profile  # who names a service wants it
-    choices = Choices(options.name, profiles, options.env_file, options.project_directory)
+    choices = Choices(options.name, profiles, options.env_file, options.project_directory, readable=options.allow_read)
     model = read_model([*files, *options.files], choices)
     found = project.sections(model)
     asked = f"build {model.name}"

@@ -15,6 +15,7 @@ from cli.failure import EXIT_OK
 from cli.feature_level import FILES_LEVEL, HTTP_LEVEL, STORAGE_LEVEL, require_level
 from cli.moments import option_duration_ms
 from cli.origin import origin_of
+from cli.outside_files import report_crossings
 from cli.ownership import confirm_take_over, from_elsewhere, removed
 from cli.printing import output, words
 from cli.progress.live import Live
@@ -116,7 +117,9 @@ def _ship(
     cluster: Cluster, asked: str, project: Project, app: control_pb2.AppSpec, stream: TextIO, *, plan_only: bool
 ) -> None:
     """Settles the mounts of the project's own files, and says what each of them is."""
-    lines, warnings = ship(cluster, asked, app, project.mounts, project.folder, plan_only=plan_only)
+    boundary = project.model.findings.boundary
+    report_crossings(cluster, asked, boundary)
+    lines, warnings = ship(cluster, asked, app, project.mounts, project.folder, boundary, plan_only=plan_only)
     for line in lines:
         print(line, file=stream)
     for warning in warnings:

@@ -46,7 +46,7 @@ def find(
         files = list(env_files)
         beside = joined(folder, ".env")
         if not files and environment.get("COMPOSE_DISABLE_ENV_FILE", "") not in _TRUE and Path(beside).is_file():
-            files = [beside]
+            files = [beside] if findings.may_read(beside, Place(".env", 0), ()) else []
         said: dict[str, str] = {}
         for each in files:
             path = joined(here, each)
@@ -55,15 +55,22 @@ def find(
             variables.setdefault(name, value)
 
     folder = joined(here, project_directory) if project_directory else _folder_of(paths, here)
+    findings.boundary.set_project(folder)
     read(folder)
-    if not paths and variables.get("COMPOSE_FILE"):
+    chosen = bool(paths or environment.get("COMPOSE_FILE"))  # by the person, not by the project's own files
+    from_variable = not paths and bool(variables.get("COMPOSE_FILE"))
+    if from_variable:
         separator = variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep
         paths = [joined(here, each) for each in variables["COMPOSE_FILE"].split(separator) if each]
     if not paths:
         paths = _usual(folder, findings)
     if not project_directory and (own := _folder_of(paths, here)) != folder:
         folder = own
+        if chosen or not from_variable:
+            findings.boundary.set_project(folder)
         read(folder)
+    for each in () if chosen else paths:
+        findings.may_read(each, Place(each.removeprefix(here + os.sep), 0), ())
     return Found(paths, folder, variables)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from cli.boundary import Boundary, Forbidden
 from cli.compose.problems import ComposeRefused, Problem, render
 from cli.compose.tree import Path, Place, spelled
 
@@ -10,8 +11,9 @@ class Findings:
     """One message for one mistake: what an anchor or an included file says for several services is reported for the
     first of them."""
 
-    def __init__(self, file: str) -> None:
+    def __init__(self, file: str, boundary: Boundary | None = None) -> None:
         self._file = file
+        self.boundary = boundary or Boundary({})
         self._problems: dict[tuple[Place, str], Path] = {}
         self._warnings: dict[tuple[Place, str], Path] = {}
         self.refused: set[Path] = set()  # the parts, like ("services", "web"), in which something is wrong
@@ -22,6 +24,19 @@ class Findings:
 
     def warn(self, place: Place, path: Path, message: str) -> None:
         self._warnings.setdefault((place, message), path)
+
+    def may_read(self, file: str, place: Place, path: Path) -> bool:
+        """Whether a file that the project names may be read; if not, that is refused."""
+        try:
+            self.boundary.check(file, self.key(place, path))
+        except Forbidden as error:
+            self.refuse(place, path, f"{file} cannot be read: {error.strerror}")
+            return False
+        return True
+
+    def key(self, place: Place, path: Path) -> str:
+        """ "compose.yaml:7: services.web.env_file[0]" """
+        return ": ".join(filter(None, [f"{place.file}:{place.line}" if place.line else place.file, spelled(path)]))
 
     @property
     def problems(self) -> list[Problem]:

@@ -154,6 +154,8 @@ def _file(
     is_raw = form is not None and form.value == "raw"
     if form is not None and form.value not in ("", "raw"):
         findings.refuse(form.place, path, f"has the format {form.value!r}; there is raw, or leave it out")
+    if not findings.may_read(said.value, said.place, path):
+        return {}
     try:
         found = env_file.read(FilePath(said.value), above, below, unset, raw=is_raw)
     except FileNotFoundError:

@@ -63,6 +63,8 @@ class Loader:
                 self.findings.refuse(Place(name, 0), (), f"the project is made of more than {FILES_MAX} files")
                 return None
             self._files[path] = None
+            if said is not None and not self.findings.may_read(path, said.place, said_path):
+                return None
             try:
                 text = encodings.read_text(FilePath(path), FILE_BYTES_MAX)
                 self._files[path] = File(name, path, yaml_tree.documents(text, name))
@@ -321,6 +323,8 @@ def read_variables(
         message = f"the variable {variable} is not set; using an empty string"
         findings.warn(Place(name, line), (), message)
 
+    if said is not None and not findings.may_read(path, said[0].place, said[1]):
+        return {}
     try:
         found = env_file.read(FilePath(path), above, below, unset)
     except env_file.EnvFileError as error:

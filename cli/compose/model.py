@@ -11,6 +11,7 @@ from functools import cached_property
 from pathlib import Path as FilePath
 from typing import Any
 
+from cli.boundary import Boundary
 from cli.compose import consistency, finding, implied, yaml_tree
 from cli.compose.findings import Findings
 from cli.compose.keys import PROJECT
@@ -37,6 +38,7 @@ class Choices:
     checks: bool = True  # that what the parts name is there
     keeps_problems: bool = False  # where there is something to read all the same: `refuse` raises them with others
     services: Sequence[str] = ()  # only these and what they depend on, whatever their profiles
+    readable: Sequence[str] = ()  # folders that the files may read besides the project's
 
 
 class NoComposeFile(Exception):
@@ -90,7 +92,7 @@ def load(paths: Sequence[str | FilePath], environment: Mapping[str, str], choice
     COMPOSE_FILE, or the usual ones in this folder or above. Raises ComposeRefused with everything that is wrong,
     NoComposeFile, and OSError where a file that was named cannot be read."""
     choices = choices or Choices()
-    findings = Findings(str(paths[0]) if paths else "")
+    findings = Findings(str(paths[0]) if paths else "", Boundary(environment, choices.readable))
     if [str(each) for each in paths].count(finding.STANDARD_INPUT) > 1:
         findings.refuse(Place(STANDARD_INPUT, 0), (), "it is given twice, and can be read once")
     found = finding.find(
@@ -109,7 +111,9 @@ def parse(
 ) -> Model:
     """As `load`, of the text of one file that is called `file`; its relative paths begin at `folder`, and `variables`
     are all that it may use."""
-    choices, findings = choices or Choices(), Findings(file)
+    choices = choices or Choices()
+    findings = Findings(file, Boundary(variables, choices.readable))
+    findings.boundary.set_project(str(folder))
     loader = _loader(str(folder), variables, choices, findings)
     files = []
     try:

@@ -67,7 +67,7 @@ def validate(read: Model) -> tuple[list[str], bool]:
 
 
 def _findings(read: Model) -> Findings:
-    return Findings(read_file=partial(_read_file, Path(read.folder)), variables=read.environment)
+    return Findings(read_file=partial(_read_file, read), variables=read.environment)
 
 
 def _project(read: Model, findings: Findings | None = None) -> Project:
@@ -97,8 +97,17 @@ def _within(one: tuple[str | int, ...], other: tuple[str | int, ...]) -> bool:
     return one[:shorter] == other[:shorter]
 
 
-def _read_file(folder: Path, path: str, bytes_max: int) -> bytes:
-    with (folder / path).open("rb") as file:
+def _read_file(read: Model, path: str, bytes_max: int) -> bytes:
+    """Of a secret, a config or a seccomp profile."""
+    keys = (
+        (kind, name, "file")
+        for kind in ("secrets", "configs")
+        for name, part in (read.data.get(kind) or {}).items()
+        if isinstance(part, dict) and part.get("file") == path
+    )
+    key = next(keys, ("services",))
+    read.findings.boundary.check(Path(read.folder, path), read.findings.key(read.place(key), key))
+    with Path(read.folder, path).open("rb") as file:
         return file.read(bytes_max)
 
 

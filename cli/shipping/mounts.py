@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from cli.boundary import Boundary
 from cli.printing import words
 from cli.shipping.names import volume_name
 from cli.shipping.packing import (
@@ -81,11 +82,18 @@ class _There(enum.Enum):
     FILE = "file"
 
 
-def settle(app: control_pb2.AppSpec, mounts: Sequence[LocalMount], project: Path, known: Mapping[str, bool]) -> Settled:
+def settle(
+    app: control_pb2.AppSpec,
+    mounts: Sequence[LocalMount],
+    project: Path,
+    known: Mapping[str, bool],
+    boundary: Boundary | None = None,
+) -> Settled:
     """Fills in the mounts in `app`, and adds the volumes that they need. `project`: the folder of the first Compose
     file. `known`: the volumes that the app has in the cluster -> whether one began with files of the project: what has
-    become data stays data, whatever is in the folder by now. Raises ShippingRefused."""
-    return _Settling(app, mounts, project, known).settled()
+    become data stays data, whatever is in the folder by now. `boundary` checks what is packed.
+    Raises ShippingRefused."""
+    return _Settling(app, mounts, project, known, boundary or Boundary({})).settled()
 
 
 _NOT_SENT = {
@@ -96,8 +104,14 @@ _NOT_SENT = {
 
 class _Settling:
     def __init__(
-        self, app: control_pb2.AppSpec, mounts: Sequence[LocalMount], project: Path, known: Mapping[str, bool]
+        self,
+        app: control_pb2.AppSpec,
+        mounts: Sequence[LocalMount],
+        project: Path,
+        known: Mapping[str, bool],
+        boundary: Boundary,
     ) -> None:
+        self._boundary = boundary
         self._app = app
         self._project = project
         self._known = known
@@ -227,6 +241,7 @@ class _Settling:
 
     def _pack(self, local: LocalMount) -> Packed:
         if local.path not in self._packed:
+            self._boundary.check(local.path, local.key)
             self._packed[local.path] = pack(local.path, local.written)
             self._result.packed.append(self._packed[local.path])
         return self._packed[local.path]

@@ -6,9 +6,11 @@ import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from cli.boundary import Boundary
 from cli.connection import Cluster
 from cli.failure import CommandFailed
 from cli.feature_level import SHIPPING_LEVEL, require_level
+from cli.outside_files import report_crossings
 from cli.printing import words
 from cli.shipping.mounts import LocalMount, Settled, ShippingRefused, settle
 from cli.shipping.packing import Packed
@@ -31,6 +33,7 @@ def ship(
     app: control_pb2.AppSpec,
     mounts: Sequence[LocalMount],
     project: Path,
+    boundary: Boundary,
     *,
     plan_only: bool = False,
 ) -> tuple[list[str], list[str]]:
@@ -42,10 +45,11 @@ def ship(
     request = shipped_pb2.CheckShippedRequest(tenant=app.tenant, app=app.name)
     known = {volume.name: volume.seeded for volume in _check(cluster, asked, request).volumes}
     try:
-        settled = settle(app, mounts, project, known)
+        settled = settle(app, mounts, project, known, boundary)
     except ShippingRefused as refused:
         raise CommandFailed("", str(refused)) from refused
     with settled:
+        report_crossings(cluster, asked, boundary)
         request.digests.extend(sorted(settled.uploads))
         for volume, packed in sorted(settled.seeds.items()):
             if volume in known:

@@ -113,6 +113,8 @@ def _labels(service: Source) -> Labels:
 
 def _documents(file: Source, folder: Path) -> list[Source]:
     name = file.text()
+    if not file.findings.may_read(str(folder / name), file.node.place, file.path):
+        raise Refused
     try:
         with (folder / name).open("rb") as opened:
             documents = yaml_tree.documents(encodings.decoded(opened.read(FILE_BYTES_MAX + 1), FILE_BYTES_MAX), name)

@@ -1,0 +1,94 @@
+"""What a Compose file may read on the machine that deploys it. Whoever can change the file may not be the one who runs
+the command, as in CI, and everything that is read can end up in a task."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pwd
+import shlex
+import tomllib
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+from cli import contexts
+
+DAEMON_SETTINGS = Path("/etc/fairway/fairwayd.toml")
+_DAEMON_FOLDERS = {"state_folder": "/var/lib/fairway", "run_folder": "/run/fairway"}
+_CONTEXTS, _STATE = "the credentials of your contexts", "the state of fairwayd"
+
+
+class Forbidden(PermissionError):
+    """No option allows it; `strerror` says why."""
+
+
+class Boundary:
+    """`allowed`: further folders or files that the person has named. Paths count by where their links lead."""
+
+    def __init__(self, environment: Mapping[str, str], allowed: Sequence[str] = ()) -> None:
+        self._environment = environment
+        self._allowed = [_real(each) for each in (*allowed, os.devnull)]
+        self._project = _real(".")
+        self._private: dict[Path, str] | None = None
+        self.crossings: list[str] = []  # a line for each read outside the project and `allowed`
+
+    def set_project(self, folder: str) -> None:
+        self._project, self._private = _real(folder), None
+
+    def check(self, path: str | Path, key: str, *, filtered: bool = False) -> None:
+        """Call this before a file or a whole folder is read. `key`: what names it, for messages. `filtered`: an ignore
+        file may leave parts of the folder out. Raises Forbidden."""
+        real = _real(path)
+        if not os.path.exists(real):  # noqa: PTH110 - Path.exists raises for a folder that may not be searched
+            return
+        if self._private is None:
+            self._private = dict(self._private_paths())
+        for private, what in self._private.items():
+            if real.is_relative_to(private):
+                raise Forbidden(0, f"it is part of {what} ({private}), which a Compose file may never read")
+            if private.is_relative_to(real):
+                if not (filtered and real.is_relative_to(self._project)):
+                    raise Forbidden(0, f"it contains {what} ({private}), which a Compose file may never read")
+                self.crossings.append(f"{key}: {real} contains {what}; move {private} out of it")
+                break
+        if not any(real.is_relative_to(each) for each in (self._project, *self._allowed)):
+            folder = shlex.quote(str(real if real.is_dir() or real.parent == Path("/") else real.parent))
+            self.crossings.append(f"{key}: {real} is outside the project; allow it with --allow-read {folder}")
+
+    def _private_paths(self) -> Iterator[tuple[Path, str]]:
+        """Those that exist. A folder that has the project in it cannot be off limits as a whole."""
+        for folder in map(_real, _context_folders(self._environment)):
+            if not (folder.is_relative_to(self._project) or self._project.is_relative_to(folder)):
+                yield from _existing(_CONTEXTS, folder)
+            with contextlib.suppress(OSError):
+                keys = (key.parent for key in folder.glob("*/key.pem") if key.parent != self._project)
+                yield from _existing(_CONTEXTS, folder / "contexts.json", *keys)
+        for folder in map(_real, _daemon_folders()):
+            parts = [folder / "identity", folder / "raft"] if self._project.is_relative_to(folder) else [folder]
+            yield from _existing(_STATE, *parts)
+
+
+def _real(path: str | Path) -> Path:
+    return Path(os.path.realpath(str(path).partition("\0")[0]))
+
+
+def _existing(what: str, *paths: Path) -> Iterator[tuple[Path, str]]:
+    return ((_real(path), what) for path in paths if os.path.lexists(path))
+
+
+def _context_folders(environment: Mapping[str, str]) -> Iterator[Path]:
+    """The one in use, the default one, and with sudo that of the user who called it."""
+    yield from (contexts.folder_of(environment), contexts.folder_of({}))
+    with contextlib.suppress(KeyError):
+        yield contexts.folder_of({"XDG_CONFIG_HOME": f"{pwd.getpwnam(environment['SUDO_USER']).pw_dir}/.config"})
+
+
+def _daemon_folders() -> Iterator[str]:
+    """The default ones, and those in the settings of this machine's daemon."""
+    try:
+        host = tomllib.loads(DAEMON_SETTINGS.read_text("utf-8")).get("host", {})
+    except (OSError, ValueError):
+        host = {}
+    for key, default in _DAEMON_FOLDERS.items():
+        for folder in {default, str(host.get(key, default))}:
+            yield from (folder, f"{folder}-volumes", f"{folder}-proxy") if key == "run_folder" else (folder,)

@@ -1,0 +1,19 @@
+"""Files outside a Compose project: a warning, or an error if the cluster is strict."""
+
+from __future__ import annotations
+
+from cli.boundary import Boundary
+from cli.connection import Cluster
+from cli.failure import CommandFailed
+from cli.printing import output
+from proto import control_pb2
+
+
+def report_crossings(cluster: Cluster, asked: str, boundary: Boundary) -> None:
+    """Of what was read since the last call. Call it before any of that is sent. Raises CommandFailed."""
+    lines = list(dict.fromkeys(boundary.crossings))
+    boundary.crossings.clear()
+    if lines and cluster.read(asked).GetCluster(control_pb2.GetClusterRequest()).cluster.strict:
+        raise CommandFailed(asked, "\n  ".join(["a strict cluster accepts only files of the project:", *lines]))
+    for line in lines:
+        output.warn(line)
