@@ -31,12 +31,8 @@ def hostname_problem(name: str) -> str:
     return f"{name!r} is not a host name (letters, digits, -, _ and ., at most 63 characters)"
 
 
-def placeholders_of(container: objects.ContainerSpec) -> frozenset[str]:
-    """Those that its host fills in."""
-    return frozenset(name for text in texts_with_braces(container) for name in placeholders_in(text))
-
-
 def texts_with_braces(container: objects.ContainerSpec) -> list[str]:
+    """Those that its host may have to fill in."""
     texts = [container.hostname, *(value for variables in _environments(container) for value in variables.values())]
     return [text for text in texts if "{{" in text]
 

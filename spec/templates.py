@@ -17,6 +17,7 @@ from typing import Any
 
 CHARACTERS_MAX = 128 << 10  # of a result
 NESTING_LEVELS_MAX = 16
+SPELLINGS_MAX = 4  # of one text, that are compared with the placeholders
 LABELS = ".Service.Labels"
 PLACEHOLDERS = (
     ".Service.ID",
@@ -96,8 +97,10 @@ def _mentions_placeholder(text: str) -> bool:
     """Also one that is misspelled."""
     if "{{" not in text:
         return False
-    names = set(_MENTION.findall(text, text.index("{{")))
-    return any(name.startswith(LABELS) or difflib.get_close_matches(name, PLACEHOLDERS, 1, 0.85) for name in names)
+    names = list(dict.fromkeys(_MENTION.findall(text, text.index("{{"))))
+    return any(name.startswith(PLACEHOLDERS) for name in names) or any(
+        difflib.get_close_matches(name, PLACEHOLDERS, 1, 0.85) for name in names[:SPELLINGS_MAX]
+    )
 
 
 class _Parser:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from proto import objects_pb2 as objects
 from spec.placement import FOLLOWING
-from spec.template_keys import filled_container, placeholders_of, texts_with_braces
+from spec.template_keys import filled_container, texts_with_braces
 from spec.templates import LABELS, Subject
 
 
 def keep_labels(task: objects.Task, service: objects.Service) -> None:
     """Gives a new task the labels of its service where its templates read them: hosts do not know services."""
-    if LABELS in placeholders_of(task.spec.container):
+    if any(LABELS in text for text in texts_with_braces(task.spec.container)):
         task.meta.labels.update(service.meta.labels)
 
 
