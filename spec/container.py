@@ -340,6 +340,7 @@ class _Microseconds(Kind):
 
 
 MICROSECONDS = _Microseconds()
+_AS_LIMIT = "As in Docker, rounded down to a thousandth of a core"
 
 
 def _annotation_kinds() -> Pairs:
@@ -369,13 +370,14 @@ RUNNING = (
         "`missing` (default), `always`, `never` or `build`. See [images](images.md#pull-policy)",
         restarts=False,
     ),
-    Field("command", "container.command", Words(), "As in Docker"),
+    Field("command", "container.command", Words(), "As in Docker, but `[]` always clears the image's command"),
     Field("entrypoint", "container.entrypoint", Words(), "As in Docker"),
     Field(
         "environment",
         "container.environment",
         Environment(),
-        "As in Docker, with [Swarm's templates](compose.md#swarm-templates)",
+        "As in Docker, with [Swarm's templates](compose.md#swarm-templates). A variable without a value that is not "
+        "set when you deploy keeps the image's value",
     ),
     Field("user", "container.user", Text(what="a user"), "As in Docker"),
     Field("working_dir", "container.working_dir", Text(rule=absolute_problem), "As in Docker"),
@@ -394,7 +396,7 @@ RUNNING = (
     ),
     Field("platform", "", Own(_platform), "`linux/ARCHITECTURE`. Tasks run only on matching hosts"),
     Field("init", "container.init", Flag(), "As in Docker"),
-    Field("tty", "container.tty", Flag(), "As in Docker"),
+    Field("tty", "container.tty", Flag(), "As in Docker. The terminal starts with 80 columns and 24 rows"),
     Field("stdin_open", "container.stdin_open", Flag(), "As in Docker"),
     Field("read_only", "container.read_only", Flag(), "As in Docker"),
     Field("stop_signal", "container.stop_signal", Signal(), "Sent after the task has been removed from load balancing"),
@@ -488,7 +490,8 @@ KERNEL = (
         "ulimits",
         "container.ulimits",
         Ulimits(),
-        "As in Docker. Hosts that are containers cannot raise their own limits",
+        "As in Docker. `nofile` is 1,048,576 by default, and at most `fs.nr_open`. Hosts that are containers "
+        "cannot raise their own limits",
         label="ulimit",
     ),
     Field(
@@ -526,8 +529,8 @@ KERNEL = (
         "As in Docker",
         label="CPU shares",
     ),
-    Field("cpu_period", "container.shares.cpu_period_us", MICROSECONDS, "As in Docker", label="CPU period in us"),
-    Field("cpu_quota", "", Own(lambda value, spec, at: None, schema=MICROSECONDS.schema), "As in Docker"),
+    Field("cpu_period", "container.shares.cpu_period_us", MICROSECONDS, _AS_LIMIT, label="CPU period in us"),
+    Field("cpu_quota", "", Own(lambda value, spec, at: None, schema=MICROSECONDS.schema), _AS_LIMIT),
     Field(
         "memswap_limit",
         "container.shares.swap_bytes",

@@ -373,7 +373,8 @@ NETWORK = (
                 ]
             },
         ),
-        "As in Docker, across hosts. `ipv4_address` and `ipv6_address` need a service with [one "
+        "As in Docker, across hosts, but a task has one interface and address for all its networks. "
+        "`ipv4_address` and `ipv6_address` need a service with [one "
         "task](publishing.md#fixed-container-addresses)",
         label="network",
         rule=_check_networks,
@@ -390,7 +391,7 @@ NETWORK = (
         "dns_search",
         "container.dns_search",
         Texts(_Domain(), count_max=SEARCH_DOMAINS_MAX, what="search domains"),
-        "Replaces the host's search domains; `.` for none",
+        "Replaces the host's search domains, after those of the app; `.` for none",
         label="search domain",
     ),
     Field(
@@ -404,7 +405,7 @@ NETWORK = (
         "extra_hosts",
         "container.extra_hosts",
         _Hosts(),
-        "As in Docker. `host-gateway` is the host of the task",
+        "As in Docker, with one name in each entry. `host-gateway` is the host of the task",
         label="extra host",
     ),
     Field(

@@ -151,6 +151,8 @@ def _settle_ports(spec: objects.ServiceSpec, at: At) -> None:
 
 def _settle_quota(spec: objects.ServiceSpec, said: Mapping[str, Any], at: At) -> None:
     """CPU time within each period is another word for a limit."""
+    if str(said.get("cpu_quota")) == "-1":  # no limit
+        return
     if "cpu_quota" not in said:
         if spec.container.shares.cpu_period_us and not spec.resources.cpu_limit_millis:
             at["cpu_period"].refuse("has no effect without a limit; add cpus or cpu_quota")

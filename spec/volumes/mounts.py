@@ -402,7 +402,8 @@ MOUNTS = (
         "tmpfs",
         "",
         Own(lambda value, spec, at: _tmpfs(value, spec.container, at), schema={"type": ["string", "array"]}),
-        "As in Docker",
+        "As in Docker: without `size`, up to half of the host's memory, which counts against the task's limit. `size` "
+        "takes no percentage",
     ),
     Field(
         "secrets",
