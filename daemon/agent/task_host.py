@@ -126,19 +126,26 @@ class ContainerHost:
         await wait_for_owner(task, self._view, self._runtime, progress)
         await self._routes_ready(task, progress)
         shipped, opened = await self._shipped.prepare(task, progress), await self._open_volumes(task, progress)
+        progress("setting up its network and mounts")
         request = with_volumes(await self._request(task, shipped, opened), opened)
         if task.spec.container.init_tasks:
             with self._runtime.log_held(task.meta.id):
                 with trio.move_on_after(ADMISSION_S_USUAL):  # they may need others, as a migration does
                     await self._admitted(task)
                 await self._init_tasks.run(task, request, progress)
-                await self._runtime.create(request)
+                await self._create(request, progress)
         else:
-            await self._runtime.create(request)
+            await self._create(request, progress)
         if task.spec.container.attached:
+            progress("waits for its client to attach")
             await self._attachments.wait_attached(task.meta.id)
         self._notes.note_starting(task.meta.id)
+        progress("starting the container")
         return await self._runtime.start(task.meta.id)
+
+    async def _create(self, request: ContainerRequest, progress: Callable[[str], None]) -> None:
+        progress("creating the container")
+        await self._runtime.create(request)
 
     async def _request(
         self, task: objects.Task, shipped: Mapping[str, Path], opened: Mapping[str, TaskVolume]
@@ -204,6 +211,7 @@ class ContainerHost:
         for name, volume_id in self._volume_ids(task).items():
             if (volume := self._view.volume(volume_id)) is None:
                 raise TaskFailure(f"volume {name} is not on this host")
+            progress(f"opening volume {name}")
             opened[name] = await self._open_volume(task.meta.id, volume, progress)
         return opened
 
