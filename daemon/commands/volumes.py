@@ -16,6 +16,7 @@ from daemon.orchestration.state.services import has_own_volumes, slots_of
 from daemon.orchestration.state.storage_changes import grow, require
 from daemon.orchestration.state.volume_group import Group, users_of
 from daemon.orchestration.state.volumes import bind, check_found, check_unused, clones_of
+from daemon.orchestration.state.voters import few_voters_warning, why_no_majority_without
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest, VolumeFind, VolumeSnapshot
@@ -268,6 +269,10 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
         yield f"Its tasks wait when its host is down or drained: {why}."
     elif fails_over(volume.storage):
         refusals = VolumePlacement(draft, nodes).refusals(group, failover=True)
-        yield from sorted(f"{names[node_id]} {why or 'can take over'}." for node_id, why in refusals.items())
+        stuck = why_no_majority_without(volume.node_id, nodes)
+        able = f"cannot take over: {stuck}" if stuck else "can take over"
+        yield from sorted(f"{names[node_id]} {why or able}." for node_id, why in refusals.items())
+    if fails_over(volume.storage) and (warning := few_voters_warning(nodes)):
+        yield f"Warning: {warning}."
     if down and group.home is not None:
         yield f"If the host will not come back: fairway node rm --force {group.home.meta.name}"

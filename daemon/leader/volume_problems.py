@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import math
 from collections.abc import Callable
 
 import trio
@@ -14,6 +15,7 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 
 SETTLE_S = 10.0  # how long a transient problem must last
+EXAMINE_INTERVAL_S = 2.0  # at least, however often volumes change
 
 
 class VolumeProblems:
@@ -23,6 +25,8 @@ class VolumeProblems:
         self._writer = writer
         self._clock = clock
         self._seen_since_s: dict[tuple[str, str], float] = {}  # by volume id and kind
+        self._takeovers: dict[str, str] = {}  # see Surroundings
+        self._examined_s = -math.inf
 
     async def work(self) -> None:
         """One look at all volumes."""
@@ -35,7 +39,10 @@ class VolumeProblems:
         """No operations while no problem begins, changes or ends."""
         from daemon.orchestration.placement.volume_problems import TRANSIENT_KINDS, Surroundings, problems_of
 
-        around, now_s = Surroundings(store, now_unix_ms), self._clock()
+        around, now_s = Surroundings(store, now_unix_ms, self._takeovers), self._clock()
+        if now_s - self._examined_s >= EXAMINE_INTERVAL_S:
+            self._examined_s = now_s
+            around.examine_takeovers()
         changes, seen_since_s = Draft(store, now_unix_ms, str), {}
         for volume in store.table(Volume):
             stored, lasting = {each.kind for each in volume.problems}, []

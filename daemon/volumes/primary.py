@@ -14,9 +14,11 @@ from daemon.ids import new_id
 from daemon.orchestration.state.claims import DELETE, GROW, is_lost, live_copies
 from daemon.orchestration.state.volumes import uses
 from daemon.volumes import converting
+from daemon.volumes import space
 from daemon.volumes.role import Host, Role, words
 from daemon.volumes.sending import Point, Sending
 from proto.objects_pb2 import Volume
+from proto.process import beat
 from proto.storage_pb2 import Claim, CopyHeader, VolumeCopy
 from spec.volumes.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
 from storage import fence, volume_import
@@ -29,6 +31,7 @@ LOOK_S = 0.1  # while it waits for other volumes or tasks of this host
 IDLE_S = 2.0  # a volume stays mounted, for the task that follows
 ATTACHED_IDLE_S = 60.0  # attaching a disk is slow
 SOURCE_S_MAX = 30.0
+MEASURE_S = 5.0
 UNMOUNT_S = 1.0  # from the fence's last look until it has unmounted
 
 
@@ -163,7 +166,7 @@ class Primary(Role):
             except (StorageFailure, OSError) as error:
                 report.failed[volume.move.id] = words(error)
                 return math.inf
-        return min(await self._replicate(), await self._rest())
+        return min(await self._replicate(), await self._measure(), await self._rest())
 
     def _forget_tasks(self) -> None:
         left = [*filter(self.host.has_task, self.hold.tasks)]
@@ -306,6 +309,14 @@ class Primary(Role):
             each.problem = each.problem or self._mark_problem
             if each.problem and each.node_id == self.volume.move.node_id:
                 self.report.failed[self.volume.move.id] = each.problem
+
+    async def _measure(self) -> float:
+        """Notes whether it is full, for as long as it is mounted."""
+        if self._used_s is None or Can.GROW not in capabilities(self.volume.storage):
+            return math.inf
+        if (status := await space.measure(self.driver.mount_point)) is not None:
+            self.report.full = space.is_full(status, self.volume.full)
+        return max(beat.due(MEASURE_S) - trio.current_time(), 0)
 
     async def _rest(self) -> float:
         """Unmounts it when it is not needed: every mount slows down the start of every container."""

@@ -49,11 +49,20 @@ def test_sizes_are_enforced_and_grow(site):
     script = "for v in ext4 xfs btrfs memory; do echo kept > /$v/first; sync /$v/first; "
     script += "fallocate -l 200M /$v/most 2>/dev/null; cat /dev/zero 2>&1 > /$v/rest; done; echo fine > /plain/a"
     assert site.sh("sizes", script).count("No space left on device") == 4
+
+    def full():
+        lines = site.fairway("doctor", ok=False).stdout
+        return {
+            name for name in (*volumes, "plain") if f"volume sizes/{name}: no space left" in " ".join(lines.split())
+        }
+
+    site.wait(lambda: full() == volumes.keys(), "doctor names the full volumes")
     for name, size in (("xfs", "400m"), ("btrfs", "400m"), ("memory", "32m")):
         site.fairway("volume", "grow", f"sizes/{name}", size)
     site.sh(
         "sizes", "set -e; for v in xfs btrfs memory; do dd if=/dev/zero of=/$v/more bs=1M count=16 conv=fsync; done"
     )
+    site.wait(lambda: not full() - {"ext4"}, "the volumes that have grown are sound")
     assert "cannot shrink" in site.refused("volume", "grow", "sizes/xfs", "350m")
     assert "left" in site.refused("volume", "grow", "sizes/xfs", "100000g")
     assert "cannot grow" in site.refused("volume", "grow", "sizes/plain", "1g")

@@ -26,18 +26,30 @@ NOTE, WARNING, ERROR = VolumeProblem.LEVEL_NOTE, VolumeProblem.LEVEL_WARNING, Vo
 LAG_INTERVALS_MAX = 1.5  # the problem begins above this lag and ends within one interval, so it does not flap
 # Sound volumes have these for a moment, as after a deploy or a move. They count only when they last.
 TRANSIENT_KINDS = frozenset({"copies-missing", "copy-lags", "no-takeover"})
+EXAMINED_MAX = 20  # volumes at a time for which the scheduler is asked whether a copy can take over
 
 
 class Surroundings:
-    """The cluster at one moment, shared by the checks of all volumes."""
+    """The cluster at one moment, shared by the checks of all volumes. `takeovers`: by volume id, why no copy could
+    take over when that was last examined, the oldest answer first; the caller keeps it from one look to the next."""
 
-    def __init__(self, store: Store, now_unix_ms: int) -> None:
+    def __init__(self, store: Store, now_unix_ms: int, takeovers: dict[str, str]) -> None:
+        self.takeovers = takeovers
         self.draft = Draft(store, now_unix_ms, str)
         self.nodes: Mapping[str, Node] = {node.meta.id: node for node in store.table(Node)}
 
     @cached_property
     def placement(self) -> VolumePlacement:
         return VolumePlacement(self.draft, self.nodes)
+
+    def examine_takeovers(self) -> None:
+        """Of the next few volumes in turn: examining a thousand at once would hold up the leader."""
+        copied = {each.meta.id: each for each in self.draft.volumes() if each.node_id and each.storage.copies}
+        for volume_id in self.takeovers.keys() - copied.keys():
+            del self.takeovers[volume_id]
+        for volume_id in [*(each for each in copied if each not in self.takeovers), *self.takeovers][:EXAMINED_MAX]:
+            self.takeovers.pop(volume_id, None)
+            self.takeovers[volume_id] = _why_no_takeover(copied[volume_id], self)
 
     def name_of(self, node_id: str) -> str:
         return self.nodes[node_id].meta.name if node_id in self.nodes else "a removed host"
@@ -111,18 +123,20 @@ def _copies(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
 
 
 def _takeover(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
-    if not volume.storage.copies or not volume.node_id or not claims.whole_copies(volume):
+    if not volume.storage.copies or not claims.whole_copies(volume):
         return
-    if why := why_no_takeover(Group(around.draft, volume, around.nodes), volume, around):
+    if (why := around.takeovers.get(volume.meta.id)) is None:  # this leader has not examined it yet
+        yield from (each for each in volume.problems if each.kind == "no-takeover")
+    elif why:
         home = around.nodes.get(volume.node_id)
         lost = volume.claim.state == Claim.STATE_EXPIRED and (home is None or home.state == objects.NODE_STATE_DOWN)
-        yield VolumeProblem(
-            kind="no-takeover", level=ERROR if lost else WARNING, message=f"no copy can take over: {why}"
-        )
+        level = ERROR if lost else WARNING
+        yield VolumeProblem(kind="no-takeover", level=level, message=f"no copy can take over: {why}")
 
 
-def why_no_takeover(group: Group, volume: Volume, around: Surroundings) -> str:
+def _why_no_takeover(volume: Volume, around: Surroundings) -> str:
     """Why the volume would not fail over if its host were lost now; empty if it would."""
+    group = Group(around.draft, volume, around.nodes)
     if why := group.why_pinned(by_itself=True) or why_no_majority_without(volume.node_id, around.nodes):
         return why
     refusals = around.placement.refusals(group, failover=True)

@@ -15,6 +15,16 @@ def few_voters(nodes: Mapping[str, Node]) -> list[Node]:
     return sorted(voters, key=lambda node: node.meta.name) if len(voters) < VOTERS_FOR_FAILOVER_MIN else []
 
 
+def few_voters_warning(nodes: Mapping[str, Node]) -> str:
+    """For volumes that fail over; empty if the cluster can lose any one host."""
+    if not (names := " or ".join(node.meta.name for node in few_voters(nodes))):
+        return ""
+    return (
+        f"with fewer than three voters nothing fails over from {names}, and the loss or reboot of {names} can stop "
+        "the tasks on other hosts too; add hosts of role voter until there are three"
+    )
+
+
 def why_no_majority_without(node_id: str, nodes: Mapping[str, Node]) -> str:
     """Why nothing fails over from that host; empty if the cluster can do without its vote."""
     if all(node.meta.id != node_id for node in few_voters(nodes)):
