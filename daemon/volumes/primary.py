@@ -13,8 +13,7 @@ from daemon.clock import now_unix_ms
 from daemon.ids import new_id
 from daemon.orchestration.state.claims import DELETE, GROW, is_lost, live_copies
 from daemon.orchestration.state.volumes import uses
-from daemon.volumes import converting
-from daemon.volumes import space
+from daemon.volumes import converting, space
 from daemon.volumes.role import Host, Role, words
 from daemon.volumes.sending import Point, Sending
 from proto.objects_pb2 import Volume
