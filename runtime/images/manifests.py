@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import math
 import platform
 import re
 from collections.abc import Sequence
@@ -32,6 +33,8 @@ PROJECT_FILES_LABEL = "fairway.project-files"  # of a blob in containerd: the ma
 
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 _ARCHITECTURES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
+_BASELINES = {"amd64": "v1", "arm64": "v8"}
+_CONFIG_TYPES = (CONFIG_TYPE, f"{DOCKER}container.image.v1+json")
 _NS_PER_MS = 1_000_000
 
 
@@ -119,17 +122,33 @@ def parse_manifest(data: bytes, media_type: str = "") -> Manifest:
 
 
 def choose_platform(entries: Sequence[dict[str, Any]], architecture: str) -> dict[str, Any]:
-    """The index entry for Linux on `architecture`, or one without a platform; raises WrongArchitecture."""
-    offered = []
+    """The index entry for Linux on `architecture` that the most processors run, since any host may get the image.
+    Entries without a platform come after those, and artifacts last. Raises WrongArchitecture."""
+    ranked: list[tuple[tuple[bool, bool, tuple[float, ...]], dict[str, Any]]] = []
+    offered = set()
     for entry in entries:
-        wanted = entry.get("platform")
+        wanted, artifact = entry.get("platform"), entry.get("artifactType") not in (None, "", *_CONFIG_TYPES)
         if not isinstance(wanted, dict):
-            return entry
-        if wanted.get("os") == "linux" and wanted.get("architecture") == architecture:
-            return entry
-        offered.append(f"{wanted.get('os')}/{wanted.get('architecture')}")
-    all_offered = ", ".join(sorted(set(offered))) or "nothing"
-    raise WrongArchitecture(f"the image is for {all_offered}; this host needs linux/{architecture}")
+            ranked.append(((artifact, True, (0.0,)), entry))
+        elif (wanted.get("os"), _architecture(wanted)) == ("linux", architecture):
+            ranked.append(((artifact, False, _level(wanted.get("variant"), architecture)), entry))
+        else:
+            offered.add(f"{wanted.get('os')}/{wanted.get('architecture')}")
+    if not ranked:
+        all_offered = ", ".join(sorted(offered)) or "nothing"
+        raise WrongArchitecture(f"the image is for {all_offered}; this host needs linux/{architecture}")
+    return min(ranked, key=lambda each: each[0])[1]
+
+
+def _architecture(described: dict[str, Any]) -> str:
+    name = str(described.get("architecture"))
+    return _ARCHITECTURES.get(name, name)
+
+
+def _level(variant: object, architecture: str) -> tuple[float, ...]:
+    """ "v8.2" -> (8, 2). No variant is the architecture's lowest; one that cannot be read is above all."""
+    found = re.fullmatch(r"v?(\d{1,3})(?:\.(\d{1,3}))?", str(variant or _BASELINES.get(architecture, "v0")))
+    return (int(found[1]), int(found[2] or 0)) if found else (math.inf,)
 
 
 def parse_config(data: bytes) -> ImageConfig:
@@ -141,7 +160,7 @@ def parse_config(data: bytes) -> ImageConfig:
         raise InvalidImage("the image's configuration has the wrong shape")
     diff_ids = _texts(layers.get("diff_ids"), "rootfs.diff_ids")
     return ImageConfig(
-        architecture=_ARCHITECTURES.get(str(document.get("architecture")), str(document.get("architecture"))),
+        architecture=_architecture(document),
         operating_system=str(document.get("os", "")),
         diff_ids=tuple(checked_digest(diff_id, "rootfs.diff_ids") for diff_id in diff_ids),
         entrypoint=_texts(settings.get("Entrypoint"), "Entrypoint"),
