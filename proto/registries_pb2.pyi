@@ -56,6 +56,7 @@ class Registry(_message.Message):
     MIRRORS_FIELD_NUMBER: _builtins.int
     USER_FIELD_NUMBER: _builtins.int
     SEALED_PASSWORD_FIELD_NUMBER: _builtins.int
+    CREDENTIAL_HELPER_FIELD_NUMBER: _builtins.int
     insecure: _builtins.bool
     """plain HTTP"""
     ca_pem: _builtins.str
@@ -64,6 +65,8 @@ class Registry(_message.Message):
     """empty: nobody is logged in; "<token>": the password is an OAuth 2 refresh token"""
     sealed_password: _builtins.bytes
     """AES-256-GCM under the cluster key, which only voters hold"""
+    credential_helper: _builtins.str
+    """in place of a user: path of a program on the voters, with Docker's protocol"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: host[:port], as images are named after it"""
@@ -81,10 +84,11 @@ class Registry(_message.Message):
         mirrors: _abc.Iterable[_builtins.str] | None = ...,
         user: _builtins.str = ...,
         sealed_password: _builtins.bytes = ...,
+        credential_helper: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "insecure", b"insecure", "meta", b"meta", "mirrors", b"mirrors", "sealed_password", b"sealed_password", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "credential_helper", b"credential_helper", "insecure", b"insecure", "meta", b"meta", "mirrors", b"mirrors", "sealed_password", b"sealed_password", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -104,11 +108,15 @@ class UpdateRegistryRequest(_message.Message):
     MIRRORS_FIELD_NUMBER: _builtins.int
     LOGIN_FIELD_NUMBER: _builtins.int
     LOGOUT_FIELD_NUMBER: _builtins.int
+    CREDENTIAL_HELPER_FIELD_NUMBER: _builtins.int
     registry: _builtins.str
     insecure: _builtins.bool
     ca_pem: _builtins.str
     """empty: the system's alone"""
     logout: _builtins.bool
+    """also removes a credential helper"""
+    credential_helper: _builtins.str
+    """tried before it is kept, and replaces a login; empty: none"""
     @_builtins.property
     def mirrors(self) -> Global___MirrorList: ...
     @_builtins.property
@@ -124,17 +132,22 @@ class UpdateRegistryRequest(_message.Message):
         mirrors: Global___MirrorList | None = ...,
         login: Global___Login | None = ...,
         logout: _builtins.bool = ...,
+        credential_helper: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_ca_pem", b"_ca_pem", "_insecure", b"_insecure", "ca_pem", b"ca_pem", "insecure", b"insecure", "login", b"login", "mirrors", b"mirrors"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_ca_pem", b"_ca_pem", "_credential_helper", b"_credential_helper", "_insecure", b"_insecure", "ca_pem", b"ca_pem", "credential_helper", b"credential_helper", "insecure", b"insecure", "login", b"login", "mirrors", b"mirrors"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ca_pem", b"_ca_pem", "_insecure", b"_insecure", "ca_pem", b"ca_pem", "insecure", b"insecure", "login", b"login", "logout", b"logout", "mirrors", b"mirrors", "registry", b"registry"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ca_pem", b"_ca_pem", "_credential_helper", b"_credential_helper", "_insecure", b"_insecure", "ca_pem", b"ca_pem", "credential_helper", b"credential_helper", "insecure", b"insecure", "login", b"login", "logout", b"logout", "mirrors", b"mirrors", "registry", b"registry"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__ca_pem: _TypeAlias = _typing.Literal["ca_pem"]  # noqa: Y015
     _WhichOneofArgType__ca_pem: _TypeAlias = _typing.Literal["_ca_pem", b"_ca_pem"]  # noqa: Y015
+    _WhichOneofReturnType__credential_helper: _TypeAlias = _typing.Literal["credential_helper"]  # noqa: Y015
+    _WhichOneofArgType__credential_helper: _TypeAlias = _typing.Literal["_credential_helper", b"_credential_helper"]  # noqa: Y015
     _WhichOneofReturnType__insecure: _TypeAlias = _typing.Literal["insecure"]  # noqa: Y015
     _WhichOneofArgType__insecure: _TypeAlias = _typing.Literal["_insecure", b"_insecure"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__ca_pem) -> _WhichOneofReturnType__ca_pem | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__credential_helper) -> _WhichOneofReturnType__credential_helper | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__insecure) -> _WhichOneofReturnType__insecure | None: ...
 

@@ -11,6 +11,7 @@ MIRRORS_MAX = 8
 CA_CHARACTERS_MAX = 256 << 10
 USER_CHARACTERS_MAX = 256
 PASSWORD_BYTES_MAX = 16 << 10
+HELPER_CHARACTERS_MAX = 1024
 # What Docker Hub's API is called; every other registry is where its name says.
 DOCKER_HUB_HOST = "registry-1.docker.io"
 _HOST = r"(?:[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\])(?::[0-9]{1,5})?"
@@ -47,8 +48,16 @@ def check_update(request: UpdateRegistryRequest) -> None:
         raise ValueError(f"registry {name}: at most {MIRRORS_MAX} mirrors are possible")
     for mirror in request.mirrors.mirrors:
         parse_mirror(mirror)
+    helper = request.credential_helper
+    if helper and not (helper.startswith("/") and helper.isprintable() and len(helper) <= HELPER_CHARACTERS_MAX):
+        raise ValueError(
+            "a credential helper is the absolute path of a program on the voters, "
+            "such as /usr/bin/docker-credential-ecr-login"
+        )
     if not request.HasField("login"):
         return
+    if helper:
+        raise ValueError(f"registry {name} can have a login or a credential helper, not both")
     if not login.user or ":" in login.user or len(login.user) > USER_CHARACTERS_MAX or not login.user.isprintable():
         raise ValueError("a user's name is needed, without ':' (RFC 7617)")
     if not login.password or len(login.password) > PASSWORD_BYTES_MAX:

@@ -196,7 +196,7 @@ class TokenServer:
         self.given: list[str] = []  # scopes
         self._authority = authority
         self._life_s = life_s
-        self._server = _serve(self._answer)
+        self._server = serve(self._answer)
         self.realm = f"http://127.0.0.1:{self._server.server_port}/token"
 
     def close(self) -> None:
@@ -206,13 +206,13 @@ class TokenServer:
     def _answer(self, handler: http.server.BaseHTTPRequestHandler) -> None:
         expected = base64.b64encode(f"{USER}:{PASSWORD}".encode()).decode()
         if handler.headers.get("Authorization") != f"Basic {expected}":
-            _say(handler, 401, {}, b'{"errors":[{"code":"UNAUTHORIZED"}]}')
+            say(handler, 401, {}, b'{"errors":[{"code":"UNAUTHORIZED"}]}')
             return
         asked = parse_qs(urlsplit(handler.path).query)
         scope = asked.get("scope", [""])[0]
         self.given.append(scope)
         answer = {"token": self._token(scope), "expires_in": self._life_s}
-        _say(handler, 200, {"Content-Type": "application/json"}, json.dumps(answer).encode())
+        say(handler, 200, {"Content-Type": "application/json"}, json.dumps(answer).encode())
 
     def _token(self, scope: str) -> str:
         certificate = self._authority.certificate.public_bytes(serialization.Encoding.DER)
@@ -255,7 +255,7 @@ class FaultyWay:
         self._registry_address = registry_address
         self._fault = fault
         self._lock = threading.Lock()
-        self._server = _serve(self._answer)
+        self._server = serve(self._answer)
         self.address = f"127.0.0.1:{self._server.server_port}"
 
     def close(self) -> None:
@@ -276,10 +276,10 @@ class FaultyWay:
                 self.ranges.append(handler.headers.get("Range", ""))
                 number = len(self.ranges)
             self._fault(answer, number)
-        _say(handler, answer.status, answer.headers, answer.body, answer.cut_at)
+        say(handler, answer.status, answer.headers, answer.body, answer.cut_at)
 
 
-def _serve(answer: Callable[[http.server.BaseHTTPRequestHandler], None]) -> http.server.ThreadingHTTPServer:
+def serve(answer: Callable[[http.server.BaseHTTPRequestHandler], None]) -> http.server.ThreadingHTTPServer:
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             answer(self)
@@ -295,7 +295,7 @@ def _serve(answer: Callable[[http.server.BaseHTTPRequestHandler], None]) -> http
     return server
 
 
-def _say(
+def say(
     handler: http.server.BaseHTTPRequestHandler,
     status: int,
     headers: dict[str, str],

@@ -145,6 +145,7 @@ IMAGES: tuple[Command, ...] = (
             "fairway registry set registry.example:5000 --ca ca.pem",
             "fairway registry set 10.0.0.5:5000 --insecure",
             "fairway registry set docker.io --mirror mirror.example",
+            "fairway registry set registry.example --credential-helper /usr/bin/docker-credential-ecr-login",
         ),
         (
             _REGISTRY,
@@ -158,6 +159,13 @@ IMAGES: tuple[Command, ...] = (
                 help="registry to try first; may be repeated; replaces existing mirrors",
             ),
             flag("--no-mirrors", help="remove all mirrors"),
+            option(
+                "--credential-helper",
+                metavar="PROGRAM",
+                default="",
+                help="path of a Docker credential helper on the voters; replaces a login",
+            ),
+            flag("--no-credential-helper", help="remove the credential helper"),
             OUTPUT,
         ),
     ),

@@ -15,6 +15,12 @@ from spec.registries import check_update
 
 FILE_BYTES_MAX = 256 << 10
 LOGIN_SECONDS_MAX = 120.0  # the registry is asked
+_OPPOSITES = (
+    ("insecure", "secure"),
+    ("ca", "no_ca"),
+    ("mirror", "no_mirrors"),
+    ("credential_helper", "no_credential_helper"),
+)
 
 
 def login(options: argparse.Namespace) -> int:
@@ -49,7 +55,7 @@ def logout(options: argparse.Namespace) -> int:
 
 def update(options: argparse.Namespace) -> int:
     asked = f"set registry {options.registry}"
-    for one, other in (("insecure", "secure"), ("ca", "no_ca"), ("mirror", "no_mirrors")):
+    for one, other in _OPPOSITES:
         if getattr(options, one) and getattr(options, other):
             words = [f"--{name.replace('_', '-')}" for name in (one, other)]
             raise CommandFailed(asked, f"{words[0]} and {words[1]} cannot be combined", EXIT_USAGE)
@@ -61,6 +67,8 @@ def update(options: argparse.Namespace) -> int:
     if options.mirror or options.no_mirrors:
         request.mirrors.SetInParent()
         request.mirrors.mirrors.extend(options.mirror)
+    if options.credential_helper or options.no_credential_helper:
+        request.credential_helper = options.credential_helper
     return _update(options, asked, request, f"Set registry {options.registry}")
 
 
@@ -81,6 +89,8 @@ def _update(options: argparse.Namespace, asked: str, request: control_pb2.Update
     except ValueError as error:
         raise CommandFailed(asked, str(error)) from error
     reply = connect(options).ask(asked).UpdateRegistry(request, timeout=LOGIN_SECONDS_MAX)
+    if request.credential_helper and not reply.registry.credential_helper:
+        raise CommandFailed(asked, "the leader's version has no credential helpers: upgrade all hosts first")
     return output.print_result(options, reply.registry, done)
 
 
@@ -95,7 +105,7 @@ def ls(options: argparse.Namespace) -> int:
             registry.meta.name,
             "HTTP" if registry.insecure else "HTTPS",
             "own" if registry.ca_pem else "-",
-            registry.user or "-",
+            registry.user or registry.credential_helper or "-",
             ", ".join(registry.mirrors) or "-",
         ),
     )

@@ -92,7 +92,7 @@ class ImagePulls:
         from runtime.registry.client import RegistryClient  # see _pull
 
         try:
-            async with RegistryClient.opened(endpoint) as client:
+            async with RegistryClient.opened(endpoint, self._endpoint_of) as client:
                 await client.check()
         except RuntimeFailure as error:
             raise refused(error) from error
@@ -103,10 +103,8 @@ class ImagePulls:
         # Some MiB of memory that only a host which pulls pays for.
         from runtime.registry.pull import Puller
 
-        sources = registry_plan.sources(
-            self._context.store, parts, lambda registry: opened_password(self._context.identity, registry)
-        )
-        async with self._slots, Puller() as puller:
+        sources = registry_plan.sources(self._context.store, parts, self._password_of)
+        async with self._slots, Puller(self._endpoint_of) as puller:
             if known is not None and known.node_ids:
                 digest = parts.reference if parts.by_digest else await self._digest_now(puller, sources[-1], parts)
                 if digest in (known.index_digest or known.manifest_digest, known.manifest_digest):
@@ -137,6 +135,12 @@ class ImagePulls:
             return await puller.digest_now(source, parts.reference)
         except RuntimeFailure:  # a mirror may have it all the same
             return ""
+
+    def _endpoint_of(self, name: str) -> Endpoint:
+        return registry_plan.endpoint(name, registry_plan.find_registry(self._context.store, name), self._password_of)
+
+    def _password_of(self, registry: objects.Registry) -> str:
+        return opened_password(self._context.identity, registry)
 
     def _known(self, name: str) -> objects.Image | None:
         return find_image(self._context.store, name)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from daemon.errors import Kind, Refused
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from raft.features import DATA_LEVEL
 from raft.schema import without_secrets
 from raft.store import Store
 from raft.transaction import TransactionBuilder
@@ -47,11 +48,15 @@ def updated(known: objects.Registry | None, request: control.UpdateRegistryReque
     if request.HasField("mirrors"):
         after.mirrors[:] = ["/".join(filter(None, parse_mirror(mirror))) for mirror in request.mirrors.mirrors]
     if request.logout:
-        if not after.user:
+        if not (after.user or after.credential_helper):
             raise Refused(f"there are no credentials for registry {after.meta.name}", Kind.NOT_POSSIBLE)
+        after.user, after.sealed_password, after.credential_helper = "", b"", ""
+    if request.HasField("credential_helper"):
+        after.credential_helper = request.credential_helper
+    if request.credential_helper:
         after.user, after.sealed_password = "", b""
     if request.HasField("login"):
-        after.user, after.sealed_password = request.login.user, sealed
+        after.user, after.sealed_password, after.credential_helper = request.login.user, sealed, ""
     return after
 
 
@@ -62,7 +67,9 @@ def plan_update(
     known = find_registry(store, checked_name(request.registry))
     after = updated(known, request, sealed)
     builder = TransactionBuilder()
-    says_nothing = not (after.insecure or after.ca_pem or after.mirrors or after.user)
+    says_nothing = not (after.insecure or after.ca_pem or after.mirrors or after.user or after.credential_helper)
+    if after.credential_helper:
+        builder.needs(DATA_LEVEL)  # an older leader would pull without it
     if known is None and says_nothing:
         return builder, after
     if known is None:
@@ -90,7 +97,7 @@ def endpoint(name: str, registry: objects.Registry | None, open_password: OpenPa
     if registry is None:
         return Endpoint(name)
     password = open_password(registry) if registry.user else ""
-    return Endpoint(name, registry.insecure, registry.ca_pem, registry.user, password)
+    return Endpoint(name, registry.insecure, registry.ca_pem, registry.user, password, registry.credential_helper)
 
 
 def sources(store: Store, image: ImageName, open_password: OpenPassword) -> list[Source]:

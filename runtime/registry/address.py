@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from runtime.images.names import DEFAULT_REGISTRY, DEFAULT_TAG, normalise_reference
@@ -17,11 +18,15 @@ class Endpoint:
     authority_pem: str = ""  # of certificates that sign the registry's, beside the system's
     user: str = ""
     password: str = field(default="", repr=False)
+    credential_helper: str = ""  # a program that gives user and password
 
     @property
     def base_url(self) -> str:
         host = DOCKER_HUB_HOST if self.name == DEFAULT_REGISTRY else self.name
         return f"{'http' if self.plain_http else 'https'}://{host}"
+
+
+EndpointOf = Callable[[str], Endpoint]  # the cluster's settings for the registry of this name
 
 
 @dataclass(frozen=True)

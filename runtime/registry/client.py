@@ -6,6 +6,7 @@ https://github.com/opencontainers/distribution-spec (pull), and Docker's registr
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import logging
 import random
@@ -23,8 +24,12 @@ from runtime.errors import AccessDenied, InvalidImage, InvalidRequest, NotFound,
 from runtime.images import manifests as image_model
 from runtime.images.manifests import Blob
 from runtime.registry import retry_plan
-from runtime.registry.address import Endpoint
+from runtime.registry.address import Endpoint, EndpointOf
+from runtime.registry.challenge import find, parse_challenges
+from runtime.registry.connection_errors import reason, tls_failure, tries_max
+from runtime.registry.credential_helper import login_from
 from runtime.registry.permission import Permission
+from spec.registries import registry_name
 
 log = logging.getLogger(__name__)
 
@@ -36,7 +41,7 @@ REDIRECTS_MAX = 5
 WORDS_LENGTH_MAX = 300
 RESUMES_MAX = 50  # of one blob, each of which brought bytes
 CONNECTIONS_MAX = 8
-CONNECT_TRIES_MAX = 2
+HOSTS_MAX = 1_000  # that one registry redirects to during one pull
 ASKED_MAX = 2  # for permission, for one request: a token may have run out
 _chance = random.SystemRandom().random
 MANIFEST_ACCEPT = ", ".join((*image_model.MANIFEST_TYPES, *image_model.INDEX_TYPES))
@@ -59,28 +64,31 @@ class Document:
 class RegistryClient:
     """Use `opened`. All methods raise RuntimeFailure in words that name the registry."""
 
-    def __init__(self, endpoint: Endpoint, http: httpx.AsyncClient) -> None:
+    def __init__(self, endpoint: Endpoint, http: httpx.AsyncClient, endpoint_of: EndpointOf) -> None:
         self.endpoint = endpoint
         self._http = http
-        self._permission = Permission(endpoint, http)
+        self._endpoint_of = endpoint_of
+        self._permissions = {_origin(httpx.URL(endpoint.base_url)): Permission(endpoint, http)}
 
     @classmethod
     @contextlib.asynccontextmanager
-    async def opened(cls, endpoint: Endpoint) -> AsyncIterator[RegistryClient]:
-        """A client whose connections end with the block. Raises InvalidRequest where its CA is none."""
+    async def opened(cls, endpoint: Endpoint, endpoint_of: EndpointOf = Endpoint) -> AsyncIterator[RegistryClient]:
+        """A client whose connections end with the block. `endpoint_of` has the logins of registries that this one
+        redirects to. Raises InvalidRequest where its CA is none."""
         verify = await trio.to_thread.run_sync(_trust, endpoint)
         async with httpx.AsyncClient(
             verify=verify,
             timeout=httpx.Timeout(SILENCE_S_MAX, connect=CONNECT_TIMEOUT_S, pool=None),
             limits=httpx.Limits(max_connections=CONNECTIONS_MAX),
-            follow_redirects=True,  # blobs lie elsewhere; httpx takes Authorization to no other host
             max_redirects=REDIRECTS_MAX,
             headers={"User-Agent": "fairway"},
         ) as http:
-            yield cls(endpoint, http)
+            yield cls(endpoint, http, endpoint_of)
 
     async def check(self) -> None:
         """That the registry is there and lets its user in; raises AccessDenied or Unavailable."""
+        if self.endpoint.credential_helper:  # also where the registry asks for no login here
+            await login_from(self.endpoint.credential_helper, self.endpoint.name)
         async with self._answer("GET", "/v2/", "", {}, "its API"):
             pass
 
@@ -181,40 +189,78 @@ class RegistryClient:
     async def _opened_answer(
         self, method: str, path: str, scope: str, headers: Mapping[str, str], what: str
     ) -> httpx.Response:
-        attempt, asked = 0, 0
-        while True:
-            attempt += 1
-            sent = self._permission.headers(scope)
-            request = self._http.build_request(method, f"{self.endpoint.base_url}{path}", headers={**headers, **sent})
+        for attempt in itertools.count(1):
             try:
-                response = await self._http.send(request, stream=True)
+                response = await self._followed(method, httpx.URL(f"{self.endpoint.base_url}{path}"), scope, headers)
             except httpx.TransportError as error:
-                if attempt >= _tries_max(error):
+                if attempt >= tries_max(error):
                     raise self._unreachable(error) from error
                 await trio.sleep(retry_plan.wait_s(attempt, _chance()))
                 continue
-            except httpx.HTTPError as error:
+            except (httpx.HTTPError, httpx.InvalidURL) as error:
                 raise self._unreachable(error) from error
             if response.status_code in (200, 206):
-                return response
+                break
             words = await _words(response)
-            if response.status_code == 401 and asked < ASKED_MAX:
-                asked += 1
-                if await self._permission.ask(response.headers.get_list("WWW-Authenticate"), scope, sent):
-                    attempt -= 1
-                    continue
             wait_s = retry_plan.repeat_after_s(
                 response.status_code, response.headers.get("Retry-After", ""), attempt, _chance(), time.time()
             )
             if wait_s is None:
                 raise self._refusal(response, what, words)
             await trio.sleep(wait_s)
+        return response
+
+    async def _followed(self, method: str, url: httpx.URL, scope: str, headers: Mapping[str, str]) -> httpx.Response:
+        """The answer at the end of all redirects. Each host gets only its own permission."""
+        for hop in range(REDIRECTS_MAX + 1):
+            permission = self._permission_for(url)
+            for asked in range(ASKED_MAX + 1):
+                sent = permission.headers(scope)
+                request = self._http.build_request(method, url, headers={**headers, **sent})
+                response = await self._http.send(request, stream=True)
+                if response.status_code != 401 or asked == ASKED_MAX:
+                    break
+                challenges = parse_challenges(response.headers.get_list("WWW-Authenticate"))
+                if asked == 0 and sent and not find(challenges, "bearer") and permission.forget_token(scope):
+                    await _words(response)  # Harbor says where to get a token only to a request without one
+                elif permission.can_answer(challenges, sent):
+                    await _words(response)
+                    await permission.ask(challenges, scope, sent, redirected=hop > 0)
+                else:
+                    break
+            if response.next_request is None:
+                return response
+            await _words(response)
+            url = response.next_request.url
+        raise Unavailable(f"registry {self.endpoint.name} redirects a request more than {REDIRECTS_MAX} times")
+
+    def _permission_for(self, url: httpx.URL) -> Permission:
+        origin = _origin(url)
+        if origin not in self._permissions:
+            if len(self._permissions) >= HOSTS_MAX:
+                raise Unavailable(f"registry {self.endpoint.name} redirects to more than {HOSTS_MAX} hosts")
+            self._permissions[origin] = Permission(self._endpoint_at(url), self._http)
+        return self._permissions[origin]
+
+    def _endpoint_at(self, url: httpx.URL) -> Endpoint:
+        """Of a host that the registry redirects to. A login goes over plain HTTP only where that was set for it."""
+        name = url.netloc.decode()
+        with contextlib.suppress(ValueError):
+            name = registry_name(name)
+        known = self.endpoint if name == self.endpoint.name else self._endpoint_of(name)
+        return known if url.scheme == "https" or known.plain_http else Endpoint(name, plain_http=True)
 
     def _refusal(self, response: httpx.Response, what: str, words: str) -> Exception:
         name, status = self.endpoint.name, response.status_code
         said = f" ({words})" if words else ""
         if status in (401, 403):
-            who = f"user {self.endpoint.user}" if self.endpoint.user else "strangers"
+            permission = self._permission_for(response.url)
+            who = f"user {permission.user}" if permission.user else "strangers"
+            if (other := permission.endpoint.name) != name:
+                advice = f"; if it is a registry, try `fairway registry login {other}`" if status == 401 else ""
+                return AccessDenied(
+                    f"registry {name} redirects to {other}, which does not let {who} read {what}{said}{advice}"
+                )
             return AccessDenied(
                 f"registry {name} does not let {who} read {what}{said}: it is not there, or "
                 f"`fairway registry login {name}` is needed"
@@ -232,7 +278,7 @@ class RegistryClient:
 
     def _unreachable(self, error: Exception) -> Exception:
         name = self.endpoint.name
-        failure = _tls_failure(error)
+        failure = tls_failure(error)
         if isinstance(failure, ssl.SSLCertVerificationError):
             return Unavailable(
                 f"registry {name} shows a certificate that is not trusted ({failure.verify_message}): "
@@ -242,39 +288,15 @@ class RegistryClient:
             return Unavailable(
                 f"registry {name} does not speak TLS: where that is meant, `fairway registry set {name} --insecure`"
             )
-        return Unavailable(f"registry {name} does not answer: {_reason(error)}")
+        return Unavailable(f"registry {name} does not answer: {reason(error)}")
+
+
+def _origin(url: httpx.URL) -> tuple[str, bytes]:
+    return url.scheme, url.netloc
 
 
 def _scope(repository: str) -> str:
     return f"repository:{repository}:pull"
-
-
-def _reason(error: BaseException) -> str:
-    """The words of the failure that began it: those above it, of trio, httpcore and httpx, often have none."""
-    return next((words for each in reversed(_causes(error)) if (words := str(each))), type(error).__name__)
-
-
-def _tls_failure(error: BaseException) -> ssl.SSLError | None:
-    """What TLS refused; None where it was something else, or the connection ended early."""
-    found = (
-        each for each in _causes(error) if isinstance(each, ssl.SSLError) and not isinstance(each, ssl.SSLEOFError)
-    )
-    return next(found, None)
-
-
-def _causes(error: BaseException) -> list[BaseException]:
-    """The error itself first, the failure that began it last."""
-    found = [error]
-    while (cause := found[-1].__cause__ or found[-1].__context__) is not None:
-        found.append(cause)
-    return found
-
-
-def _tries_max(error: httpx.TransportError) -> int:
-    """Trying again makes no certificate good, and rarely lets a server listen that does not."""
-    if _tls_failure(error) is not None:
-        return 1
-    return CONNECT_TRIES_MAX if isinstance(error, httpx.ConnectError | httpx.ConnectTimeout) else retry_plan.TRIES_MAX
 
 
 def _begins_at(response: httpx.Response, offset: int) -> bool:

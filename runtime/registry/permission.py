@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import base64
+import itertools
 import json
-from collections.abc import Mapping
+import random
+import time
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
@@ -13,14 +16,18 @@ import httpx
 import trio
 
 from runtime.errors import AccessDenied, Unavailable
+from runtime.registry import retry_plan
 from runtime.registry.address import Endpoint
-from runtime.registry.challenge import Challenge, find, parse_challenges
+from runtime.registry.challenge import Challenge, find
+from runtime.registry.connection_errors import reason, tries_max
+from runtime.registry.credential_helper import login_from
 
 CLIENT_ID = "fairway"
 TOKEN_LIFE_S_DEFAULT = 60.0  # where the answer does not say (the specification's)
 TOKEN_SPARE_S = 10.0  # so long before its end a token is not used any more
 TOKEN_BYTES_MAX = 64 << 10
 REFRESH_USER = "<token>"
+_chance = random.SystemRandom().random
 
 
 @dataclass(frozen=True)
@@ -30,10 +37,11 @@ class _Token:
 
 
 class Permission:
-    """The Authorization header for each scope; tokens are kept as long as they live."""
+    """The Authorization header of one host for each scope; tokens are kept as long as they live."""
 
     def __init__(self, endpoint: Endpoint, http: httpx.AsyncClient) -> None:
-        self._endpoint = endpoint
+        self.endpoint = endpoint
+        self.user, self._password = endpoint.user, endpoint.password
         self._http = http
         self._tokens: dict[str, _Token] = {}
         self._basic = False
@@ -48,66 +56,92 @@ class Permission:
             return {}
         return {"Authorization": f"Bearer {token.text}"}
 
-    async def ask(self, answers: list[str], scope: str, refused: Mapping[str, str]) -> bool:
-        """Gets what the WWW-Authenticate headers ask for; False where there is nothing new to offer.
+    def forget_token(self, scope: str) -> bool:
+        """Whether there was one."""
+        return self._tokens.pop(scope, None) is not None
 
-        `refused`: the headers that did not do. A token may have run out, so another is got. Raises AccessDenied,
-        Unavailable.
-        """
+    def can_answer(self, challenges: Sequence[Challenge], refused: Mapping[str, str]) -> bool:
+        """Whether there may be something better to offer than the headers that were `refused`."""
+        if find(challenges, "bearer") is not None:
+            return True
+        untried = bool(self.endpoint.credential_helper or (self.user and not refused))
+        return untried and find(challenges, "basic") is not None
+
+    async def ask(
+        self, challenges: Sequence[Challenge], scope: str, refused: Mapping[str, str], *, redirected: bool
+    ) -> None:
+        """Gets what the challenges ask for. A token or a helper's password may have run out, so a new one is fetched.
+        After a redirect the repository may have another name, which the challenge has. Raises AccessDenied,
+        Unavailable."""
         async with self._asking:
             if self.headers(scope) != refused and self.headers(scope):
-                return True  # another download has asked meanwhile
-            challenges = parse_challenges(answers)
+                return  # another download has asked meanwhile
+            if self.endpoint.credential_helper:
+                self.user, self._password = await login_from(self.endpoint.credential_helper, self.endpoint.name)
             bearer = find(challenges, "bearer")
+            self._basic = bearer is None
             if bearer is not None:
-                self._tokens[scope] = await self._token(bearer, scope)
-                return True
-            if find(challenges, "basic") is None or self._basic or not self._endpoint.user:
-                return False
-            self._basic = True
-            return True
+                named = bearer.parameters.get("scope", "")
+                self._tokens[scope] = await self._token(bearer, (named or scope) if redirected else (scope or named))
 
     def _basic_text(self) -> str:
-        pair = f"{self._endpoint.user}:{self._endpoint.password}".encode()
+        pair = f"{self.user}:{self._password}".encode()
         return f"Basic {base64.b64encode(pair).decode()}"
 
     async def _token(self, challenge: Challenge, scope: str) -> _Token:
         realm = challenge.parameters.get("realm", "")
         place = urlsplit(realm)
         if place.scheme not in ("http", "https") or not place.hostname:
-            raise Unavailable(f"registry {self._endpoint.name} names no place to get tokens from ({realm[:200]!r})")
-        if place.scheme == "http" and not self._endpoint.plain_http:
+            raise Unavailable(f"registry {self.endpoint.name} names no place to get tokens from ({realm[:200]!r})")
+        if place.scheme == "http" and not self.endpoint.plain_http:
             raise AccessDenied(
-                f"registry {self._endpoint.name} would have its password sent to {realm[:200]} in the clear"
+                f"registry {self.endpoint.name} would have its password sent to {realm[:200]} in the clear"
             )
-        wanted = scope or challenge.parameters.get("scope", "")
-        answer = await self._post_or_get(realm, challenge.parameters.get("service", ""), wanted)
+        answer = await self._answer(realm, challenge.parameters.get("service", ""), scope)
         text = answer.get("token") or answer.get("access_token")
         life_s = answer.get("expires_in")
         if not isinstance(text, str) or not text or "\n" in text or "\r" in text:
-            raise Unavailable(f"{realm} gave no token for registry {self._endpoint.name}")
+            raise Unavailable(f"{realm} gave no token for registry {self.endpoint.name}")
         life = float(life_s) if isinstance(life_s, int | float) and life_s > 0 else TOKEN_LIFE_S_DEFAULT
         return _Token(text, trio.current_time() + max(life - TOKEN_SPARE_S, TOKEN_SPARE_S))
 
-    async def _post_or_get(self, realm: str, service: str, scope: str) -> dict[str, Any]:
+    async def _post_or_get(self, realm: str, service: str, scope: str) -> httpx.Response:
         fields = {name: value for name, value in (("service", service), ("scope", scope)) if value}
-        user, password = self._endpoint.user, self._endpoint.password
-        try:
-            if user == REFRESH_USER:
-                form = {"grant_type": "refresh_token", "client_id": CLIENT_ID, "refresh_token": password, **fields}
-                response = await self._http.post(realm, data=form)
-            else:
-                basic = {"Authorization": self._basic_text()} if user else {}
-                url = httpx.URL(realm).copy_merge_params({**fields, **({"account": user} if user else {})})
-                response = await self._http.get(url, headers=basic)
-        except httpx.HTTPError as error:
-            raise Unavailable(
-                f"{realm}, which gives tokens for registry {self._endpoint.name}, does not answer: "
-                f"{str(error) or type(error).__name__}"
-            ) from error
+        if self.user == REFRESH_USER:
+            form = {"grant_type": "refresh_token", "client_id": CLIENT_ID, "refresh_token": self._password, **fields}
+            return await self._http.post(realm, data=form, follow_redirects=True)
+        basic = {"Authorization": self._basic_text()} if self.user else {}
+        query = {**fields, "scope": scope.split(), **({"account": self.user} if self.user else {})}
+        url = httpx.URL(realm).copy_merge_params(query)
+        return await self._http.get(url, headers=basic, follow_redirects=True)  # takes Authorization to no other host
+
+    async def _last_response(self, realm: str, service: str, scope: str) -> httpx.Response:
+        """Repeats the request as those to the registry itself are repeated."""
+        for attempt in itertools.count(1):
+            try:
+                response = await self._post_or_get(realm, service, scope)
+            except (httpx.HTTPError, httpx.InvalidURL) as error:
+                if not isinstance(error, httpx.TransportError) or attempt >= tries_max(error):
+                    raise Unavailable(
+                        f"{realm}, which gives tokens for registry {self.endpoint.name}, does not answer: "
+                        f"{reason(error)}"
+                    ) from error
+                await trio.sleep(retry_plan.wait_s(attempt, _chance()))
+                continue
+            retry_after = response.headers.get("Retry-After", "")
+            wait_s = retry_plan.repeat_after_s(response.status_code, retry_after, attempt, _chance(), time.time())
+            if wait_s is None:
+                break
+            await trio.sleep(wait_s)
+        return response
+
+    async def _answer(self, realm: str, service: str, scope: str) -> dict[str, Any]:
+        response = await self._last_response(realm, service, scope)
         if response.status_code in (400, 401, 403):
-            said = "does not accept the user or password" if user else "gives no token to strangers"
-            raise AccessDenied(f"registry {self._endpoint.name} {said}: `fairway registry login {self._endpoint.name}`")
+            if helper := self.endpoint.credential_helper:
+                raise AccessDenied(f"registry {self.endpoint.name} does not accept the login that {helper} gave")
+            said = "does not accept the user or password" if self.user else "gives no token to strangers"
+            raise AccessDenied(f"registry {self.endpoint.name} {said}: `fairway registry login {self.endpoint.name}`")
         if response.status_code != 200 or len(response.content) > TOKEN_BYTES_MAX:
             raise Unavailable(f"{realm} gave no token: HTTP status {response.status_code}")
         try:

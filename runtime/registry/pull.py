@@ -12,7 +12,7 @@ from runtime.images import manifests as image_model
 from runtime.images.manifests import Blob, Manifest
 from runtime.images.store import ImageStore
 from runtime.model import LoadedImage
-from runtime.registry.address import Source
+from runtime.registry.address import Endpoint, EndpointOf, Source
 from runtime.registry.client import Document, RegistryClient
 
 log = logging.getLogger(__name__)
@@ -45,7 +45,8 @@ OnProgress = Callable[[Blob, int, bool], None]
 class Puller:
     """Connections to the registries of one pull; use as a context."""
 
-    def __init__(self) -> None:
+    def __init__(self, endpoint_of: EndpointOf = Endpoint) -> None:
+        self._endpoint_of = endpoint_of
         self._clients: dict[str, RegistryClient] = {}
         self._stack = contextlib.AsyncExitStack()
 
@@ -144,7 +145,7 @@ class Puller:
     async def _client(self, source: Source) -> RegistryClient:
         known = self._clients.get(source.endpoint.name)
         if known is None:
-            known = await self._stack.enter_async_context(RegistryClient.opened(source.endpoint))
+            known = await self._stack.enter_async_context(RegistryClient.opened(source.endpoint, self._endpoint_of))
             self._clients[source.endpoint.name] = known
         return known
 

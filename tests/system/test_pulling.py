@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 from collections.abc import Callable, Iterator, Sequence
@@ -141,6 +142,16 @@ def test_a_service_waits_for_its_registry_and_starts_when_the_cluster_is_let_in(
         for host in cluster.lab.hosts():
             for file in (cluster.lab.paths.host_state(host) / "fairway" / "raft").glob("cluster.sqlite*"):
                 assert PASSWORD.encode() not in file.read_bytes()
+
+        helper = f"/var/lib/fairway/helper-{app}"
+        use_helper = ("registry", "set", registry.address, "--credential-helper", helper)
+        assert f"echo {registry.address} | {helper} get" in cluster.refused(*use_helper)
+        for host in cluster.lab.hosts():
+            script = f"#!/bin/sh\necho '{json.dumps({'Username': USER, 'Secret': PASSWORD})}'\n"
+            cluster.lab.run_in(host, ["sh", "-ec", 'printf %s "$1" >"$0"; chmod +x "$0"', helper, script])
+        changed = cluster.json(*use_helper)
+        assert (changed["user"], changed["credential_helper"]) == ("", helper)
+        assert [pulled["present"] for pulled in cluster.json("image", "pull", image)] == [True]
 
 
 def test_a_host_that_never_had_an_image_gets_it_from_the_others_when_the_registry_is_gone(

@@ -25,9 +25,8 @@ class ControlRegistries(ControlPart):
     ) -> control.UpdateRegistryReply:
         identity = self._context.identity
         name = registry_plan.checked_name(request.registry)
-        sealed = b""
-        if request.HasField("login"):
-            sealed = sealed_password(identity, name, request.login.password)
+        sealed = sealed_password(identity, name, request.login.password) if request.HasField("login") else b""
+        if sealed or request.credential_helper:
             known = registry_plan.find_registry(await self._context.current_store(), name)
             tried = registry_plan.updated(known, request, sealed)
             await self._pulls.check(registry_plan.endpoint(name, tried, lambda one: opened_password(identity, one)))

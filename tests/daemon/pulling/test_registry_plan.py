@@ -79,6 +79,8 @@ def test_what_is_not_named_stays_and_what_says_nothing_is_forgotten(registries: 
         ({"mirrors": mirrors(*(f"m{number}" for number in range(9)))}, "at most 8 mirrors"),
         ({"login": control.Login(user="a:b", password=b"x")}, "without ':'"),
         ({"login": control.Login(user="a")}, "a password is needed"),
+        ({"credential_helper": "ecr-login"}, "the absolute path of a program"),
+        ({"credential_helper": "/bin/helper", "login": control.Login(user="a", password=b"x")}, "not both"),
         ({"logout": True}, "there are no credentials"),
     ],
 )
@@ -86,6 +88,18 @@ def test_what_makes_no_sense_is_refused(registries: Registries, fields: dict[str
     with pytest.raises(Refused, match=words):
         registries.update("r.example", **fields)
     assert registries.names() == set()
+
+
+def test_a_credential_helper_and_a_login_replace_each_other() -> None:
+    def after(known: objects.Registry, **fields: Any) -> tuple[str, bytes, str]:
+        made = registry_plan.updated(known, control.UpdateRegistryRequest(registry="r.example", **fields), b"new")
+        return made.user, made.sealed_password, made.credential_helper
+
+    logged_in, helped = objects.Registry(user="ana", sealed_password=b"old"), objects.Registry(credential_helper="/h")
+    assert after(logged_in, credential_helper="/h") == after(helped, insecure=True) == ("", b"", "/h")
+    assert after(logged_in, credential_helper="") == ("ana", b"old", "")
+    assert after(helped, login=control.Login(user="bo", password=b"x")) == ("bo", b"new", "")
+    assert after(helped, logout=True) == after(helped, credential_helper="") == ("", b"", "")
 
 
 def test_mirrors_are_asked_first_each_as_it_is_set_itself(registries: Registries) -> None:
