@@ -39,10 +39,19 @@ class LogReader:
         """The next lines, which may be none; None: there is no more yet."""
         records, after = _next_records(self._folder, self._position, self._end, self._snapshot)
         if after == self._position:
-            return None
+            if self._end is not None or not self._was_truncated():
+                return None
+            after = Position(after.number, 0)
         self._position = after
         self._snapshot.release_before(after.number)
         return [line for record in records for line in self._joiner.feed(record)]
+
+    def _was_truncated(self) -> bool:
+        """By another program, such as logrotate."""
+        try:
+            return log_files.path_of(self._folder, self._position.number).stat().st_size < self._position.offset_bytes
+        except FileNotFoundError:
+            return False
 
     def rest(self) -> list[LogLine]:
         """Lines whose end is not in the log."""

@@ -149,6 +149,19 @@ def test_a_file_is_left_for_the_next_by_age_also_over_a_restart(tmp_path: Path) 
     assert log_files.numbers(tmp_path) == [1, 2, 3]
 
 
+@pytest.mark.parametrize("how", ["rotated", "truncated"])
+def test_a_follower_goes_on_when_the_only_file_begins_again(tmp_path: Path, how: str) -> None:
+    files = LogFiles(tmp_path, size_bytes_max=400 if how == "rotated" else 40_000, files_max=1)
+    files.append(records(20))
+    reader = LogReader(tmp_path, ALL, follow=True)
+    assert texts_of(reader) == names(0, 20)
+    if how == "truncated":  # as logrotate's copytruncate does
+        log_files.path_of(tmp_path, 1).write_bytes(b"")
+    files.append(records(2, 20))
+    assert texts_of(reader) == names(20, 22)
+    files.close()
+
+
 def test_a_reader_that_rotation_overtook_goes_on_with_the_oldest_file(tmp_path: Path) -> None:
     files = LogFiles(tmp_path, size_bytes_max=400, files_max=2)
     files.append(records(3))
