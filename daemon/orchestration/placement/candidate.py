@@ -14,7 +14,7 @@ from daemon.orchestration.state.handover import home_of, inherited, waits_for_ho
 from daemon.orchestration.state.images import find_image, image_of_digest, missing_image, replaced_image
 from daemon.orchestration.state.services import follows_hosts, host_of_slot, is_ordered, network_of
 from daemon.orchestration.state.tasks import assigned, gone, named_volumes, resumable, serving, wanted
-from daemon.orchestration.state.volumes import bind, leave_lost_hosts, volume_of
+from daemon.orchestration.state.volumes import bind, leave_host, off_lost_hosts, volume_of
 from proto import objects_pb2 as objects
 from spec.words import names_text
 
@@ -59,8 +59,7 @@ def candidate_of(
     )
     if reason:
         return reason
-    leave_lost_hosts(draft, volumes, nodes)
-    volumes = [draft.get(objects.Volume, volume.meta.id) or volume for volume in volumes]
+    volumes = off_lost_hosts(volumes, nodes)
     home, before = home_of(draft, task, nodes)
     if home and comes_back(nodes[home]):
         return f"waits for {nodes[home].meta.name}, which has its data and is in maintenance"
@@ -114,8 +113,9 @@ def assign(
     for each in (lease, *draft.leases.devices(node, devices, task.meta.id)):
         draft.create(each)
     for volume in candidate.volumes:
-        if not (draft.get(objects.Volume, volume.meta.id) or volume).node_id:
-            bind(draft, draft.edit(volume), node)
+        latest = draft.get(objects.Volume, volume.meta.id) or volume
+        if not latest.node_id or (latest.unchanged and not volume.node_id):
+            bind(draft, leave_host(draft.edit(latest)), node)  # its first host, or one instead of a lost one
     edited = draft.edit(task)
     edited.node_id = node.meta.id
     edited.address = address

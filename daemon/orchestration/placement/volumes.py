@@ -16,7 +16,7 @@ from daemon.orchestration.state.images import image_of_digest
 from daemon.orchestration.state.permissions import permissions_of
 from daemon.orchestration.state.reasons import ZONE_LABEL
 from daemon.orchestration.state.task_steps import stop_and_follow
-from daemon.orchestration.state.tasks import alive
+from daemon.orchestration.state.tasks import alive, resumable
 from daemon.orchestration.state.volume_group import Group
 from daemon.orchestration.state.volumes import clones_of
 from proto import objects_pb2 as objects
@@ -119,6 +119,10 @@ class VolumePlacement:
             return
         group = Group(self._draft, volume, self._nodes)
         waited_for = any(alive(task) and not task.node_id for task in group.tasks)
+        if waited_for and any(map(resumable, group.holders)) and volume.storage.driver == MEMORY:
+            # Its task may still be running, and keeps it unless it can be replaced elsewhere.
+            stateful = any(task.spec.HasField("stateful") for task in group.holders)
+            waited_for = not stateful and "" in self.refusals(group, failover=False).values()
         empty = volume.storage.driver == MEMORY or not (volume.created or volume.HasField("source"))
         if empty and (home is None or (waited_for and (down or (drains and not group.holders)))):
             for task in group.holders if not volume.created else ():

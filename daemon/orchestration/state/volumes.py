@@ -7,6 +7,7 @@ the host's, so each host has its own.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from copy import deepcopy
 
 from daemon.errors import Kind, Refused
 from daemon.orchestration.state import services as external_parts
@@ -80,18 +81,23 @@ def clones_of(store: Store, volume: objects.Volume) -> list[objects.Volume]:
     return [each for each in beside if each.source.volume_id == volume.meta.id and each.source.HasField("snapshot")]
 
 
-def leave_lost_hosts(draft: Draft, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> None:
-    """Lets volumes that still are what they began with be made again elsewhere, where a task has no other ones on hosts
-    that are down."""
+def off_lost_hosts(volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> list[objects.Volume]:
+    """The volumes of a task as the scheduler is to see them. Those that still are what they began with can be made
+    again elsewhere, where the task has no other ones on hosts that are down: these are copies without a host."""
     lost = [
         volume
         for volume in volumes
         if volume.node_id and (volume.node_id not in nodes or nodes[volume.node_id].state == objects.NODE_STATE_DOWN)
     ]
-    if all(volume.unchanged for volume in lost):
-        for volume in lost:
-            edited = draft.edit(volume)
-            edited.node_id, edited.unchanged = "", False  # until its next host has looked
+    if not all(volume.unchanged for volume in lost):
+        return list(volumes)
+    return [leave_host(deepcopy(volume)) if volume in lost else volume for volume in volumes]
+
+
+def leave_host(volume: objects.Volume) -> objects.Volume:
+    """Changes it in place, and returns it."""
+    volume.node_id, volume.unchanged = "", False  # until its next host has looked
+    return volume
 
 
 def _named(mount: objects.Mount) -> bool:

@@ -97,6 +97,17 @@ def test_with_unordered_restarts_a_crashed_member_does_not_wait_for_an_earlier_o
     assert model.serving()[1].meta.id == third.meta.id, "the option replaces no task"
 
 
+def test_a_version_that_never_gets_ready_is_repaired_by_the_next_deploy() -> None:
+    model = deployed(stateful())
+    model.settle()
+    model.unready = lambda task: task.spec.container.environment["VERSION"] == "2"
+    for version in (2, 1):
+        model.deploy(app_spec(db=stateful(version=version), volumes=["data"]))
+        for _ in range(30):
+            step(model)
+    assert [task.spec.container.environment["VERSION"] for task in model.serving()] == ["1"] * 3
+
+
 def test_scaling_down_and_removing_stop_the_last_slot_first() -> None:
     model = deployed(stateful(4))
     model.settle()

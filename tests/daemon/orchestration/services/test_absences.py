@@ -10,14 +10,15 @@ import pytest
 from daemon.commands.restart import plan_restart
 from daemon.leader.host_state_plan import HostStates
 from daemon.leader.liveness_plan import Limits, Signs, falling_silent, plan_liveness
+from daemon.leader.report_plan import plan_reports
 from daemon.leader.status_plan import StatusMerge
 from daemon.orchestration.services.absences import REPORT_WAIT_MS_MAX
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.endpoints import endpoints
 from daemon.orchestration.state.tasks import alive, serving
 from proto import objects_pb2 as objects
-from proto.host_pb2 import TaskReport
-from proto.storage_pb2 import Claim
+from proto.host_pb2 import HostReport, TaskReport
+from proto.storage_pb2 import Claim, Storage
 from raft.features import DATA_LEVEL
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec, with_volume
 from tests.daemon.orchestration.placement.test_volumes import COPIED
@@ -131,6 +132,40 @@ def test_a_task_that_can_run_nowhere_else_is_kept(kind: str, answering: bool) ->
     assert ids(model.serving()) == ids(model.tasks()) == sorted(hosts.running) == before
     assert not any(task.HasField("absence") or task.desired_message for task in model.tasks())
     assert not any(run.outcome for run in model.service("db").runs)
+
+
+@pytest.mark.parametrize("bound", [True, False])
+@pytest.mark.parametrize("storage", [None, Storage(driver="memory", size_bytes=GIB)])
+def test_a_volume_that_can_be_made_again_stays_while_no_other_host_fits(storage: Storage | None, bound: bool) -> None:
+    model = VolumeModel(data=storage)
+    model.app.services["db"].ClearField("stateful")
+    model.app.name, model.app.services["db"].constraints[:] = "other", ON_HOST_1 if bound else []
+    model.deploy(model.app)
+    model.run(6)
+    hosts, (task,) = Hosts(model), [each for each in model.tasks() if each.app == "other"]
+    ids_there = [each.meta.id for each in model.store.table(objects.Volume)]
+    report = HostReport(volumes_unchanged=ids_there, volumes_unchanged_known=True)
+    if len(builder := plan_reports(model.store, [(task.node_id, report)], model.now_unix_ms)):
+        model.apply(builder)
+    hosts.leave(model.node_of(task).meta.name)
+    hosts.run()
+    hosts.come_back(model.node_of(task).meta.name)
+    hosts.run()
+    assert (task.meta.id in ids(model.serving())) == bound
+    assert len(model.tasks()) == (2 if bound else 3), "the task of the stateful service is kept in any case"
+
+
+def test_a_resumed_task_is_updated_like_any_other() -> None:
+    spec = service_spec(constraints=ON_HOST_1)
+    model, hosts = running(db=spec)
+    hosts.leave()
+    hosts.run()
+    hosts.come_back()
+    hosts.run()
+    spec.container.environment["VERSION"] = "2"
+    model.deploy(app_spec(db=spec))
+    hosts.run()
+    assert [task.generation for task in hosts.running.values()] == [2]
 
 
 def test_the_tasks_of_the_only_host_are_kept() -> None:
