@@ -1,6 +1,6 @@
 """Leases and promises on simulated hosts. `World.run` fails as soon as two hosts write.
 
-More seeds: SEEDS=1000..9999 ./run test -s tests/volumes/test_leases.py -k random
+More seeds: SEEDS=1000..9999 ./run test tests/volumes/test_leases.py -k random
 """
 
 from __future__ import annotations
@@ -42,7 +42,6 @@ def test_random_faults_never_give_two_writers():
             counts += Disorder(seed).run(300)
         except AssertionError as error:
             pytest.fail(f"SEEDS={seed}..{seed}: {error}")
-    print(dict(counts))
     assert first == last or counts.keys() == {"starts", "promises", "failovers", "fenced"}
 
 

@@ -1,6 +1,6 @@
-"""Random power cuts, partitions and freezes while tasks write to replicated volumes. Not part of CI.
+"""Random power cuts, partitions, freezes, restarts and times without a leader, while tasks write to volumes with copies.
 
-FAULTS=200 SEED=1 ./run test -s tests/volumes/trial_faults.py
+Not part of CI: FAULTS=200 SEED=1 ./run test -s tests/volumes/trial_faults.py
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import tarfile
 import time
 from collections import Counter
 
+from tests.volumes import faults
 from tests.volumes.site import Record, Site, records, site_with_pools
 
 APPS = {"on-btrfs": {"copies": 2}, "on-xfs": {"filesystem": "xfs", "pool": "fast"}}
@@ -21,31 +22,30 @@ STUCK_S = 120
 
 
 @contextlib.contextmanager
-def power_cut(site: Site, host: str):
-    site.lab.kill(host)
+def power_cut_without_leader(site: Site, host: str):
+    """The host may have promised, or live on promises."""
+    with faults.no_leader(site):
+        time.sleep(LEASE_S + 1)
+        site.lab.kill(host)
     yield
     site.lab.start(host)
 
 
 @contextlib.contextmanager
-def partition(site: Site, host: str):
-    site.lab.partition([host])
-    yield
-    site.lab.heal()
+def cut_from_leader_and_restart(site: Site, host: str):
+    """A host that has promised starts again, and must still keep its word."""
+    other = site.other(host, site.leader())
+    with faults.cut_from_leader(site, host):
+        time.sleep(LEASE_S)
+        faults.restart(site, other, signal.SIGKILL)
+        yield
 
 
-@contextlib.contextmanager
-def stopped_daemon(site: Site, host: str, programs=("fairwayd",)):
-    pids = [site.lab.process_ids(host)[each] for each in programs]
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    yield
-    for pid in pids:
-        os.kill(pid, signal.SIGCONT)
-
-
-def stopped_with_containerd(site: Site, host: str):
-    return stopped_daemon(site, host, ("fairwayd", "containerd"))
+FAULTS = [
+    *[faults.power_cut, faults.partition, faults.cut_from_leader] * 2,
+    *[faults.stopped_daemon, faults.stopped_with_containerd, faults.slow_restart, faults.no_leader],
+    *[power_cut_without_leader, cut_from_leader_and_restart],
+]
 
 
 def take_lost(site: Site, kept: dict[str, set[Record]]) -> int:
@@ -80,7 +80,7 @@ def test_one_writer_no_stuck_claim_and_no_lost_volume(tmp_path):
 
         site.wait(lambda: well(0), "both write")
         for number in range(1, count + 1):
-            fault = chance.choice([power_cut, power_cut, partition, partition, stopped_daemon, stopped_with_containerd])
+            fault = chance.choice(FAULTS)
             app, seconds = chance.choice([*APPS]), chance.uniform(1, LEASE_S + 7)
             host = homes[app] if chance.random() < 0.8 else chance.choice(site.lab.hosts())
             if chance.random() < 0.25:

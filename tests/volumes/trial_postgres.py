@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
+import os
 import random
+import signal
 import subprocess
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.volumes import database_images
+from tests.system import next_build
+from tests.volumes import database_images, faults
 from tests.volumes.ledger import Client, Commit, Ledger, cut_power
 from tests.volumes.site import Site, site_with_pools
 
@@ -19,6 +24,8 @@ DRAIN_SECONDS_MAX = 10.0
 FAILOVER_SECONDS_MAX = 20.0
 INTERVAL_SECONDS = 10
 WRITE_PAUSE_SECONDS = 0.01
+LOAD, LOAD_SECONDS = 20, int(os.environ.get("LOAD_SECONDS", "300"))
+LEADERLESS_SECONDS = 60
 PGBENCH = ("pgbench", "--no-vacuum", "--client=4", "--rate=200", "--time=3600")
 POOLS = {"btrfs": "default", "xfs": "fast"}  # copies of xfs images need reflinks
 VOLUME = "postgres/data.1"
@@ -148,3 +155,38 @@ def test_a_power_cut_loses_at_most_the_interval(database: Database, role: str) -
     assert lost == ledger.commits[end - len(lost) : end], "only the newest commits may be lost"
     assert lost_seconds <= INTERVAL_SECONDS and reported_seconds <= INTERVAL_SECONDS
     assert down_seconds < FAILOVER_SECONDS_MAX
+
+
+def test_a_slow_control_plane_does_not_restart_it(database: Database, tmp_path: Path) -> None:
+    cluster, (host, _) = database.cluster, database.hosts()
+    build = next_build.make(tmp_path / "next")
+    with database.under_load() as ledger:
+
+        def survived(what: str) -> None:
+            cluster.wait_steady()
+            count = len(ledger.commits)
+            cluster.wait(lambda: len(ledger.commits) > count, f"it commits after {what}")
+            assert len({each.server for each in ledger.commits}) == 1, cluster.fairway("ps", "-a").stdout
+            times = [each.confirmed_seconds for each in ledger.commits[survived.seen :]]
+            pause = max(after - before for before, after in itertools.pairwise(times))
+            print(f"{what}: {len(times)} commits, at most {pause:.1f} s apart", flush=True)
+            survived.seen = len(ledger.commits) - 1
+
+        survived.seen = 0
+        with faults.busy_machine(LOAD):
+            time.sleep(LOAD_SECONDS)
+            load = os.getloadavg()[0]
+        survived(f"{LOAD_SECONDS} s at a load of {load:.0f}")
+        for number in [signal.SIGTERM, signal.SIGKILL] * 5:
+            faults.restart(cluster, host, number)
+            survived(f"a restart by {number.name}")
+        with faults.no_leader(cluster):
+            cluster.wait(lambda: not any(map(cluster.has_quorum, cluster.lab.hosts())), "no host has a leader")
+            time.sleep(LEADERLESS_SECONDS)
+        survived(f"{LEADERLESS_SECONDS} s without a leader")
+        for each in cluster.lab.hosts():
+            before = cluster.lab.change_build(each, build)
+            cluster.wait(lambda: cluster.lab.process_ids(each)["fairwayd"] != before, "the new build starts")  # noqa: B023
+            survived(f"an upgrade of {each}")
+    assert database.hosts()[0] == host and not ledger.lost()
+    database.assert_consistent()

@@ -146,7 +146,7 @@ def after_end(task: objects.Task, now_unix_ms: int) -> Restart | None:
 
 def _again(task: objects.Task, attempt: int, now_unix_ms: int) -> Restart | None:
     policy = task.spec.restart
-    if task.status.end_unseen:
+    if task.status.end_unseen or task.status.fenced_volume_id:
         # Its host failed, so it does not count. It waits all the same: that host reports before it is ready for tasks.
         delay_ms = policy.delay_ms or DELAY_MS_DEFAULT
         waits = f"waits {duration_text(delay_ms)} before the next try: {ending(task)}"
