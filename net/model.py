@@ -46,6 +46,7 @@ class NetworkConfig:
     ipv6_prefix: str = ""  # a /96 that every address of ours also lies in; empty: IPv4 only
     encryption: Encryption = Encryption()
     metadata_service: bool = False  # of the cloud that the host runs in: whether its tasks reach it
+    strict: bool = False  # the cluster was created with `init --strict`
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +116,7 @@ class Endpoint:
     networks: tuple[str, ...] = ()  # ids
     weight: int = 1  # its share where the policy weighs
     zone: str = ""  # of its host
+    hostname: str = ""  # that its service has given it
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +129,7 @@ class NetworkInfo:
     internal: bool = False  # no way out of the cluster
     ipv6_disabled: bool = False  # members do not reach each other by IPv6 within it
     closed: bool = False  # members reach each other only where a policy says so
+    shared_name: str = ""  # what Docker and other apps call it
 
 
 @dataclass(frozen=True, slots=True)

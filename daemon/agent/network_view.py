@@ -106,6 +106,7 @@ def _config(cluster: objects.Cluster, metadata_service: bool) -> model.NetworkCo
         encryption=encryption_of(cluster),
         ipv6_prefix=settings.ipv6_prefix,
         metadata_service=metadata_service,
+        strict=cluster.strict,
     )
 
 

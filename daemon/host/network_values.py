@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from daemon.host.policies import policy_of_service
+from daemon.orchestration.state.services import called
 from net import model
 from proto import objects_pb2 as objects
 
@@ -54,6 +55,7 @@ def network_value(network: objects.Network) -> model.NetworkInfo:
         internal=network.internal,
         ipv6_disabled=network.ipv6_disabled,
         closed=network.closed,
+        shared_name=called(network),
     )
 
 

@@ -10,7 +10,8 @@ from dataclasses import dataclass, field
 from net.desired_changes import Change, DesiredIndex
 from net.dns import messages as message
 from net.dns.messages import MalformedMessage, Query, Record
-from net.dns.names import Asker, NameIndex, Outcome, Place, Resolution
+from net.dns.names import NameIndex
+from net.dns.resolution import Asker, Outcome, Place, Resolution
 from net.model import DesiredNetwork
 
 SERVICE_TTL_SECONDS = 5  # a virtual address stays as long as its service
@@ -38,6 +39,7 @@ class Passed:
     query: Query
     servers: tuple[str, ...]  # empty: the host's
     ours_if_unanswered: bool
+    if_missing: bytes = b""  # the answer in place of theirs, if they say that the name does not exist
 
 
 # All of an answer but its identifier, in one or several orders of its addresses.
@@ -97,12 +99,16 @@ class Answers:
             resolution = self._names.resolve(query.name, query.kind, asker)
             if resolution.outcome is Outcome.FOREIGN and isinstance(asker, Asker) and asker.closed:
                 resolution = Resolution(Outcome.MISSING)
+            bytes_max = message.MESSAGE_BYTES_MAX if tcp else query.udp_bytes_max
             if resolution.outcome is Outcome.FOREIGN:
                 servers = asker.servers if isinstance(asker, Asker) else ()
-                return Passed(query, servers, resolution.ours_if_unanswered)
+                ours = (
+                    data[:2] + self._packets(query, resolution.otherwise, bytes_max)[0] if resolution.otherwise else b""
+                )
+                return Passed(query, servers, resolution.ours_if_unanswered, ours)
             if message.TYPE_META_FIRST <= query.kind < message.TYPE_ANY:
                 return (message.write_response(query, message.REFUSED)[2:],)
-            packets = self._packets(query, resolution, message.MESSAGE_BYTES_MAX if tcp else query.udp_bytes_max)
+            packets = self._packets(query, resolution, bytes_max)
             if isinstance(asker, Asker) and not tcp and len(data) <= READY_QUERY_BYTES_MAX:
                 self._keep(asker, data[2:], packets)
             return packets

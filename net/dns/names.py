@@ -4,6 +4,7 @@ Names of an asker's own app: SERVICE, an alias, SLOT.SERVICE and SERVICE.SLOT (o
 ready tasks), and _PORT._PROTOCOL before each of them (SRV); of another app the same with .APP behind them, of
 another tenant with .APP.TENANT; all of them also below the cluster's domain. An asker sees what shares a network
 with it, aliases only in their network, and what policies let its service reach on some port; hosts see everything.
+The names of docker_names.py come last.
 
 What exists without having data, such as an app's name, is FOUND without places: nothing below it may be
 denied with it (RFC 8020).
@@ -11,62 +12,21 @@ denied with it (RFC 8020).
 
 from __future__ import annotations
 
-import enum
 import ipaddress
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import replace
 
 from net.addresses import GATEWAY_ADDRESS, ipv6_of
 from net.desired_changes import Change, DesiredIndex
 from net.dns import zones
+from net.dns.docker_names import DockerNames
 from net.dns.messages import TYPE_A, TYPE_AAAA, TYPE_ANY, TYPE_SRV
+from net.dns.resolution import Asker, Outcome, Place, Resolution
 from net.firewall.policy_reach import PolicyReach
-from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask, Port
+from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask
 
 _HOST_KINDS = frozenset({TYPE_A, TYPE_AAAA, TYPE_SRV, TYPE_ANY, 64, 65})  # 64, 65: SVCB, HTTPS
-
-
-class Outcome(enum.Enum):
-    FOUND = "found"  # the name exists; there may be nothing behind it, or not of the type asked for
-    MISSING = "missing"  # a name of ours that nobody has
-    FOREIGN = "foreign"  # for the upstream servers
-    UNKNOWN_ASKER = "unknown asker"  # a task that is not known here (yet): ask again
-    REFUSED = "refused"  # asker from outside
-
-
-@dataclass(frozen=True, slots=True)
-class Asker:
-    """Everything about an asker that its answers depend on."""
-
-    networks: frozenset[str] | None  # None: a host, which sees all
-    apps: tuple[str, ...] = ()
-    servers: tuple[str, ...] = ()  # upstream; empty: the host's
-    closed: bool = False  # internal networks only, which have no way out: not by questions either
-    reach: frozenset[str] = frozenset()  # ids of services that policies let it reach, beside those of its networks
-    tenant: str = ""  # its own, in lower case, where it reaches any of those
-    links: tuple[tuple[str, str], ...] = ()  # (a name of its own, what that stands for)
-
-
-@dataclass(frozen=True, slots=True)
-class Place:
-    """A service's virtual address, or a task."""
-
-    name: str  # complete
-    address: str
-    address_ipv6: str  # empty: none within the networks that it shares with the asker
-    task: bool
-    ports: tuple[Port, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class Resolution:
-    outcome: Outcome
-    places: tuple[Place, ...] = ()
-    services: tuple[tuple[Place, int], ...] = ()  # (place, port) of an SRV name
-    pointer: str = ""  # the answer to a reverse look-up
-    zone: str = ""  # what the authority of a negative answer is for
-    ours_if_unanswered: bool = False  # FOREIGN, but below a name of ours: does not exist if nobody knows it
 
 
 class NameIndex:
@@ -91,12 +51,14 @@ class NameIndex:
         self._addresses: dict[str, list[str]] = {}
         self._local: dict[str, LocalTask] = {}  # by address
         self._reach = PolicyReach()
+        self._docker = DockerNames()
+        self._strict = False
 
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> None:
         """`index` is already at `desired`; `change` is what that changed."""
         self._index = index
         self._domain = desired.config.dns_domain.strip(".").lower()
-        self._ipv6_prefix = desired.config.ipv6_prefix
+        self._ipv6_prefix, self._strict = desired.config.ipv6_prefix, desired.config.strict
         if change.settings or change.hosts:
             pools = (desired.config.host_pool, desired.config.vip_pool, desired.config.ipv6_prefix)
             self._pools = tuple(ipaddress.ip_network(pool) for pool in pools if pool)
@@ -132,7 +94,8 @@ class NameIndex:
             return Asker(frozenset(networks), tuple(sorted(apps)), servers, closed, links=links)
         reach = self._reach.of(service_id)
         tenant = frontend.tenant.lower() if reach else ""
-        return Asker(frozenset(networks), (frontend.app.lower(),), servers, closed, reach, tenant, links)
+        unasked = self._reach.unasked(service_id)
+        return Asker(frozenset(networks), (frontend.app.lower(),), servers, closed, reach, tenant, links, unasked)
 
     def _reached(self, server: str, networks: Iterable[str]) -> str:
         """Where this host reaches a name server of a task: one that is a service by an address that it was given."""
@@ -157,11 +120,18 @@ class NameIndex:
         last = relative.rpartition(".")[2]
         single = "." not in relative and relative != "" and kind in _HOST_KINDS
         if not isinstance(asker, Asker):
-            unclear = own or single or last in self._apps or last in self._tenants
+            unclear = own or single or last in self._apps or last in self._tenants or last in self._docker
             return Resolution(Outcome.UNKNOWN_ASKER if unclear else Outcome.FOREIGN)
         if own and not relative:
             return Resolution(Outcome.FOUND, zone=zone)
-        found = self._find(_linked(relative, asker), asker, zone)
+        linked = _linked(relative, asker)
+        found = self._find(linked, asker, zone)
+        if found is not None and asker.unasked and not (own or single or asker.closed or linked != relative):
+            # Else app `com` with service `example` and an ingress rule could answer for example.com in any other app.
+            agreed = self._find(linked, replace(asker, reach=asker.reach - asker.unasked), zone)
+            if agreed is None:
+                return Resolution(Outcome.FOREIGN, ours_if_unanswered=True, otherwise=None if self._strict else found)
+            return agreed
         if found is not None:
             return found
         if own or single:
@@ -209,11 +179,39 @@ class NameIndex:
         if head and (found := self._find_in_app(head, last, asker, zone)) is not None:
             return found
         head, _, app = head.rpartition(".")
-        if head:
-            return self._find_in_app(head, f"{app}.{last}", asker, zone)
-        if self._something_below(name, asker):
+        if head and (found := self._find_in_app(head, f"{app}.{last}", asker, zone)) is not None:
+            return found
+        if (places := self._as_in_docker(name, asker)) is not None:
+            return Resolution(Outcome.FOUND, tuple(places), zone=zone)
+        if not head and self._something_below(name, asker):
             return Resolution(Outcome.FOUND, zone=zone)  # SERVICE.APP is below it, or SERVICE.APP.TENANT
         return None
+
+    def _as_in_docker(self, name: str, asker: Asker) -> list[Place] | None:
+        """NAME in any of the asker's networks, or NAME.NETWORK in that one; None where there is no such name."""
+        if asker.networks is None:
+            return None
+        known = filter(None, map(self._index.networks.get, sorted(asker.networks)))
+        ends = [(f".{each.shared_name.lower()}", frozenset({each.network_id})) for each in known]
+        tries = [(name, asker.networks), *((name.removesuffix(end), one) for end, one in ends if name.endswith(end))]
+        for each, networks in tries:
+            if (places := self._docker_places(each, networks, asker)) is not None:
+                return places
+        return None
+
+    def _docker_places(self, name: str, networks: frozenset[str], asker: Asker) -> list[Place] | None:
+        direct = self._docker.find(name, networks)
+        found = direct or self._docker.find(name.removeprefix("tasks."), networks)
+        places: list[Place] = []
+        for named in found:
+            frontend = self._index.frontends[named.service_id]
+            if named.task_id:
+                places.append(self._of_endpoint(self._index.endpoints[named.task_id], frontend, asker))
+            elif named.slot:
+                places += self._of_task(frontend, named.slot, asker)
+            else:
+                places += self._of_service(frontend, asker) if direct else self._ready(frontend, asker)
+        return list(dict.fromkeys(places)) if found else None
 
     def _find_in_app(self, name: str, app: str, asker: Asker, zone: str) -> Resolution | None:
         """`app`: also APP.TENANT."""
@@ -342,6 +340,7 @@ class NameIndex:
         return f"{name}.{frontend.app}{tenant}.{self._domain}".rstrip(".").lower()
 
     def _forget(self, service_id: str) -> None:
+        self._docker.forget(service_id)
         for key in self._named.pop(service_id, ()):
             self._names[key].pop(service_id, None)
             if not self._names[key]:
@@ -367,6 +366,7 @@ class NameIndex:
         frontend = self._index.frontends.get(service_id)
         if frontend is None:
             return
+        self._docker.learn(frontend, endpoints)
         self._fixed.update((each, service_id) for each in frontend.fixed_addresses)
         app = frontend.app.lower()
         names: dict[str, frozenset[str] | None] = {}

@@ -23,7 +23,6 @@ from net.dns.answers import Passed
 from net.dns.cache import STALE_TTL_SECONDS, Key, ResponseCache
 from net.dns.exchange import exchange
 from net.dns.health import ServerHealth
-from net.dns.messages import Query
 from net.dns.resolv_conf import HOST_FILE, nameservers, read_resolv_conf
 from net.dns.responses import Response
 from net.model import Counters
@@ -96,11 +95,11 @@ class Upstream:
 
     def kept(self, passed: Passed) -> bytes | None:
         """The answer where it is known without asking anybody."""
-        key, now, query = self._key(passed), self._clock(), passed.query
+        key, now = self._key(passed), self._clock()
         if (fresh := self._cache.fresh(key, now)) is not None:
-            return responses.write_answer(query, *fresh)
+            return _ours(passed, fresh[0]) or responses.write_answer(passed.query, *fresh)
         if (stale := self._cache.stale(key, now, without_asking=True)) is not None:
-            return self._stale_answer(query, stale)
+            return self._stale_answer(passed, stale)
         return self._failure(passed) if self._cache.has_failed(key, now) else None
 
     async def ask(self, passed: Passed, asker: str) -> bytes:
@@ -112,20 +111,20 @@ class Upstream:
         if question is None or self._waiting >= WAITING_MAX:
             self._counters.dns_refused_count += 1
             stale = self._cache.stale(key, self._clock())
-            return self._failure(passed) if stale is None else self._stale_answer(passed.query, stale)
+            return self._failure(passed) if stale is None else self._stale_answer(passed, stale)
         self._waiting += 1
         try:
             with trio.move_on_after(STALE_AFTER_SECONDS):
                 await question.done.wait()
             if question.response is None or not _is_useful(question.response):
                 if (stale := self._cache.stale(key, self._clock())) is not None:
-                    return self._stale_answer(passed.query, stale)
+                    return self._stale_answer(passed, stale)
                 await question.done.wait()
         finally:
             self._waiting -= 1
         if question.response is None or not _is_useful(question.response):
             return self._failure(passed)
-        return responses.write_answer(passed.query, question.response)
+        return _ours(passed, question.response) or responses.write_answer(passed.query, question.response)
 
     def _begin(self, key: Key, asker: str) -> _Question | None:
         """A new question, under way; None where the limits do not allow it."""
@@ -208,13 +207,18 @@ class Upstream:
         unchecked = bool(query.flags & message.CHECKING_DISABLED)
         return question, query.dnssec_ok, unchecked, passed.servers or self._servers
 
-    def _stale_answer(self, query: Query, response: Response) -> bytes:
+    def _stale_answer(self, passed: Passed, response: Response) -> bytes:
         self._counters.dns_stale_count += 1
-        return responses.write_answer(query, response, ttl_seconds=STALE_TTL_SECONDS)
+        return _ours(passed, response) or responses.write_answer(passed.query, response, ttl_seconds=STALE_TTL_SECONDS)
 
     def _failure(self, passed: Passed) -> bytes:
         code = message.NAME_ERROR if passed.ours_if_unanswered else message.SERVER_FAILURE
         return message.write_response(passed.query, code, authoritative=passed.ours_if_unanswered)
+
+
+def _ours(passed: Passed, response: Response) -> bytes:
+    """The cluster's own answer, where it has one and the name does not exist outside; else empty."""
+    return passed.if_missing if response.code == message.NAME_ERROR else b""
 
 
 def _is_useful(response: Response) -> bool:

@@ -27,18 +27,19 @@ class PolicyReach:
         self._services: dict[str, Frontend] = {}
         self._by_app: dict[str, dict[str, dict[str, Frontend]]] = defaultdict(lambda: defaultdict(dict))  # by tenant
         self._found: dict[str, frozenset[str]] = {}  # service id -> ids of those it reaches
+        self._unasked: dict[str, frozenset[str]] = {}
 
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> None:
         """`index` is already at `desired`; `change` is what that changed."""
         if change.policies:
             self._policies = Policies(desired.policies)
             self._opening = tuple(policy for policy in desired.policies if _opens(policy))
-            self._found = {}
+            self._found, self._unasked = {}, {}
         for service_id in change.services:
             before, after = self._services.get(service_id), index.frontends.get(service_id)
             if before is after or (before and after and as_policies_see(before) == as_policies_see(after)):
                 continue
-            self._found = {}
+            self._found, self._unasked = {}, {}
             if before is not None:
                 self._forget(before)
             if after is not None:
@@ -65,6 +66,20 @@ class PolicyReach:
             source = self._services.get(service_id)
             found = frozenset(self._reached(source)) if source is not None else frozenset()
             self._found[service_id] = found
+        return found
+
+    def unasked(self, service_id: str) -> frozenset[str]:
+        """Those of `of` whose app no egress rule of the service names: it never agreed to know them."""
+        reached = self.of(service_id)
+        if not reached:
+            return reached
+        found = self._unasked.get(service_id)
+        if found is None:
+            egress = self._policies.deciding(self._services[service_id], EGRESS)
+            rules = [rule for policy in (egress.policies if egress else ()) for rule in policy.egress or ()]
+            peers = [peer for rule in rules for peer in rule.peers if peer.services is not None and peer.services.app]
+            found = frozenset(each for each in reached if not _named(peers, self._services[each]))
+            self._unasked[service_id] = found
         return found
 
     def _reached(self, source: Frontend) -> Iterator[str]:

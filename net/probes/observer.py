@@ -77,7 +77,7 @@ class PathObserver:
         await trio.to_thread.run_sync(self._look_up, desired, request, source, differences, found)
         async with trio.open_nursery() as nursery:
             if request.name and (namespace is not None or not request.task_id):
-                nursery.start_soon(self._resolve, namespace, request.name, found)
+                nursery.start_soon(self._resolve, namespace, request.name, desired.config.dns_domain, found)
             nursery.start_soon(self._probe_peers, desired, found)
             for target in request.connects[:ASKED_MAX]:
                 if namespace is not None or not request.task_id:
@@ -140,8 +140,13 @@ class PathObserver:
                 if node_id in hosts and node_id != desired.local.node_id:
                     found.peers.append(_peer(netlink, tunnel_interface(self._prefix), hosts[node_id], differences))
 
-    async def _resolve(self, namespace: Path | None, name: str, found: PathObservation) -> None:
-        found.name.CopyFrom(await path_attempts.resolve(namespace, name))
+    async def _resolve(self, namespace: Path | None, name: str, domain: str, found: PathObservation) -> None:
+        """As it stands, and then below the cluster's domain, which tasks have in their search list."""
+        answer = await path_attempts.resolve(namespace, name)
+        if not answer.addresses and "." in name and domain and not name.endswith(domain):
+            below = await path_attempts.resolve(namespace, f"{name}.{domain}")
+            answer = below if below.addresses else answer
+        found.name.CopyFrom(answer)
 
     async def _connect(
         self, namespace: Path | None, protocol: str, address: str, port: int, found: PathObservation

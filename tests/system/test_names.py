@@ -130,7 +130,10 @@ def test_names_as_containers_see_them(cluster: Cluster, deployed: Deploy) -> Non
         return tasks <= addresses and all(found[name] for name in ("web", "www", f"web.{app}", whole, "1.web"))
 
     cluster.wait(known, "the asker's host has heard of all")
-    for name in ("web", "www", f"web.{app}", whole):
+    of_docker = (f"{app}_web", f"web.{app}_default", f"tasks.{app}_many", f"{app}-web-1")
+    found.update(look_up(cluster, f"{app}/asker", *of_docker))
+    assert tasks <= set(found[f"tasks.{app}_many"]) and found[f"{app}-web-1"] == found["1.web"]
+    for name in ("web", "www", f"web.{app}", whole, *of_docker[:2]):
         assert [each for each in found[name] if ":" not in each] == [vip], name
     assert {each for each in found["many"] if ":" not in each} == tasks
     assert found["tasks.many"] == found["many"]

@@ -10,7 +10,8 @@ import pytest
 from net.addresses import ipv6_of
 from net.desired_changes import DesiredIndex
 from net.dns.messages import TYPE_A, TYPE_SRV
-from net.dns.names import NameIndex, Outcome, Resolution
+from net.dns.names import NameIndex
+from net.dns.resolution import Outcome, Resolution
 from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo, Port
 from net.policy import Peer, Policy, PolicyPort, PolicyRule, Selector
 from tests.net.world import CONFIG, ENDPOINTS, FRONTENDS, HOSTS, NETWORKS, endpoint
@@ -45,7 +46,9 @@ def names_of(*states: DesiredNetwork) -> NameIndex:
 
 
 def resolve(names: NameIndex, name: str, asker: str, kind: int = TYPE_A) -> Resolution:
-    return names.resolve(name, kind, names.asker(asker))
+    """As if the upstream servers knew no name."""
+    found = names.resolve(name, kind, names.asker(asker))
+    return found.otherwise or found
 
 
 def addresses(names: NameIndex, name: str, asker: str) -> list[str]:
@@ -338,3 +341,105 @@ def test_a_task_that_is_only_about_to_run_knows_its_names() -> None:
     starting = LocalTask("new", "10.112.1.99", ("B",), service_id="id-blog")
     desired = replace(with_policies(opened("web", Selector("default", "blog"))), tasks=(starting,))
     assert addresses(names_of(desired), "web.shop", starting.address) == ["10.120.0.1"]
+
+
+def letting_in(service: str, app: str, tenant: str = "default") -> DesiredNetwork:
+    """With a service whose own ingress rule names app blog."""
+    rule = PolicyRule((Peer(Selector("default", "blog")),))
+    policy = Policy("id-x", "own", Selector(tenant, app, service), (rule,), None)
+    added = Frontend("id-x", service, app, tenant, "10.120.0.66", PORTS, ("X",), policy=policy)
+    networks = (*NETS, NetworkInfo("X", 9, "default", app, tenant))
+    networks = tuple(replace(each, internal=False) for each in networks)
+    return replace(DESIRED, frontends=(*DESIRED.frontends, added), networks=networks)
+
+
+@pytest.mark.parametrize(
+    ("desired", "name"),
+    [
+        (letting_in("example", "com"), "example.com"),
+        (letting_in("example", "com"), "tasks.example.com"),
+        (letting_in("example", "com"), "7.example.com"),
+        (letting_in("example", "com"), "163.com"),
+        (letting_in("example", "com"), "_http._tcp.example.com"),
+        (letting_in("www", "example", "com"), "www.example.com"),
+        (letting_in("www", "example", "com"), "example.com"),
+    ],
+)
+def test_a_policy_of_another_app_hides_no_external_name(desired: DesiredNetwork, name: str) -> None:
+    names = names_of(desired)
+    assert names.resolve(name, TYPE_A, names.asker(BLOG)).outcome is Outcome.FOREIGN
+    assert names.resolve(f"{name}.fairway.internal", TYPE_A, names.asker(BLOG)).outcome is not Outcome.FOREIGN
+    strict = names_of(replace(desired, config=replace(CONFIG_6, strict=True)))
+    assert resolve(strict, name, BLOG).outcome is Outcome.FOREIGN
+
+
+@pytest.mark.parametrize(
+    ("peer", "outcome"),
+    [
+        (Selector("default", "com"), Outcome.FOUND),
+        (Selector("default", "com", "example"), Outcome.FOUND),
+        (Selector("default"), Outcome.FOREIGN),
+        (Selector("default", service="example"), Outcome.FOREIGN),
+    ],
+)
+def test_an_egress_rule_that_names_the_app_agrees_to_its_names(peer: Selector, outcome: Outcome) -> None:
+    egress = Policy("q", "out", Selector("default", "blog"), None, (PolicyRule((Peer(peer),)),))
+    before = letting_in("example", "com")
+    names = names_of(before, replace(before, policies=(egress,)))
+    assert names.resolve("example.com", TYPE_A, names.asker(BLOG)).outcome is outcome
+
+
+# App proxy shares the network `edge` with service api of app shop.
+LONG_ID, PROXY = "k3j5h2g8d9s1a7f4l6p0q2w9e", "10.112.1.70"
+API = Frontend("id-api", "api", "shop", "default", "10.120.0.20", (), ("A", "E"), (("E", "backend"), ("A", "inner")))
+STACKS = replace(
+    DESIRED,
+    frontends=(*DESIRED.frontends, API, Frontend("id-nginx", "nginx", "proxy", "default", "10.120.0.21", (), ("E",))),
+    endpoints=(
+        *DESIRED.endpoints,
+        Endpoint(LONG_ID, "api.1", "id-api", "node2", "10.112.2.71", True, ("A", "E"), hostname="Api-One"),
+        Endpoint("api2", "api.2", "id-api", "node2", "10.112.2.72", False, ("A", "E")),
+        endpoint("nginx", 1, 1, PROXY, "E"),
+    ),
+    networks=(
+        replace(NETS[0], shared_name="shop_default"),
+        *NETS[1:],
+        NetworkInfo("E", 5, "edge", "proxy", "default", shared_name="edge"),
+    ),
+)
+OF_DOCKER = {
+    "shop_api": ["10.120.0.20"],
+    "api": ["10.120.0.20"],
+    "backend": ["10.120.0.20"],
+    "tasks.shop_api": ["10.112.2.71"],
+    "tasks.api": ["10.112.2.71"],
+    "shop-api-1": ["10.112.2.71"],
+    "shop-api-2": ["10.112.2.72"],
+    "shop_api_1": ["10.112.2.71"],
+    f"shop_api.1.{LONG_ID}": ["10.112.2.71"],
+    f"shop_api.node2.{LONG_ID}": ["10.112.2.71"],
+    LONG_ID[:12]: ["10.112.2.71"],
+    "api-one": ["10.112.2.71"],
+}
+
+
+@pytest.mark.parametrize("name", OF_DOCKER)
+def test_the_names_of_docker_resolve_in_shared_networks_only(name: str) -> None:
+    names = names_of(STACKS)
+    for each in (name, f"{name}.fairway.internal", f"{name}.edge"):
+        assert addresses(names, each, PROXY) == addresses(names, each, "10.112.2.71") == OF_DOCKER[name], each
+        assert not addresses(names, each, BLOG), each
+    assert not addresses(names, f"{name}.shop_default", PROXY)
+    assert not addresses(names_of(STACKS, DESIRED), name, WEB)
+
+
+@pytest.mark.parametrize("name", ["shop_web", "web", "inner", "shop-api-3", "shop_api.2." + LONG_ID, "web.edge"])
+def test_names_of_docker_that_a_network_does_not_have(name: str) -> None:
+    assert resolve(names_of(STACKS), f"{name}.fairway.internal", PROXY).outcome is Outcome.MISSING
+
+
+def test_a_service_of_the_own_app_comes_before_others_of_its_name() -> None:
+    own = Frontend("id-own", "api", "proxy", "default", "10.120.0.22", (), ("E",))
+    names = names_of(replace(STACKS, frontends=(*STACKS.frontends, own)))
+    assert addresses(names, "api", PROXY) == ["10.120.0.22"]
+    assert addresses(names, "shop_api", PROXY) == ["10.120.0.20"]

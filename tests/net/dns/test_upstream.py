@@ -14,16 +14,18 @@ import pytest
 import trio
 import trio.testing
 
+from net.desired_changes import DesiredIndex
 from net.dns import exchange as dns_exchange
 from net.dns import messages as message
 from net.dns import responses
 from net.dns import upstream as dns_upstream
-from net.dns.answers import Passed
+from net.dns.answers import Answers, Passed
 from net.dns.cache import FAILURE_SECONDS, KEPT_BYTES_MAX, RETRY_SECONDS, STALE_SECONDS_MAX, ResponseCache
 from net.dns.health import SILENCE_SECONDS_FIRST, SILENCE_SECONDS_MAX, ServerHealth
 from net.dns.messages import Query
 from net.dns.upstream import Upstream
 from net.model import Counters
+from tests.net.dns.test_names import BLOG, letting_in
 
 FIRST, SECOND = "127.0.53.1", "127.0.53.2"
 QUIET_SECONDS = 0.1  # nothing is under way on the loopback when nobody has heard anything for so long
@@ -207,6 +209,25 @@ def test_an_answer_in_another_letter_case_is_asked_for_again_by_tcp() -> None:
             assert len(there.first.asked) == 2
             assert (await there.ask("another-name.example.com")).code == 0
             assert len(there.first.asked) == 3, "by then it is known that this server does so"
+
+    run(body)
+
+
+@pytest.mark.parametrize(
+    ("reply", "expected"),
+    [(addresses("203.0.113.7"), "203.0.113.7"), (code(message.NAME_ERROR), "10.120.0.66"), (code(0), "")],
+)
+def test_a_name_that_a_policy_opens_counts_where_there_is_none_outside(reply: Reply, expected: str) -> None:
+    index, answers = DesiredIndex(), Answers()
+    answers.advance(index, letting_in("example", "com"))
+    passed = answers.answer(message.write_query(7, "example.com", message.TYPE_A), BLOG)
+    assert isinstance(passed, Passed)
+
+    async def body() -> None:
+        async with setting(reply) as there:
+            for _ in ("asked", "perhaps kept"):
+                found = there.read(passed, await there.upstream.ask(passed, BLOG))
+                assert (address_of(found) if found.counts[0] else "") == expected
 
     run(body)
 

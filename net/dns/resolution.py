@@ -1,0 +1,52 @@
+"""Who asks for a name, and what the name means to them: plain values."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+
+from net.model import Port
+
+
+class Outcome(enum.Enum):
+    FOUND = "found"  # the name exists; there may be nothing behind it, or not of the type asked for
+    MISSING = "missing"  # a name of ours that nobody has
+    FOREIGN = "foreign"  # for the upstream servers
+    UNKNOWN_ASKER = "unknown asker"  # a task that is not known here (yet): ask again
+    REFUSED = "refused"  # asker from outside
+
+
+@dataclass(frozen=True, slots=True)
+class Asker:
+    """Everything about an asker that its answers depend on."""
+
+    networks: frozenset[str] | None  # None: a host, which sees all
+    apps: tuple[str, ...] = ()
+    servers: tuple[str, ...] = ()  # upstream; empty: the host's
+    closed: bool = False  # internal networks only, which have no way out: not by questions either
+    reach: frozenset[str] = frozenset()  # ids of services that policies let it reach, beside those of its networks
+    tenant: str = ""  # its own, in lower case, where it reaches any of those
+    links: tuple[tuple[str, str], ...] = ()  # (a name of its own, what that stands for)
+    unasked: frozenset[str] = frozenset()  # those of `reach` whose app its own egress rules do not name
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """A service's virtual address, or a task."""
+
+    name: str  # complete
+    address: str
+    address_ipv6: str  # empty: none within the networks that it shares with the asker
+    task: bool
+    ports: tuple[Port, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Resolution:
+    outcome: Outcome
+    places: tuple[Place, ...] = ()
+    services: tuple[tuple[Place, int], ...] = ()  # (place, port) of an SRV name
+    pointer: str = ""  # the answer to a reverse look-up
+    zone: str = ""  # what the authority of a negative answer is for
+    ours_if_unanswered: bool = False  # FOREIGN, but below a name of ours: does not exist if nobody knows it
+    otherwise: Resolution | None = None  # FOREIGN: what it means if the upstream servers say that it does not exist
