@@ -11,7 +11,7 @@ from spec.kinds import Choice, Flag, Integer, Own, Pairs, Schema, Text, elements
 from spec.network import PROTOCOLS
 from spec.placement import CONSTRAINT
 from spec.problems import At
-from spec.table import Field, Part, Parts, Table
+from spec.table import NO_VALUE, Field, Part, Parts, Table
 
 POLICIES = {
     "random": objects.BALANCE_POLICY_RANDOM,
@@ -73,12 +73,18 @@ class _Balance(Part):
 
 def _selector(value: Any, selector: Any, at: At) -> None:
     """`service` (also APP/SERVICE), `app`, `tenant` and `labels`."""
+    for key in sorted(value):
+        if value[key] in (None, "") or (len(value) == 1 and value[key] in ({}, [])):
+            at[key].refuse(f"{NO_VALUE} to match any")
     app, slash, name = text_of(value.get("service")).rpartition("/")
     if slash and "app" in value:
         at["service"].refuse("already contains the app; remove app")
+    elif slash and not (app and name):
+        at["service"].refuse("must be SERVICE or APP/SERVICE")
     selector.service, selector.app = name, app or text_of(value.get("app"))
     selector.tenant = text_of(value.get("tenant"))
-    Pairs().fill(value.get("labels"), selector, "labels", at["labels"])
+    labels = value.get("labels")
+    Pairs(value_required=isinstance(labels, dict)).fill(labels, selector, "labels", at["labels"])
 
 
 _PEER_KEYS = ("app", "cidr", "except", "labels", "service", "tenant")
@@ -98,6 +104,8 @@ def _peer(value: Any, peer: Any, at: At) -> None:
         return
     if value.keys() - {"cidr", "except"}:
         at.refuse("combines addresses and services; use two peers")
+    if value.get("except", ()) is None:
+        at["except"].refuse(NO_VALUE)
     peer.cidr = _network(text_of(value["cidr"]))
     for _, each in elements(value.get("except"), at["except"], single=True):
         getattr(peer, "except").append(_network(text_of(each)))
@@ -174,6 +182,8 @@ def _rules_kind(word: str) -> Own:
         for place, each in elements(value, at):
             rule = rules.rules.add()
             said = each if isinstance(each, dict) else {}
+            if said is not each:
+                place.refuse(f"must have {word} or ports; write {{}} to allow everything")
             for key in said.keys() - {word, "ports"}:
                 hint = f" ({'ingress' if word == 'from' else 'egress'} has {word})" if key == other else ""
                 place[key].refuse(f"is not supported by Fairway{hint}")
@@ -213,9 +223,9 @@ def _rules_kind(word: str) -> Own:
 
 
 RULES = (
-    Field("ingress", "ingress", _rules_kind("from"), "Allowed incoming connections"),
-    Field("egress", "egress", _rules_kind("to"), "Allowed outgoing connections"),
-    Field("dry_run", "dry_run", Flag(), "Only count connections that would be denied"),
+    Field("ingress", "ingress", _rules_kind("from"), "Allowed incoming connections", needs_value=True),
+    Field("egress", "egress", _rules_kind("to"), "Allowed outgoing connections", needs_value=True),
+    Field("dry_run", "dry_run", Flag(), "Only count connections that would be denied", needs_value=True),
 )
 
 
@@ -254,5 +264,6 @@ BALANCE = (
         Rules(Table(*RULES)),
         "[Network policy](policies.md) of the service",
         restarts=False,
+        needs_value=True,
     ),
 )

@@ -26,13 +26,14 @@ def _check_selects(value: Any, at: At) -> None:
 
 POLICY = Table(
     Field("name", "meta.name", NAME, "Unique in the tenant"),
-    Field("tenant", "meta.tenant", Text(), "Whose tasks it selects; `default` by default"),
+    Field("tenant", "meta.tenant", Text(), "Whose tasks it selects; `default` by default", needs_value=True),
     Field("labels", "meta.labels", Pairs(), "Of the policy"),
     Field(
         "selects",
         "selects",
         Own(_selects, _check_selects, schema={"type": "object"}),
         "`{}`: every service of the tenant",
+        needs_value=True,
     ),
     *RULES,
 )

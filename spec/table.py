@@ -17,6 +17,7 @@ from spec.kinds import Kind, Schema, elements, entries, set_changes
 from spec.problems import At
 
 EXTENSION = "x-fairway"  # the key for what Compose has no keys for
+NO_VALUE = "has no value; give it one, or remove the key"
 
 
 @dataclass(frozen=True)
@@ -26,7 +27,8 @@ class Field:
     `key`: the path in the file, below the table's own. `target`: the path in the message; empty: `kind` knows.
     `about`: what it means on a cluster, in one line. `label`: what plans call it; the key's last part where empty.
     `also`: other keys that mean the same. `restarts`: a change replaces the service's tasks. `rule`: checks the field
-    against the rest: (whole message, place)."""
+    against the rest: (whole message, place). `needs_value`: without the key more is selected or allowed, so the key
+    without a value is refused instead of being ignored."""
 
     key: str
     target: str
@@ -36,6 +38,7 @@ class Field:
     also: tuple[str, ...] = ()
     restarts: bool = True
     rule: Callable[[Any, At], None] | None = None
+    needs_value: bool = False
 
     @cached_property
     def name(self) -> str:
@@ -96,6 +99,8 @@ class Table:
             found = known.get(key)
             if isinstance(found, dict):
                 self._refuse_unknown(found, below, at[key], f"{before}{key}.")
+            elif found is not None and found.needs_value and below in (None, ""):
+                at[key].refuse(NO_VALUE)
             elif found is None and (why := self._why_unknown(before + key, key, known)):
                 at[key].refuse(why)
                 if before + key not in self.hints:

@@ -225,8 +225,8 @@ _RATE = Checked(
 )
 _JWT = Checked(
     Field("keys", "keys", SECRET, "Secret with a JSON Web Key Set"),
-    Field("issuer", "issuer", Text(), "Required `iss`"),
-    Field("audiences", "audiences", Texts(count_max=32), "Accepted `aud`"),
+    Field("issuer", "issuer", Text(), "Required `iss`", needs_value=True),
+    Field("audiences", "audiences", Texts(count_max=32), "Accepted `aud`", needs_value=True),
     Field("claims", "claims", _HEADERS, "`HEADER: CLAIM` to pass to the service"),
     needs=("keys",),
 )
@@ -270,7 +270,7 @@ CALLS = (
         "Repeat failed requests. Default: only those that reached no task",
     ),
     Field("max_body_size", "body_bytes_max", Size(1), "Larger requests get 413; default: no limit"),
-    Field("rate_limit", "rate_limit", Part(_RATE, short="requests"), "Further requests get 429"),
+    Field("rate_limit", "rate_limit", Part(_RATE, short="requests"), "Further requests get 429", needs_value=True),
     Field("min_success_rate", "success_millionths_min", SHARE, "Below it, a growing share of requests gets 503"),
     Field("adaptive_concurrency", "adaptive_concurrency", Flag(), "Answer 503 when more requests only add latency"),
     Field("access_log", "access_log", Flag(), "Log requests for `fairway route logs`"),
@@ -314,19 +314,39 @@ _HOST = _HostName(
 )
 ROUTE: Checked = Checked(
     Field("name", "name", Text(_LABEL, "api", what="a name"), "Name in lists and metrics; default: its number"),
-    Field("hosts", "hosts", Texts(_HOST), "Host names, also `*.example.com`; default: all others", also=("host",)),
-    Field("path", "path", PATH, "Path prefix, by whole segments; default: `/`"),
-    Field("exact_path", "exact_path", PATH, "The whole path"),
+    Field(
+        "hosts",
+        "hosts",
+        Texts(_HOST),
+        "Host names, also `*.example.com`; default: all others",
+        also=("host",),
+        needs_value=True,
+    ),
+    Field("path", "path", PATH, "Path prefix, by whole segments; default: `/`", needs_value=True),
+    Field("exact_path", "exact_path", PATH, "The whole path", needs_value=True),
     Field(
         "path_pattern",
         "path_pattern",
         Text(rule=_pattern_problem, characters_max=PATTERN_CHARACTERS_MAX),
         "Regular expression (RE2) for the whole path",
+        needs_value=True,
     ),
-    Field("methods", "methods", METHODS, "Methods to match"),
-    Field("headers", "headers", _HEADERS, "Headers with exactly these values"),
-    Field("query", "query", Pairs(count_max=64, value_required=True), "Query parameters with exactly these values"),
-    Field("tls", "tls", Part(_TLS, short="issuer"), "[Certificate](certificates.md) for all routes of these hosts"),
+    Field("methods", "methods", METHODS, "Methods to match", needs_value=True),
+    Field("headers", "headers", _HEADERS, "Headers with exactly these values", needs_value=True),
+    Field(
+        "query",
+        "query",
+        Pairs(count_max=64, value_required=True),
+        "Query parameters with exactly these values",
+        needs_value=True,
+    ),
+    Field(
+        "tls",
+        "tls",
+        Part(_TLS, short="issuer"),
+        "[Certificate](certificates.md) for all routes of these hosts",
+        needs_value=True,
+    ),
     Field("allow_http", "allow_http", Flag(), "Do not redirect HTTP to HTTPS"),
     Field("port", "port", PORT, "Another port of the service"),
     Field(

@@ -110,7 +110,7 @@ TABLE = Checked(
     Field(
         "from_gateway", "", _imported("string"), "[Import routes](route-import.md) from a file of `HTTPRoute` objects"
     ),
-    Field("mesh", "mesh", _Mesh(MESH, short="allow"), "Join the [mesh](mesh.md)"),
+    Field("mesh", "mesh", _Mesh(MESH, short="allow"), "Join the [mesh](mesh.md)", needs_value=True),
     Field("balance", "balance", Choice(_BALANCES), "`round-robin` (default), `least-request`, `ring-hash` or `maglev`"),
     Field(
         "hash_by",

@@ -44,6 +44,16 @@ REFUSED = {
     "is not valid for a.test": (TLS, own_pem("*.a.test")),
     "not a service of the app with mesh": ("mesh: {allow: [{from: wbe}]}", ""),
     "paths is empty": ("mesh: {allow: [{from: web, paths: []}]}", ""),
+    "mesh has no value": ("mesh:", ""),
+    **{
+        f"]\\.{key} has no value": (f"routes: [{{{key}: {empty} }}]", "")
+        for key, empty in {
+            **dict.fromkeys(("hosts", "host", "exact_path", "methods", "headers", "query", "tls", "rate_limit"), ""),
+            **dict.fromkeys(("path", "path_pattern"), "''"),
+        }.items()
+    },
+    "issuer has no value": ("routes: [{auth: {jwt: {keys: s, issuer: }}}]", ""),
+    "audiences has no value": ("routes: [{auth: {jwt: {keys: s, audiences: }}}]", ""),
 }
 
 

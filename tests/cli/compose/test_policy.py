@@ -103,6 +103,47 @@ def test_what_is_wrong_is_refused_by_line(text: str, refusal: str) -> None:
     assert refusal in str(refused.value)
 
 
+@pytest.mark.parametrize(
+    ("selects", "rest", "refusal"),
+    [
+        ("", "ingress: []", ":3: policies[0].selects has no value"),
+        ("{app: }", "ingress: []", ":3: policies[0].selects.app has no value"),
+        ("{app: ''}", "ingress: []", "selects.app has no value"),
+        ("{app: shop, service: }", "ingress: []", "selects.service has no value"),
+        ("{service: shop/}", "ingress: []", "selects.service must be SERVICE or APP/SERVICE"),
+        ("{service: /db}", "ingress: []", "selects.service must be SERVICE or APP/SERVICE"),
+        ("{labels: }", "ingress: []", "selects.labels has no value"),
+        ("{labels: {}}", "ingress: []", "selects.labels has no value"),
+        ("{labels: {tier: }}", "ingress: []", "selects.labels.tier has no value"),
+        ("{}", "tenant:\n  ingress: []", ":4: policies[0].tenant has no value"),
+        ("{}", "dry_run:\n  ingress: []", ":4: policies[0].dry_run has no value"),
+        ("{}", "ingress:\n  egress: []", ":4: policies[0].ingress has no value"),
+        ("{}", "egress:\n  ingress: []", ":4: policies[0].egress has no value"),
+        ("{}", "ingress:\n  -", "policies[0].ingress[0] must have from or ports"),
+        ("{}", "ingress: [web]", "policies[0].ingress[0] must have from or ports"),
+        ("{}", "egress: [[{to: [{app: a}]}]]", "policies[0].egress[0] must have to or ports"),
+        ("{}", "ingress: [{from: [{app: }]}]", "from[0].app has no value"),
+        ("{}", "ingress: [{from: [{tenant: , app: a}]}]", "from[0].tenant has no value"),
+        ("{}", "egress: [{to: [{cidr: 0.0.0.0/0, except: }]}]", "to[0].except has no value"),
+    ],
+)
+def test_a_forgotten_value_widens_nothing(selects: str, rest: str, refusal: str) -> None:
+    with pytest.raises(ComposeRefused) as refused:
+        read(f"policies:\n- name: a\n  selects: {selects}\n  {rest}")
+    assert refusal in str(refused.value)
+
+
+def test_everything_can_be_selected_and_allowed_on_purpose() -> None:
+    [policy] = read("policies:\n- name: a\n  selects: {}\n  ingress: [{}, {from: [{}, {app: a, labels: {}}]}]")
+    assert [len(rule.peers) for rule in policy.ingress.rules] == [0, 2]
+
+
+@pytest.mark.parametrize("policy", ["", "{ingress: [{from: [{service: '${UNSET:-}'}]}]}", "{ingress: , egress: []}"])
+def test_a_forgotten_value_in_a_compose_file_is_refused(policy: str) -> None:
+    with pytest.raises(ComposeRefused, match="has no value"):
+        service(f"x-fairway: {{policy: {policy} }}")
+
+
 def test_compose_files_have_policies_of_services_and_closed_networks() -> None:
     spec = service("x-fairway: {policy: {ingress: [{from: [{service: db}], ports: [80]}], dry_run: true}}")
     assert spec.policy.dry_run
