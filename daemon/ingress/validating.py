@@ -16,8 +16,8 @@ from daemon.errors import Kind, Refused
 from daemon.identity.file_sealing import content_of
 from daemon.orchestration.services.secrets import newest_of
 from daemon.settings import proxy_settings
-from net.proxy import mesh
 from net.proxy.model import DesiredProxy, ProxySettings
+from net.proxy.table import MESH_LABEL
 from net.proxy.validation import refusal
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -79,7 +79,7 @@ def first_problem(services: list[objects.Frontend], contents: Mapping[str, bytes
     routes: list[tuple[objects.Frontend, Route]] = []
     for service in services:
         if service.http.port:  # as a route, it shows what is wrong with the service's own settings too
-            service.http.routes.add(name=mesh.LABEL).MergeFrom(service.http.mesh.calls)
+            service.http.routes.add(name=MESH_LABEL).MergeFrom(service.http.mesh.calls)
         service.http.ClearField("mesh")
         for index, route in enumerate(service.http.routes):
             routes.append((service, Route(name=route_name(route, index))))

@@ -10,7 +10,8 @@ from net.proxy import syntax
 from net.proxy.clusters import CANARY, cluster_of, counters
 from net.proxy.parts import Parts
 from net.proxy.syntax import Json, extension, http_filter, seconds, share, some, typed
-from net.proxy.table import Entry
+from net.proxy.table import MESH_LABEL, Entry
+from net.proxy.vouched import BASIC_USER
 from proto import http_pb2 as http
 from proto.objects_pb2 import Frontend
 from spec.http.faults import ends_unix_ms
@@ -120,13 +121,11 @@ def _guards(parts: Parts, entry: Entry) -> Iterator[Json]:
         yield http_filter("cors.v3.Cors")
     if route.HasField("rate_limit"):
         yield from _rate_limits(parts, entry)
-    if vouched := sorted({*route.jwt_auth.claims, *route.external_auth.headers} - {"Authorization", "authorization"}):
+    if entry.label != MESH_LABEL and (vouched := parts.vouched.removed_on(entry.service, route)):
         yield with_headers(dict.fromkeys(vouched, ""))
     if route.HasField("basic_auth"):
         users = {"inline_string": htpasswd(*parts.files(route.basic_auth))}
-        yield http_filter(
-            "basic_auth.v3.BasicAuth", users=users, forward_username_header="x-forwarded-user", realm="Login"
-        )
+        yield http_filter("basic_auth.v3.BasicAuth", users=users, forward_username_header=BASIC_USER, realm="Login")
     if route.HasField("jwt_auth"):
         yield _jwt(parts, route.jwt_auth)
     if route.HasField("external_auth"):

@@ -18,13 +18,13 @@ from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
 from net.proxy.model import INGRESS, mesh_port, spiffe_id
 from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import Json, answer, extension, header_is
-from net.proxy.table import Entry
+from net.proxy.table import MESH_LABEL, Entry
 from proto.http_pb2 import MeshRule
 from proto.objects_pb2 import Frontend
 from spec.http.matching import AMBIGUOUS_PATH
 from spec.http.service import targets_of
 
-OUT, IN, LABEL = "mesh-out", "mesh-in", "(mesh)"
+OUT, IN = "mesh-out", "mesh-in"
 _ORIGINAL = extension("filters.listener.original_dst.v3.OriginalDst")
 _DENIED = {"match": routes.EVERY_PATH, **answer(403, "no network or policy allows this call\n")}
 _NOTED = {
@@ -35,7 +35,7 @@ _NOTED = {
 
 
 def calls_of(target: Frontend) -> Entry:
-    return Entry(target, target.http.mesh.calls, LABEL)
+    return Entry(target, target.http.mesh.calls, MESH_LABEL)
 
 
 def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:

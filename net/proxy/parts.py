@@ -7,6 +7,7 @@ import hashlib
 from net.addresses import ipv6_of
 from net.proxy.model import INGRESS, DesiredProxy, ProxySettings, SecretName
 from net.proxy.syntax import Json, typed
+from net.proxy.vouched import VouchedHeaders
 from proto.http_pb2 import ProxySecret
 from proto.objects_pb2 import FileMount, Frontend
 from spec.http.files import chain_and_key
@@ -24,6 +25,7 @@ class Parts:
         self.desired, self.settings = desired, settings
         self.clusters: dict[str, Json] = {}
         self.keys: dict[str, Json] = {}  # by the name of their file
+        self.vouched = VouchedHeaders(desired.services)
         self._services = {(each.tenant, each.app, each.service): each for each in desired.services}
 
     def sibling(self, service: Frontend, name: str) -> Frontend:

@@ -15,6 +15,8 @@ from proto.objects_pb2 import Frontend
 from spec.http.routes import precedence
 from spec.http.service import hosts_of, route_name
 
+MESH_LABEL = "(mesh)"  # of the entry for calls from other services
+
 
 @dataclass(frozen=True)
 class Entry:

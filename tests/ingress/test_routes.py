@@ -135,6 +135,9 @@ def test_only_those_who_are_known_get_in(edge):
     for path in ("//basic", "/a/../basic", "/%62asic", "/a/%2e%2e/basic", "/basic%2Fa", "/basic;a", "/a/..;/basic"):
         assert edge.get(path).status in (400, 401), path
     assert json.loads(edge.curl("-u", "anna:sesame", "site.test/basic"))["headers"]["x-forwarded-user"] == "anna"
+    vouched = {"x-forwarded-user", "x-user", "x-role", "x_user"}
+    for path, login in (("/", {}), ("/near", {}), ("/jwt", bearer(key))):
+        assert not vouched & set(edge.get(path, headers=login | dict.fromkeys(vouched, "root"))["headers"]), path
     assert edge.curl("-u", "anna:wrong", "-w", "%{http_code}", "site.test/basic").endswith("401")
     assert edge.get("/jwt", headers=bearer(key, sub="bo") | {"X-User": "root"})["headers"]["x-user"] == "bo"
     for wrong in (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -23,7 +24,7 @@ from net.proxy.model import DesiredProxy, ProxySettings
 from net.proxy.plan import plan
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostState
-from proto.http_pb2 import ProxySecret, ReadProxySecretsRequest
+from proto.http_pb2 import ExternalAuth, Http, ProxySecret, ReadProxySecretsRequest, Route, RouteBackend, RouteMirror
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.ingress.apps import app_with
@@ -52,6 +53,28 @@ def test_a_host_name_belongs_to_one_tenant(model, theirs, ours):
         model.deploy(app_with({"hosts": ours, "path": "/login"}))
     model.deploy(app_with({"hosts": ours, "path": "/login"}, name="second", tenant="them"))
     model.deploy(app_with("elsewhere.example"))
+
+
+def test_vouched_headers_are_removed_on_every_route_to_the_service():
+    def service(name, *routes, app="shop"):
+        return objects.Frontend(service_id=app + name, service=name, app=app, http=Http(port=80, routes=routes))
+
+    login = ExternalAuth(service="login", headers=["X-User", "Authorization"])
+    services = [
+        service(
+            "web", Route(name="sso", path="/a", backends=[RouteBackend(service="api", weight=1)], external_auth=login)
+        ),
+        service("api", Route(name="open", path="/b")),
+        service("copy", Route(name="mirror", path="/c", mirrors=[RouteMirror(service="api")])),
+        service("login", Route(name="open", path="/d")),
+        service("api", Route(name="open", path="/e"), app="other"),
+    ]
+    [table] = plan(DesiredProxy(services, lambda _: None), SETTINGS).tables
+    routes = {
+        each["match"].get("path_separated_prefix"): json.dumps(each) for each in table["virtual_hosts"][0]["routes"]
+    }
+    assert {path for path, text in routes.items() if '"remove": "x-user"' in text} == {"/a", "/b", "/c"}
+    assert not [text for text in routes.values() if '"remove": "authorization"' in text]
 
 
 def test_a_program_on_port_80_keeps_it(model):

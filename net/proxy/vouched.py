@@ -1,0 +1,44 @@
+"""Headers in which a route's authentication tells a service who is calling. Pure.
+
+The service cannot see which route a request took, so clients must not set them on any route to it.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+
+from proto.http_pb2 import Route
+from proto.objects_pb2 import Frontend
+from spec.http.routes import forwards
+
+BASIC_USER = "x-forwarded-user"
+
+
+class VouchedHeaders:
+    def __init__(self, services: Iterable[Frontend]) -> None:
+        self._of_service: dict[tuple[str, str, str], set[str]] = defaultdict(set)
+        for service in services:
+            for route in service.http.routes:
+                for receiver in _receivers(service, route) if (names := _vouched_by(route)) else ():
+                    self._of_service[receiver] |= names
+
+    def removed_on(self, service: Frontend, route: Route) -> list[str]:
+        """Of one of the service's routes."""
+        others = (self._of_service.get(receiver, ()) for receiver in _receivers(service, route))
+        return sorted(_vouched_by(route).union(*others))
+
+
+def _vouched_by(route: Route) -> set[str]:
+    names = {name.lower() for name in (*route.jwt_auth.claims, *route.external_auth.headers)}
+    if route.HasField("basic_auth"):
+        names.add(BASIC_USER)
+    return names - {"authorization"}  # the client's credentials
+
+
+def _receivers(service: Frontend, route: Route) -> list[tuple[str, str, str]]:
+    """Tenant, app and name of the services that get the route's requests."""
+    if not forwards(route):
+        return []
+    names = [each.service for each in route.backends] or [service.service]
+    return [(service.tenant, service.app, name) for name in (*names, *(each.service for each in route.mirrors))]
