@@ -40,6 +40,13 @@ _OF_VALUES: tuple[tuple[str, str, str, tuple[str, ...], tuple[Option, ...]], ...
         ("fairway allow log-receiver tcp://127.0.0.1:24224", "fairway allow log-receiver /etc/ssl/logs"),
         (),
     ),
+    (
+        "address",
+        "CIDR",
+        "Allow floating addresses in a range.",
+        ("fairway allow address 192.0.2.10 --app shop", "fairway allow address 192.0.2.8/29"),
+        (),
+    ),
 )
 _OF_TARGETS: tuple[tuple[str, str, str], ...] = (
     (
@@ -61,7 +68,7 @@ _OF_TARGETS: tuple[tuple[str, str, str], ...] = (
     ),
 )
 KINDS = (*(word for word, *_ in _OF_VALUES), *(word for word, *_ in _OF_TARGETS))
-LIMITED = ("capability", "unconfined", "log-receiver")
+LIMITED = ("capability", "unconfined", "log-receiver", "address")
 
 PERMISSIONS: tuple[Command, ...] = (
     *(
@@ -81,7 +88,7 @@ PERMISSIONS: tuple[Command, ...] = (
     Command(
         "allow limit",
         f"{_RUN}limit",
-        "Deny capabilities, profiles or log receivers that are not explicitly allowed. By default, all are allowed.",
+        "Deny capabilities, profiles, log receivers or floating addresses that are not explicitly allowed.",
         ("fairway allow limit capability", "fairway allow limit unconfined --node host-1"),
         (option("kind", choices=LIMITED, help="what to limit"), _APP, _NODE, OUTPUT),
     ),

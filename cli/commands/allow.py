@@ -21,9 +21,10 @@ _KINDS = {
     "host-ipc": Permission.KIND_HOST_IPC,
     "unconfined": Permission.KIND_UNCONFINED,
     "log-receiver": Permission.KIND_LOG_RECEIVER,
+    "address": Permission.KIND_ADDRESS,
 }
 _WORDS = {kind: word for word, kind in _KINDS.items()}
-_WITH_VALUE = ("mount", "device", "capability", "log-receiver")
+_WITH_VALUE = ("mount", "device", "capability", "log-receiver", "address")
 
 
 def allow_value(options: argparse.Namespace) -> int:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import ipaddress
 import re
 from collections.abc import Iterator
 from copy import deepcopy
@@ -9,6 +11,7 @@ from copy import deepcopy
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_node
 from daemon.orchestration.state.permissions import (
+    ADDRESS,
     ALL_CAPABILITIES,
     CAPABILITY,
     DEVICE,
@@ -109,10 +112,12 @@ def _settled(store: Store, asked: Permission, node: str) -> Permission:
     if asked.kind not in WORDS:
         raise Refused("this host's fairwayd does not know the kind of permission; is it of an older version?")
     found = Permission(kind=asked.kind, read_only=asked.read_only and asked.kind == MOUNT, limit=asked.limit)
-    if asked.limit and asked.kind not in LIMITED:
+    if asked.limit and asked.kind not in (*LIMITED, ADDRESS):
         raise Refused(f"{WORDS[asked.kind]} always needs a permission, so it needs no limit")
     if asked.kind in WITH_VALUE and not asked.limit:
         found.value = _value(asked)
+    if node and asked.kind == ADDRESS:
+        raise Refused("a floating address moves between hosts: leave out --node")
     if node:
         found.node_id = find_node(store, node).meta.id
     if asked.service and not asked.app:
@@ -133,6 +138,11 @@ def _value(asked: Permission) -> str:
             return normalise(value).removeprefix("CAP_") or ALL_CAPABILITIES
         except InvalidRequest as error:
             raise Refused(str(error)) from None
+    if asked.kind == ADDRESS:
+        with contextlib.suppress(ValueError):
+            if "%" not in value:
+                return str(ipaddress.ip_network(value))
+        raise Refused(f"{value[:200]!r} must be an address or a range of addresses, like 192.0.2.10 or 192.0.2.8/29")
     if asked.kind == LOG_RECEIVER:
         if not _RECEIVER.fullmatch(value) or len(value.encode()) > PATH_BYTES_MAX:
             raise Refused(f"{value[:200]!r} must be a socket, port or file of a host: {_RECEIVER_EXAMPLES}")

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Iterator
 
 from daemon.errors import Kind, Refused
+from daemon.orchestration.state.permissions import ADDRESS, Ask, Asker, applies, is_strict, permissions_of, refused
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
+from spec.app import DEFAULT_TENANT
 
 
 def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
-    """Floating addresses are from outside of the cluster's own, and of one tenant. Raises Refused."""
+    """Floating addresses are from outside of the cluster's own, of one tenant, and allowed. Raises Refused."""
     wanted = {text: name for name in sorted(app.services) for text in app.services[name].floating_addresses}
     if not wanted:
         return
@@ -36,6 +39,40 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
                     f"service {wanted[text]} cannot have the floating address {text}: it belongs to another tenant",
                     Kind.CONFLICT,
                 )
+    _check_allowed(store, app, tenant)
+
+
+def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
+    """A service keeps the addresses that it has: neither an upgrade nor a new limit may block its next deploy."""
+    problems, commands = [], []
+    for name in sorted(app.services):
+        asker = Asker(tenant, app.name, name)
+        limits = (each for each in permissions_of(store) if each.kind == ADDRESS and each.limit)
+        if not is_strict(store) and not any(applies(each, asker, "") for each in limits):
+            continue
+        deployed = store.table(objects.Service).unique("name", (tenant, app.name, name))
+        for ask in _not_allowed(store, asker, app.services[name]):
+            if deployed is None or ask.value not in deployed.spec.floating_addresses:
+                problems.append(f"  service {name} wants to {ask.words}")
+                commands.append(f"  {ask.command(asker)}")
+    if problems:
+        lines = ["this is not allowed yet:", *problems, "to allow this, run the following and deploy again:", *commands]
+        raise Refused("\n".join(lines), Kind.DENIED)
+
+
+def floating_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
+    """Of a deploy that is not refused."""
+    asker = Asker(app.tenant or DEFAULT_TENANT, app.name, name)
+    for ask in _not_allowed(store, asker, app.services[name]):
+        yield (
+            f"it takes the floating address {ask.value} from any other machine that has it; "
+            f"if that is intended, run `{ask.command(asker)}`"
+        )
+
+
+def _not_allowed(store: Store, asker: Asker, spec: objects.ServiceSpec) -> list[Ask]:
+    asked = [Ask(ADDRESS, address) for address in spec.floating_addresses]
+    return refused(asked, asker, "", None, permissions_of(store)) if asked else []
 
 
 def check_fixed_addresses(store: Store, app: control.AppSpec) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from daemon.deploying.outside_addresses import floating_warnings
 from daemon.deploying.permission_checks import permission_warnings, unlimited_warnings
 from daemon.orchestration.state import constraints
 from daemon.orchestration.state.budget import bounded, budget_text, required_slots
@@ -59,6 +60,7 @@ def _of_new_volumes(store: Store, app: control.AppSpec, changed: bool) -> Iterat
 
 def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     spec = app.services[name]
+    yield from floating_warnings(store, app, name)
     nodes = list(store.table(objects.Node)) if spec.HasField("resources") or spec.constraints else []
     memory_bytes = max((node.description.memory_bytes for node in nodes), default=0)
     cpu_millis = max((node.description.cpu_millis for node in nodes), default=0)

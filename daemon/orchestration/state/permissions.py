@@ -6,6 +6,7 @@ fairwayd.toml allows adds to what `fairway allow` has stored in the cluster.
 
 from __future__ import annotations
 
+import ipaddress
 import posixpath
 import shlex
 from collections.abc import Iterable, Iterator
@@ -25,10 +26,10 @@ PRIVILEGED, HOST_NETWORK = Permission.KIND_PRIVILEGED, Permission.KIND_HOST_NETW
 HOST_PROCESSES, HOST_IPC = Permission.KIND_HOST_PROCESSES, Permission.KIND_HOST_IPC
 MOUNT, DEVICE = Permission.KIND_MOUNT, Permission.KIND_DEVICE
 CAPABILITY, UNCONFINED = Permission.KIND_CAPABILITY, Permission.KIND_UNCONFINED
-LOG_RECEIVER = Permission.KIND_LOG_RECEIVER
+LOG_RECEIVER, ADDRESS = Permission.KIND_LOG_RECEIVER, Permission.KIND_ADDRESS
 ALL_CAPABILITIES = "ALL"
 PATHS = (MOUNT, DEVICE)  # kinds whose value is a path
-WITH_VALUE = (*PATHS, CAPABILITY, LOG_RECEIVER)
+WITH_VALUE = (*PATHS, CAPABILITY, LOG_RECEIVER, ADDRESS)
 LIMITED = (CAPABILITY, UNCONFINED, LOG_RECEIVER)  # allowed unless an operator says that only some are
 # As `fairway allow` calls them.
 WORDS: dict[Permission.Kind.ValueType, str] = {
@@ -41,6 +42,7 @@ WORDS: dict[Permission.Kind.ValueType, str] = {
     CAPABILITY: "capability",
     UNCONFINED: "unconfined",
     LOG_RECEIVER: "log-receiver",
+    ADDRESS: "address",
 }
 
 
@@ -82,6 +84,7 @@ class Ask:
             CAPABILITY: f"have the capability {self.value}",
             UNCONFINED: "have a seccomp or AppArmor profile of its own, or none",
             LOG_RECEIVER: f"have its logs sent by way of {self.value} of its host",
+            ADDRESS: f"have the floating address {self.value}",
         }[self.kind] + (f", {self.why}" if self.why else "")
 
     def command(self, asker: Asker, node: str = "") -> str:
@@ -209,6 +212,8 @@ def _allowed(ask: Ask, own: objects.HostPermissions | None, here: list[Permissio
 def _covers(permission: Permission, ask: Ask) -> bool:
     if permission.kind in PATHS:
         return is_below(ask.value, permission.value) and not (permission.read_only and ask.writable)
+    if permission.kind == ADDRESS:
+        return ipaddress.ip_address(ask.value) in ipaddress.ip_network(permission.value)
     if permission.kind == LOG_RECEIVER:
         return permission.value == ask.value or (ask.value.startswith("/") and is_below(ask.value, permission.value))
     return permission.kind != CAPABILITY or permission.value in (ask.value, ALL_CAPABILITIES)
