@@ -6,17 +6,20 @@ from copy import deepcopy
 
 from daemon.commands.permissions import without_permissions_on
 from daemon.errors import Kind, Refused
+from daemon.identity.authority import cluster_of
 from daemon.identity.node_names import labels_error
 from daemon.lookup import find_node
 from daemon.orchestration.state.claims import outlives_host
 from daemon.orchestration.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.leases import leases_held_by
+from daemon.orchestration.state.routes import serves_ingress
 from daemon.orchestration.state.task_steps import mark_lost
 from daemon.orchestration.state.tasks import ended
 from daemon.orchestration.state.volume_group import Group
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.http_pb2 import Certificate
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.volumes.storage import full_name
@@ -46,7 +49,16 @@ def plan_update_node(
         raise Refused(problem)
     if after != before:
         builder.update(after)
+    if serves_ingress(before) and not serves_ingress(after) and len(store.table(Certificate)):
+        builder.update(_with_new_route_keys(cluster_of(store)))
     return after, builder
+
+
+def _with_new_route_keys(cluster: objects.Cluster) -> objects.Cluster:
+    """The leader then orders every certificate again (daemon/ingress/leading.py)."""
+    after = deepcopy(cluster)
+    after.route_key_epoch += 1
+    return after
 
 
 def _activate(node: objects.Node) -> None:
@@ -96,9 +108,11 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
             known = deepcopy(image)
             known.node_ids.remove(node.meta.id)
             builder.update(known)
-    for cluster in store.table(objects.Cluster):
-        if any(permission.node_id == node.meta.id for permission in cluster.permissions):
-            builder.update(without_permissions_on(cluster, node.meta.id))
+    had_keys, cluster = node.voter or serves_ingress(node), without_permissions_on(cluster_of(store), node.meta.id)
+    if had_keys and len(store.table(Certificate)):
+        cluster = _with_new_route_keys(cluster)
+    if cluster != cluster_of(store):
+        builder.update(cluster)
     builder.delete(node)
     message = f"{node.meta.name} was removed."
     draft, nodes = Draft(store, 0, str), {each.meta.id: each for each in store.table(objects.Node)}
@@ -106,6 +120,9 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
         message += f" Other hosts take over {_volumes(kept)}."
     if volumes := [each for each in volumes if each not in kept]:
         message += f" What it held of {_volumes(volumes)} is no longer in the cluster; they start empty on other hosts."
+    routes = (route for each in store.table(objects.Service) for route in each.spec.http.routes)
+    if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):
+        message += " It had the keys of routes: issued certificates are replaced now; rotate your own and passwords."
     return message, builder
 
 

@@ -38,7 +38,7 @@ class IngressKeeper:
         self._advice_unix_ms: dict[str, int] = {}  # certificate's id -> when its issuer is asked about it
 
     def loops(self) -> list[Loop]:
-        ordering = changes_to("certificates", "issuers")
+        ordering = changes_to("certificates", "issuers", "clusters")
         return [
             Loop("wanted certificates", 60, self._list, wakes=changes_to("services", "certificates"), share_max=0.05),
             Loop("cluster certificates", 60, partial(self._renew, own=True), wakes=ordering),
@@ -60,7 +60,7 @@ class IngressKeeper:
         for each in store.table(Certificate):
             if each.issuer and (each.issuer == CLUSTER_ISSUER) == own:
                 issuer = store.table(Issuer).unique("name", each.issuer)
-                if plan.is_due(each, issuer, now):
+                if plan.is_due(each, issuer, now, cluster_of(store).route_key_epoch):
                     orders.append(partial(self._order, each, issuer))
                 elif not own and not each.failures and now >= self._advice_unix_ms.get(each.meta.id, 0):
                     questions.append(partial(self._ask, each, issuer))
@@ -72,10 +72,11 @@ class IngressKeeper:
 
     async def _order(self, certificate: Certificate, issuer: Issuer | None) -> None:
         identity, host = self._context.identity, certificate.meta.name
+        key_epoch = cluster_of(self._context.store).route_key_epoch
 
         def issued(latest: Certificate) -> None:
             plan.note_issued(latest, chain, plan.origin(certificate, issuer), now_unix_ms())
-            latest.sealed_key = key
+            latest.sealed_key, latest.key_epoch = key, key_epoch
             seal_fields(identity, latest)
 
         def publish(kind: ChallengeKind.ValueType, proof: str) -> None:

@@ -22,6 +22,7 @@ from proto import host_pb2
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from spec.http.service import INGRESS_LABEL
 
 
 class HostLeases(Protocol):
@@ -84,6 +85,9 @@ def plan_join(
                 Kind.CONFLICT,
             )
     _describe(node, request, token, expires_unix_ms)
+    new_worker = before is None and node.role != objects.NODE_ROLE_VOTER
+    if left_out := cluster.strict and new_worker and INGRESS_LABEL not in node.meta.labels:
+        node.meta.labels[INGRESS_LABEL] = "false"
     if before is None:
         builder.create(node)
     else:
@@ -99,6 +103,11 @@ def plan_join(
         f"this host does not reach the part of {network_text(network)} any more that lies in the cluster's pool {pool}"
         for network, pool in partly_hidden(_pools(cluster), about.routes)
     )
+    if left_out:
+        reply.warnings.append(
+            "workers of a strict cluster serve no routes and get none of their keys; to change that, run "
+            f"`fairway node label {node.meta.name} {INGRESS_LABEL}=true`"
+        )
     return builder, reply
 
 

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 from daemon.api.events_plan import events_of
+from daemon.commands.nodes import plan_remove_node, plan_update_node
+from daemon.identity.authority import cluster_of
 from daemon.ingress import certificates_plan as plan
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate, Issuer
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
@@ -53,3 +57,31 @@ def test_an_issuer_that_cannot_be_reached_is_a_problem_from_half_of_the_lifetime
     plan.note_advice(certificate, 99 * DAY_MS, "", 3 * DAY_MS)
     assert not certificate.problem
     assert certificate.renew_unix_ms < certificate.not_after_unix_ms
+
+
+def test_keys_are_replaced_when_a_host_that_had_them_stops_serving_routes():
+    model = ClusterModel(4)
+    model.change_node("host-4", meta=objects.Meta(labels={"ingress": "false"}), voter=False)
+    (certificate,) = listed(model, {"hosts": "a.test", "tls": "cluster"})
+    certificate.chain_pem, certificate.issued_by, certificate.renew_unix_ms = "issued", "cluster", DAY_MS
+    model.apply(TransactionBuilder().update(certificate))
+
+    def due():
+        return plan.is_due(certificate, None, 0, cluster_of(model.store).route_key_epoch)
+
+    def remove(host):
+        message, builder = plan_remove_node(model.store, control.RemoveNodeRequest(node=host, force=True))
+        model.apply(builder)
+        return message
+
+    assert "keys of routes" not in remove("host-4")
+    assert not due()
+    assert "keys of routes" in remove("host-3")
+    assert due()
+    certificate.key_epoch = cluster_of(model.store).route_key_epoch
+    assert not due()
+    left_out = control.UpdateNodeRequest(node="host-2", set_labels={"ingress": "false"})
+    model.apply(plan_update_node(model.store, left_out)[1])
+    assert due()
+    plan.note_failure(certificate, "rate limit", 0)
+    assert not due()

@@ -13,6 +13,7 @@ from daemon.errors import Refused
 from daemon.identity import keys
 from daemon.identity.authority import cluster_of
 from daemon.orchestration.state.permissions import Asker
+from daemon.orchestration.state.routes import serves_ingress
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import app_spec
@@ -57,3 +58,25 @@ def test_what_reaches_into_the_host_is_refused_or_warned_of(tmp_path: Path, aske
     with pytest.raises(Refused, match="fairway allow"):
         check_permissions(strict, app_spec(web=spec))
     assert [len(list(unlimited_warnings(store, spec, asker))) for store in (usual, strict)] == [1, 0]
+
+
+@pytest.mark.parametrize(
+    ("strict", "role", "labels", "serves"),
+    [
+        (False, objects.NODE_ROLE_WORKER, {}, True),
+        (True, objects.NODE_ROLE_WORKER, {}, False),
+        (True, objects.NODE_ROLE_WORKER, {"ingress": "true"}, True),
+        (True, objects.NODE_ROLE_VOTER, {}, True),
+    ],
+)
+def test_a_worker_of_a_strict_cluster_serves_routes_only_if_it_is_told_to(
+    tmp_path: Path, strict: bool, role: objects.NodeRole.ValueType, labels: dict[str, str], serves: bool
+) -> None:
+    cluster, key = SmallCluster(tmp_path, strict=strict), keys.new_private_key().public_key()
+    text = cluster.token(role)
+    change_token(cluster, text, objects.JoinToken(strict=strict, labels=labels))
+    builder, reply = plan(cluster, asking(text), key)
+    cluster.apply(builder.build("join", "test", 0))
+    node = cluster.store.get(objects.Node, keys.node_id_of(key))
+    assert node is not None and serves_ingress(node) == serves
+    assert any("fairway node label second ingress=true" in each for each in reply.warnings) != serves
