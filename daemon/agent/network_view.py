@@ -149,4 +149,5 @@ def _endpoint(endpoint: objects.Endpoint) -> model.Endpoint:
         networks=tuple(endpoint.networks),
         weight=endpoint.weight or 1,
         zone=endpoint.zone,
+        hostname=endpoint.hostname,
     )

@@ -39,10 +39,9 @@ from net.nftables.ruleset import (
     concatenation,
 )
 from net.nftables.steps import ADDRESSES
+from proto.rules.addresses import METADATA_SERVICES
 
 DNS_PEERS_MAX = 3
-# AWS, Google, Azure, OpenStack and others; over IPv6 AWS and Google.
-METADATA_SERVICES = ("169.254.169.254", "fd00:ec2::254", "fd20:ce::254")
 _OF_TCP = nft.meta(nft.META_L4PROTO) + nft.compare(b"\x06")
 # Linux notes an ICMPv6 error for a socket in `connect` only where nobody waits in it: a client on this host would wait
 # for its second SYN, a second later. A reset is kept for it.

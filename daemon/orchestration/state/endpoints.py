@@ -10,12 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from daemon.orchestration.state import constraints
+from daemon.orchestration.state.placeholders import filled_task
 from daemon.orchestration.state.reasons import ZONE_LABEL
 from daemon.orchestration.state.services import gets_traffic, network_of, wanted_of
 from daemon.orchestration.state.tasks import wanted
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Canary
 from raft.store import Store
+from spec.templates import TemplateError
 
 
 def endpoint_of(store: Store, task: objects.Task) -> objects.Endpoint | None:
@@ -41,7 +43,17 @@ def endpoint_of(store: Store, task: objects.Task) -> objects.Endpoint | None:
         zone=node.meta.labels.get(ZONE_LABEL, ""),
         generation=task.generation,
         http_port=task.spec.http.port,
+        hostname=_hostname(task, node),
     )
+
+
+def _hostname(task: objects.Task, node: objects.Node) -> str:
+    if not task.spec.container.hostname:
+        return ""
+    try:
+        return filled_task(task, node.meta.name, node.description.architecture).spec.container.hostname
+    except TemplateError:
+        return ""
 
 
 def weight_of(store: Store, task: objects.Task, node: objects.Node) -> int:

@@ -337,3 +337,16 @@ def test_any_free_port_of_a_range_is_taken_and_kept() -> None:
     assert ports()["c"] == 8002
     with pytest.raises(Refused, match="none of the ports 8000 to 8002 is free"):
         model.deploy(app("two", "c", "d"))
+
+
+def test_endpoints_have_the_host_names_of_their_tasks() -> None:
+    model, spec = ClusterModel(), web(replicas=2)
+    spec.container.hostname = "zk{{.Task.Slot}}"
+    model.deploy(app_spec(web=spec))
+    model.settle()
+    view = HostView()
+    view.apply(HostStates(model.store).complete("node-host-1"))
+    desired = NetworkView("node-host-1").desired(view)
+    assert desired is not None
+    assert sorted(each.hostname for each in desired.endpoints) == ["zk1", "zk2"]
+    assert [each.shared_name for each in desired.networks] == ["shop_default"]
