@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
-import socket
+import subprocess
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -24,6 +25,8 @@ from net.nftables.table import Nftables
 
 SCTP = "SCTP"
 HOST_NETWORK = "the host's network for tasks"
+PROTOCOLS = Path("/proc/net/protocols")
+MODPROBE_S_MAX = 5
 _CLONE_NEWNET = 0x40000000
 
 
@@ -39,11 +42,21 @@ def check() -> list[str]:
 def lacking(host_network_allowed: bool) -> list[str]:
     """What only some tasks need, and this kernel does not have or its operator does not allow."""
     found = [] if host_network_allowed else [HOST_NETWORK]
+    return found if _has_sctp() else [*found, SCTP]
+
+
+def _has_sctp() -> bool:
+    """Loaded, or a module that the first task to use it will load. Opening a socket would load it on every host."""
+    with contextlib.suppress(OSError):
+        if any(line.startswith("SCTP") for line in PROTOCOLS.read_text().splitlines()):
+            return True
+    command = ["modprobe", "--dry-run", "--verbose", "--use-blacklist", "sctp"]
     try:
-        socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_SCTP).close()
-    except OSError:
-        found.append(SCTP)
-    return found
+        done = subprocess.run(command, capture_output=True, text=True, timeout=MODPROBE_S_MAX, check=True)
+    except (OSError, subprocess.SubprocessError):
+        return False
+    # The last step is the module's own; `install sctp /bin/true` is the usual way to forbid it.
+    return done.stdout.strip().rpartition("\n")[2].startswith("insmod")
 
 
 def _check_in_namespace(missing: list[str]) -> None:

@@ -31,6 +31,14 @@ UP = 1
 # Numbers of per-device IPv4 settings, in the order of /proc/sys/net/ipv4/conf (uapi/linux/ip.h).
 CONF_FORWARDING, CONF_SEND_REDIRECTS, CONF_REVERSE_PATH_FILTER = 1, 6, 8
 CONF_ACCEPT_LOCAL, CONF_ROUTE_LOCALNET = 23, 26
+CONF_NAMES = {
+    CONF_FORWARDING: "forwarding",
+    CONF_SEND_REDIRECTS: "send_redirects",
+    CONF_REVERSE_PATH_FILTER: "rp_filter",
+    CONF_ACCEPT_LOCAL: "accept_local",
+    CONF_ROUTE_LOCALNET: "route_localnet",
+}
+LOOSE_FILTER = 2  # of rp_filter; what udev gives every new interface on many distributions
 
 _HEADER = struct.Struct("=BBHiII")
 _IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_LINKINFO = 1, 3, 4, 18

@@ -124,7 +124,8 @@ class OverlayDevice:
             if link is None:
                 raise NetworkError(f"VXLAN device {self.name} vanished while it was made: is another daemon here?")
         _, set_only = tunnel_differences(link, *shape, settings, self.mtu_bytes)
-        if set_only:
+        # A loose filter is not reported, but set back: without a default route it drops the packets of outside clients.
+        if set_only or not settings.items() <= link.settings.items():
             found += of_kind(DEVICE, (f"device {self.name}: {words}" for words in set_only))
             if ipv6_support.is_on(link.name):
                 self._netlink.ask(links.without_ipv6_address(link.number, link.name))

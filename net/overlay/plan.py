@@ -13,6 +13,7 @@ from net.addresses import GATEWAY_ADDRESS, ipv6_block_of, ipv6_of
 from net.host_marks import MARK_MASK, TAG_MASK, host_mark
 from net.model import DesiredNetwork, Host
 from net.netlink.addresses import SCOPE_GLOBAL, SCOPE_LINK, Address
+from net.netlink.links import CONF_NAMES, CONF_REVERSE_PATH_FILTER, LOOSE_FILTER
 from net.netlink.routes import (
     ROUTE_UNICAST,
     ROUTE_UNREACHABLE,
@@ -142,8 +143,9 @@ def tunnel_differences(
     if link.mtu_bytes != mtu:
         set_only.append(f"its MTU is {link.mtu_bytes}")
     for number, value in settings.items():
-        if link.settings.get(number) != value:
-            set_only.append(f"IPv4 setting {number} is {link.settings.get(number)}")
+        present = link.settings.get(number)
+        if present != value and (number, present) != (CONF_REVERSE_PATH_FILTER, LOOSE_FILTER):
+            set_only.append(f"{CONF_NAMES[number]} is {present}")
     return anew, set_only
 
 

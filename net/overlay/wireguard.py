@@ -173,11 +173,15 @@ class WireGuard:
             if (address := addresses.read_address(answer)) is not None and address.device == link.number
         }
         settings = {links.CONF_REVERSE_PATH_FILTER: _reverse_path_filter()}
-        if not link.up or link.mtu_bytes != mtu_bytes or any(link.settings.get(k) != v for k, v in settings.items()):
+        present_filter = link.settings.get(links.CONF_REVERSE_PATH_FILTER)
+        down = not link.up or link.mtu_bytes != mtu_bytes
+        if down or present_filter not in (*settings.values(), links.LOOSE_FILTER):
             if ipv6_support.is_there():
                 self._netlink.ask(links.without_ipv6_address(link.number, link.name))
             self._netlink.ask(links.set_link(link.number, link.name, mtu_bytes=mtu_bytes, settings=settings))
-            words.append(f"it was not up with an MTU of {mtu_bytes} bytes")
+            words.append(
+                f"it was not up with an MTU of {mtu_bytes} bytes" if down else f"rp_filter was {present_filter}"
+            )
         if ":" in inner:
             ipv6_support.turn_on(link.name)
         wanted = Address(inner, SCOPE_GLOBAL, link.number)

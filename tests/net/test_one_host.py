@@ -161,6 +161,20 @@ def test_a_vxlan_id_that_is_taken_is_explained(host: HostProcess) -> None:
     assert host.call("check") == []
 
 
+def test_a_loose_reverse_path_filter_is_no_sign_of_another_program(host: HostProcess) -> None:
+    """udev sets it on every new interface, a moment after it was created."""
+    setting = "/proc/sys/net/ipv4/conf/fwx0/rp_filter"
+    host.shell("echo 0 > /proc/sys/net/ipv4/conf/all/rp_filter")
+    host.call("apply", DESIRED)
+    host.shell(f"echo 2 > {setting}")
+    host.call("check")
+    assert host.shell(f"cat {setting}") == "0\n"
+    assert not [words for _, words in host.call("counters").recent_drift if "fwx0: " in words]
+    host.shell(f"echo 1 > {setting}")
+    host.call("check")
+    assert "device fwx0: rp_filter is 1" in host.call("counters").last_drift
+
+
 def test_a_prefix_that_leaves_no_room_is_refused(tmp_path: Path) -> None:
     with pytest.raises(NetworkError, match="15 in a whole name"):
         Network(tmp_path, tmp_path, "fairway1")
