@@ -21,6 +21,7 @@ from daemon.agent.description_agent import DescriptionAgent
 from daemon.agent.device_agent import DeviceAgent
 from daemon.agent.file_agent import FileAgent
 from daemon.agent.floating_agent import FloatingAgent
+from daemon.agent.floating_failsafe import Failsafe, leader_of
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.network_agent import NetworkAgent
 from daemon.agent.permissions import HostGuard
@@ -296,7 +297,9 @@ class ClusterHost:
             network_agent,
             images,
             VolumeAgent(volumes, view, reports),
-            FloatingAgent(view, identity.node_id, config.timing.host_down_ms / 1000),
+            FloatingAgent(
+                view, identity.node_id, config.timing.host_down_ms / 1000, Failsafe(partial(leader_of, peers))
+            ),
             view,
             reports,
             config.host.state_folder / "host-state.pb",

@@ -1,23 +1,31 @@
-"""Whether another machine on the link has this host's own address: an ARP probe (RFC 5227, 2.1.1), IPv4 only."""
+"""Whether another machine on the link has an address that this host has."""
 
 from __future__ import annotations
 
+import contextlib
+import ctypes
 import socket
 import struct
 import time
 
 from net.netlink import links, tunnels
 from net.netlink.addresses import list_addresses, read_address
-from net.netlink.routes import pack_mac
 from net.netlink.socket import PROTOCOL_ROUTE, Netlink
+from net.overlay.floating_plan import claimant, probe
 
 ANSWER_SECONDS_MAX = 0.3
 ATTEMPTS = 2
-_ETHERTYPE_ARP = 0x0806
-_REQUEST, _REPLY = 1, 2
-_ETHERNET = struct.Struct("!6s6sH")
-_ARP = struct.Struct("!HHBBH6s4s6s4s")
-_FRAMES_MAX = 256
+_FRAME_BYTES_MAX = 128
+_SO_ATTACH_FILTER = 26
+# Classic BPF: of IPv6 only neighbour advertisements; a busy link has far more frames than Python reads.
+_ADVERTISEMENTS = (
+    (0x30, 0, 0, 20),
+    (0x15, 0, 3, 58),
+    (0x30, 0, 0, 54),
+    (0x15, 0, 1, 136),
+    (6, 0, 0, 128),
+    (6, 0, 0, 0),
+)
 
 
 def interface_of(address: str) -> tuple[str, str]:
@@ -38,40 +46,25 @@ def who_else_has(address: str) -> str:
     name, mac = interface_of(address)
     if ":" in address or not name or not mac or mac == "00:00:00:00:00:00":
         return ""
-    try:
-        with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(_ETHERTYPE_ARP)) as packets:
-            packets.bind((name, _ETHERTYPE_ARP))
-            for _ in range(ATTEMPTS):
-                packets.send(probe(mac, address))
-                found = _answer(packets, mac, address)
-                if found:
-                    return found
-    except OSError:
-        pass  # no Ethernet: nobody can answer
-    return ""
+    return next(filter(None, (who_answers(name, address, ANSWER_SECONDS_MAX) for _ in range(ATTEMPTS))), "")
 
 
-def probe(mac: str, address: str) -> bytes:
-    """An ARP request with no sender address, so that nobody learns from it."""
-    own, nobody = pack_mac(mac), bytes(6)
-    body = _ARP.pack(1, 0x0800, 6, 4, _REQUEST, own, bytes(4), nobody, socket.inet_aton(address))
-    return _ETHERNET.pack(b"\xff" * 6, own, _ETHERTYPE_ARP) + body
-
-
-def _answer(packets: socket.socket, mac: str, address: str) -> str:
-    until = time.monotonic() + ANSWER_SECONDS_MAX
-    for _ in range(_FRAMES_MAX):
-        left = until - time.monotonic()
-        if left <= 0:
-            break
-        packets.settimeout(left)
-        try:
-            frame = packets.recv(128)
-        except TimeoutError:
-            break
-        if len(frame) < _ETHERNET.size + _ARP.size:
-            continue
-        _, _, _, _, kind, sender, sender_address, _, _ = _ARP.unpack_from(frame, _ETHERNET.size)
-        if kind == _REPLY and sender_address == socket.inet_aton(address) and sender != pack_mac(mac):
-            return str(sender.hex(":"))
+def who_answers(interface: str, address: str, seconds: float) -> str:
+    """The MAC of another machine that answers a probe for `address` within `seconds`, or an empty word. Blocking."""
+    until_s = time.monotonic() + seconds
+    # Also where the link is no Ethernet: nobody can answer there.
+    with contextlib.suppress(OSError), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as link:
+        link.bind((interface, 0))
+        own: bytes = link.getsockname()[4]
+        frame = probe(address, own)
+        if ":" in address:
+            program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *each) for each in _ADVERTISEMENTS))
+            place = struct.pack("HP", len(_ADVERTISEMENTS), ctypes.addressof(program))
+            link.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, place)
+        link.bind((interface, int.from_bytes(frame[12:14])))
+        link.send(frame)
+        while (left_s := until_s - time.monotonic()) > 0:
+            link.settimeout(left_s)
+            if (mac := claimant(link.recv(_FRAME_BYTES_MAX), address)) not in (b"", own):
+                return mac.hex(":")
     return ""

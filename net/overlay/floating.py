@@ -6,16 +6,18 @@ again before it ends, so that it goes by itself where fairwayd hangs, is killed 
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import socket
 import struct
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from net.errors import KernelRefused, NetworkError
 from net.netlink.addresses import list_addresses
 from net.netlink.pyroute2 import rtnl
 from net.netlink.routes import family_of, pack_address, unpack_address
 from net.netlink.socket import CREATE, PROTOCOL_ROUTE, REPLACE, Answer, Netlink, Request, attribute, attribute_map
+from net.overlay.address_conflict import who_answers
 from net.overlay.floating_plan import InterfaceAddress, announcements, device_for
 
 _HEADER = struct.Struct("=BBBBI")
@@ -29,6 +31,7 @@ class FloatingAddresses:
 
     def __init__(self) -> None:
         self._held: dict[str, int] = {}  # address -> device
+        self._last_device: dict[str, int] = {}  # also of those that are not held any more
 
     @property
     def held(self) -> frozenset[str]:
@@ -64,8 +67,22 @@ class FloatingAddresses:
                 there = any((each.device, each.address) == (device, address) for each in present)
                 if address not in self._held or not there:
                     taken.append(address)
-                self._held[address] = device
+                self._held[address] = self._last_device[address] = device
         return taken, problems
+
+    def adopt(self, addresses: Collection[str]) -> None:
+        """Counts those as held that an earlier process has left on an interface. Raises NetworkError."""
+        with Netlink(PROTOCOL_ROUTE) as netlink:
+            for found in filter(None, map(_read, netlink.dump(list_addresses()))):
+                if found.address in addresses and found.prefix_bits == 8 * len(pack_address(found.address)):
+                    self._held[found.address] = self._last_device[found.address] = found.device
+
+    def rival(self, address: str, seconds: float) -> str:
+        """The MAC of another machine that answers for an address that is or was here, or an empty word. Blocks for up
+        to `seconds`; any thread may call it."""
+        with contextlib.suppress(OSError):  # its interface is gone
+            return who_answers(socket.if_indextoname(self._last_device.get(address, 0)), address, seconds)
+        return ""
 
     def announce(self, address: str) -> None:
         """Tells the neighbours that the address is here now; raises NetworkError."""

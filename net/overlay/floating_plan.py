@@ -18,8 +18,8 @@ _ETHERTYPE_ARP, _ETHERTYPE_IPV6 = 0x0806, 0x86DD
 _BROADCAST = b"\xff" * 6
 _ARP_REQUEST, _ARP_REPLY = 1, 2
 _ALL_NODES = socket.inet_pton(socket.AF_INET6, "ff02::1")
-_ALL_NODES_MAC = bytes.fromhex("333300000001")
-_NEIGHBOUR_ADVERTISEMENT = 136
+_SOLICITED_NODES = socket.inet_pton(socket.AF_INET6, "ff02::1:ff00:0")[:13]
+_NEIGHBOUR_SOLICITATION, _NEIGHBOUR_ADVERTISEMENT = 135, 136
 _OVERRIDE = 0x20000000
 _TARGET_LINK_LAYER_ADDRESS = 2
 
@@ -64,8 +64,26 @@ def announcements(address: str, mac: bytes) -> list[bytes]:
     return [_arp(kind, packed, mac) for kind in (_ARP_REQUEST, _ARP_REPLY)]
 
 
-def _arp(kind: int, address: bytes, mac: bytes) -> bytes:
-    body = struct.pack(">HHBBH", 1, 0x0800, 6, 4, kind) + mac + address
+def probe(address: str, mac: bytes) -> bytes:
+    """A frame that asks who has the address. It has no source address, so that nobody learns from it (RFC 5227,
+    section 2.1.1; RFC 4862, section 5.4.2)."""
+    packed = pack_address(address)
+    if len(packed) == 16:
+        return _icmpv6(_NEIGHBOUR_SOLICITATION, bytes(4) + packed, bytes(16), _SOLICITED_NODES + packed[13:], mac)
+    return _arp(_ARP_REQUEST, packed, mac, sender=bytes(4))
+
+
+def claimant(frame: bytes, address: str) -> bytes:
+    """The MAC that a frame names as having the address; empty where it says nothing of it."""
+    packed, kind = pack_address(address), int.from_bytes(frame[12:14])
+    if kind == _ETHERTYPE_ARP and frame[28:32] == packed:
+        return frame[22:28]
+    advertises = frame[20:21] + frame[54:55] == bytes([socket.IPPROTO_ICMPV6, _NEIGHBOUR_ADVERTISEMENT])
+    return frame[6:12] if kind == _ETHERTYPE_IPV6 and advertises and frame[62:78] == packed else b""
+
+
+def _arp(kind: int, address: bytes, mac: bytes, sender: bytes = b"") -> bytes:
+    body = struct.pack(">HHBBH", 1, 0x0800, 6, 4, kind) + mac + (sender or address)
     body += (bytes(6) if kind == _ARP_REQUEST else _BROADCAST) + address
     return _BROADCAST + mac + struct.pack(">H", _ETHERTYPE_ARP) + body
 
@@ -73,12 +91,16 @@ def _arp(kind: int, address: bytes, mac: bytes) -> bytes:
 def _advertisement(address: bytes, mac: bytes) -> bytes:
     option = bytes([_TARGET_LINK_LAYER_ADDRESS, 1]) + mac
     rest = struct.pack(">I", _OVERRIDE) + address + option
-    message = struct.pack(">BBH", _NEIGHBOUR_ADVERTISEMENT, 0, 0) + rest
-    pseudo = address + _ALL_NODES + struct.pack(">II", len(message), socket.IPPROTO_ICMPV6)
-    message = struct.pack(">BBH", _NEIGHBOUR_ADVERTISEMENT, 0, _checksum(pseudo + message)) + rest
+    return _icmpv6(_NEIGHBOUR_ADVERTISEMENT, rest, address, _ALL_NODES, mac)
+
+
+def _icmpv6(kind: int, rest: bytes, source: bytes, group: bytes, mac: bytes) -> bytes:
+    message = struct.pack(">BBH", kind, 0, 0) + rest
+    pseudo = source + group + struct.pack(">II", len(message), socket.IPPROTO_ICMPV6)
+    message = struct.pack(">BBH", kind, 0, _checksum(pseudo + message)) + rest
     # Hop limit 255: receivers take nothing from further away (RFC 4861, 7.1.2).
-    header = struct.pack(">IHBB", 6 << 28, len(message), socket.IPPROTO_ICMPV6, 255) + address + _ALL_NODES
-    return _ALL_NODES_MAC + mac + struct.pack(">H", _ETHERTYPE_IPV6) + header + message
+    header = struct.pack(">IHBB", 6 << 28, len(message), socket.IPPROTO_ICMPV6, 255) + source + group
+    return b"\x33\x33" + group[-4:] + mac + struct.pack(">H", _ETHERTYPE_IPV6) + header + message
 
 
 def _checksum(data: bytes) -> int:

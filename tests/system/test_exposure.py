@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
+import signal
 import subprocess
 import sys
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 
@@ -16,6 +20,7 @@ Deploy = Callable[[str], str]
 FLOATING = "10.99.0.200"
 # 3 s of silence until a host counts as down, and what follows; perhaps an election before; on a machine with much to do
 MOVE_SECONDS_MAX = 20.0
+WITHOUT_LEADER_SECONDS = 4.0  # longer than the lease of a floating address
 WHO = """
     image: static-web:1
     init: true
@@ -151,6 +156,16 @@ def holders(cluster: Cluster, last: str = "") -> list[str]:
     return found
 
 
+@contextlib.contextmanager
+def frozen(cluster: Cluster, hosts: list[str]) -> Iterator[None]:
+    processes = [cluster.lab.restart_daemon(host, number=signal.SIGSTOP) for host in hosts]
+    try:
+        yield
+    finally:
+        for process in processes:
+            os.kill(process, signal.SIGCONT)
+
+
 def only_holder(cluster: Cluster) -> str:
     found: list[str] = []
 
@@ -171,6 +186,14 @@ services:
 """)
     client = whole.lab.address("client")
     whole.wait(lambda: (ask(whole, FLOATING, 8095) or ("", ""))[0] == client, "it answers, and sees the client")
+    first = only_holder(whole)
+    with frozen(whole, [host for host in whole.lab.hosts() if host != first]):
+        # Without the others there is no leader.
+        whole.wait(lambda: not whole.has_quorum(first), "there is no leader")
+        until_s = time.monotonic() + WITHOUT_LEADER_SECONDS
+        whole.wait(lambda: time.monotonic() > until_s and holders(whole) == [first], "the address has stayed")
+        whole.wait(lambda: ask(whole, FLOATING, 8095) is not None, "it answers")
+    whole.wait_steady()
     first = only_holder(whole)
     whole.lab.kill(first)
     left = next(host for host in whole.lab.hosts() if host != first)

@@ -1,8 +1,8 @@
 """Floating addresses: outside addresses of services, each held by one healthy host. Pure.
 
 The holder is a node by a lease in the store; its host puts the address on an interface and lets the kernel drop it
-when it has not heard of the leader for as long as it takes to be declared down (daemon/agent/floating_agent.py), so
-that no two hosts hold one for longer than an announcement takes.
+when it is cut off for as long as it takes to be declared down (daemon/agent/floating_agent.py), so that no two hosts
+hold one for long.
 """
 
 from __future__ import annotations

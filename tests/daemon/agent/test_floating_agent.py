@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from typing import ParamSpec, TypeVar
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from daemon.agent import floating_agent
+from daemon.agent import floating_agent, floating_failsafe
 from daemon.agent.floating_agent import FloatingAgent
+from daemon.agent.floating_failsafe import Failsafe, is_cut_off
 from daemon.host.view import HostView
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
@@ -27,6 +28,7 @@ class Kernel:
     def __init__(self) -> None:
         self.until_s: dict[str, float] = {}
         self.taken = 0
+        self.rival_mac = ""
 
     @property
     def held(self) -> frozenset[str]:
@@ -47,6 +49,12 @@ class Kernel:
 
     def announce(self, address: str) -> None:
         assert address == ADDRESS
+
+    def adopt(self, addresses: Collection[str]) -> None:
+        """What is in `until_s` counts as held already."""
+
+    def rival(self, address: str, seconds: float) -> str:
+        return self.rival_mac
 
 
 @pytest.fixture
@@ -117,3 +125,119 @@ def test_what_is_given_to_another_goes_at_once(kernel: Kernel) -> None:
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
+
+
+@pytest.mark.parametrize(
+    ("voters", "reached", "leaders", "cut_off"),
+    [
+        ("a", "a", "", False),
+        ("a", "", "", True),
+        ("ab", "a", "", False),  # the other one has no majority
+        ("abc", "abc", "c", False),
+        ("abc", "ab", "", False),
+        ("abc", "ab", "c", True),
+        ("abc", "a", "", True),
+        ("abc", "a", "a", True),
+        ("abc", "abc", "d", True),  # a voter that this host has not heard of
+        ("", "", "", True),
+    ],
+)
+def test_who_is_cut_off(voters: str, reached: str, leaders: str, cut_off: bool) -> None:
+    assert is_cut_off(voters, reached, leaders) == cut_off
+
+
+class Voters:
+    """Three of them, whose daemons are silent unless they follow `leader`."""
+
+    def __init__(self) -> None:
+        self.reached, self.leader = {"a", "b", "c"}, ""
+
+    async def answers(self, address: str, port: int, timeout_s: float) -> bool:
+        await trio.sleep(0 if address in self.reached else timeout_s)
+        return address in self.reached
+
+    async def leader_of(self, voter: objects.Node) -> str:
+        if not self.leader:
+            await trio.sleep_forever()
+        return self.leader
+
+
+Story = Callable[[FloatingAgent, Voters], Awaitable[None]]
+
+
+def with_voters(monkeypatch: pytest.MonkeyPatch, story: Story, names: tuple[str, ...] = ("a", "b", "c")) -> None:
+    view, voters = view_of("me"), Voters()
+    nodes = [
+        objects.Node(meta=objects.Meta(id=each), address="192.0.2.1" if each == "me" else each, voter=True)
+        for each in names
+    ]
+    view.apply(HostState(revision=2, put=[HostItem(key=f"node/{each.meta.id}", node=each) for each in nodes]))
+    monkeypatch.setattr(floating_failsafe, "answers", voters.answers)
+
+    async def main() -> None:
+        agent = FloatingAgent(view, "me", LEASE_S, Failsafe(voters.leader_of))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(agent.run)
+            await trio.sleep(0.01)
+            await story(agent, voters)
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=MockClock(autojump_threshold=0))
+
+
+async def stays(kernel: Kernel, there: bool, seconds: int) -> None:
+    for _ in range(20 * seconds):
+        await trio.sleep(0.05)
+        assert kernel.has() == there
+
+
+def test_it_stays_while_only_the_leader_is_silent(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(agent: FloatingAgent, voters: Voters) -> None:
+        await stays(kernel, False, 5)  # it never had it
+        agent.acknowledged(trio.current_time())
+        await stays(kernel, True, 60)
+        voters.reached = {"a"}
+        await trio.sleep(LEASE_S)
+        await stays(kernel, False, 10)
+        voters.reached = {"a", "b"}
+        await stays(kernel, False, 1)
+        await trio.sleep(1.0)
+        await stays(kernel, True, 10)
+        voters.leader = "c"
+        await trio.sleep(LEASE_S)
+        voters.leader = ""  # too slow to say it again
+        await stays(kernel, False, 10)
+
+    with_voters(monkeypatch, story)
+
+
+def test_it_yields_to_another_holder_until_the_leader_answers(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(agent: FloatingAgent, voters: Voters) -> None:
+        agent.acknowledged(trio.current_time())
+        await stays(kernel, True, 10)
+        kernel.rival_mac = "02:00:00:00:00:09"
+        await trio.sleep(1.0)
+        assert not kernel.has()
+        kernel.rival_mac = ""
+        await stays(kernel, False, 10)
+        agent.acknowledged(trio.current_time())
+        await stays(kernel, True, 10)
+
+    with_voters(monkeypatch, story)
+
+
+def test_a_restarted_daemon_keeps_what_is_still_there(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(agent: FloatingAgent, voters: Voters) -> None:
+        await stays(kernel, True, 10)
+
+    kernel.until_s[ADDRESS] = 1.0
+    with_voters(monkeypatch, story)
+
+
+def test_on_the_only_voter_it_outlasts_the_daemon(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(agent: FloatingAgent, voters: Voters) -> None:
+        agent.acknowledged(trio.current_time())
+        await trio.sleep(0.1)
+        assert kernel.until_s[ADDRESS] > trio.current_time() + 20
+
+    with_voters(monkeypatch, story, ("me",))

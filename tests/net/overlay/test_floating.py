@@ -126,6 +126,19 @@ def test_neighbours_follow_an_address_that_moves(namespaces: dict[str, Path]) ->
     assert ADDRESS_6 not in shell(namespaces["b"], "ip addr")
 
 
+@pytest.mark.parametrize("address", [ADDRESS, ADDRESS_6])
+def test_a_holder_finds_another_one(namespaces: dict[str, Path], address: str) -> None:
+    hold(namespaces["a"], FloatingAddresses(), 300, "198.51.100.1")
+    restarted = FloatingAddresses()
+    within_namespace(namespaces["a"], partial(restarted.adopt, [address, "198.51.100.1"]))
+    assert restarted.held == {address}
+    assert not within_namespace(namespaces["a"], partial(restarted.rival, address, 0.1))
+    hold(namespaces["b"], FloatingAddresses(), 300, "198.51.100.2")
+    mac = wait_until(lambda: within_namespace(namespaces["a"], partial(restarted.rival, address, 1)), "an answer")
+    assert f"ether {mac}" in shell(namespaces["b"], "ip link show eth0")
+    assert address in seconds_left(namespaces["b"])
+
+
 def test_the_kernel_drops_what_is_not_held_again(namespaces: dict[str, Path]) -> None:
     floating, place = FloatingAddresses(), namespaces["a"]
     for seconds in (300, 200):
