@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable
+from dataclasses import replace
 from operator import is_
 from typing import Any
 
@@ -12,6 +13,7 @@ from daemon.agent.http_services import HttpServices
 from daemon.host.network_values import frontend_value, network_value
 from daemon.host.policies import policy_value
 from daemon.host.view import HostView
+from daemon.orchestration.state.services import called
 from daemon.orchestration.state.tasks import ended, gone
 from net import model
 from proto import objects_pb2 as objects
@@ -47,7 +49,7 @@ class NetworkView:
             hosts=hosts,
             frontends=self._all(view, "frontend", lambda item: frontend_value(item.frontend)),
             endpoints=self._all(view, "endpoint", lambda item: _endpoint(item.endpoint)),
-            networks=self._all(view, "network", lambda item: network_value(item.network)),
+            networks=self._all(view, "network", lambda item: _network(item.network)),
             tasks=self._all(view, "task", lambda item: _local_task(item.task)),
             policies=self._all(view, "policy", lambda item: policy_value(item.policy)),
             mesh=self._http.mesh(view),
@@ -78,6 +80,10 @@ class NetworkView:
         if len(before) != len(values) or not all(map(is_, before, values)):
             self._tuples[kind] = tuple(values)
         return self._tuples.get(kind, ())
+
+
+def _network(network: objects.Network) -> model.NetworkInfo:
+    return replace(network_value(network), shared_name=called(network))
 
 
 def _local_task(task: objects.Task) -> model.LocalTask | None:

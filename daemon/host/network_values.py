@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from daemon.host.policies import policy_of_service
-from daemon.orchestration.state.services import called
 from net import model
 from proto import objects_pb2 as objects
 
@@ -55,7 +54,6 @@ def network_value(network: objects.Network) -> model.NetworkInfo:
         internal=network.internal,
         ipv6_disabled=network.ipv6_disabled,
         closed=network.closed,
-        shared_name=called(network),
     )
 
 

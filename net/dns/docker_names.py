@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from net.model import Endpoint, Frontend
@@ -35,7 +35,7 @@ class DockerNames:
         found = (each for each in self._named.get(name, ()) if not networks.isdisjoint(each.networks))
         return sorted(found, key=lambda each: (each.service_id, each.slot, each.task_id))
 
-    def learn(self, frontend: Frontend, endpoints: Sequence[Endpoint]) -> None:
+    def learn(self, frontend: Frontend, endpoints: Iterable[Endpoint]) -> None:
         names = [(name.rstrip(".").lower(), named) for name, named in _names(frontend, endpoints)]
         self._of_service[frontend.service_id] = names
         for name, named in names:
@@ -48,7 +48,7 @@ class DockerNames:
                 del self._named[name]
 
 
-def _names(frontend: Frontend, endpoints: Sequence[Endpoint]) -> Iterator[tuple[str, Named]]:
+def _names(frontend: Frontend, endpoints: Iterable[Endpoint]) -> Iterator[tuple[str, Named]]:
     app, service = frontend.app, frontend.service
     whole = Named(frontend.service_id, frozenset(frontend.networks))
     yield service, whole
