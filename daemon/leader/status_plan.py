@@ -73,6 +73,7 @@ def merge_status(known: objects.TaskStatus, reported: objects.TaskStatus, now_un
     """Brings `known` up to what is reported, in place; unchanged where that says nothing new."""
     if known.state == objects.TASK_STATE_LOST and reported.fenced_volume_id:  # its host is back, and knows better
         known.fenced_volume_id, known.message = reported.fenced_volume_id, reported.message[:MESSAGE_CHARACTERS_MAX]
+        known.finished_unix_ms = known.finished_unix_ms or now_unix_ms
     if known.state in ENDED_STATES or reported.state < known.state:
         return
     if reported.state in (objects.TASK_STATE_UNSPECIFIED, objects.TASK_STATE_PENDING):

@@ -1,4 +1,4 @@
-"""Random power cuts, partitions, freezes, restarts and times without a leader, while tasks write to volumes with copies.
+"""Random power cuts, partitions, freezes, restarts and lost leaders while tasks write to volumes with copies.
 
 Not part of CI: FAULTS=200 SEED=1 ./run test -s tests/volumes/trial_faults.py
 """

@@ -13,6 +13,7 @@ from functools import cached_property
 from daemon.orchestration.placement.volumes import VolumePlacement
 from daemon.orchestration.state import claims
 from daemon.orchestration.state.draft import Draft
+from daemon.orchestration.state.tasks import age_key
 from daemon.orchestration.state.volume_group import Group
 from daemon.orchestration.state.voters import why_no_majority_without
 from proto import objects_pb2 as objects
@@ -24,6 +25,7 @@ from spec.words import bytes_text, duration_text
 
 NOTE, WARNING, ERROR = VolumeProblem.LEVEL_NOTE, VolumeProblem.LEVEL_WARNING, VolumeProblem.LEVEL_ERROR
 LAG_INTERVALS_MAX = 1.5  # the problem begins above this lag and ends within one interval, so it does not flap
+FENCED_MS = 3_600_000  # for how long a kill by the fence is a problem of the volume
 # Sound volumes have these for a moment, as after a deploy or a move. They count only when they last.
 TRANSIENT_KINDS = frozenset({"copies-missing", "copy-lags", "no-takeover"})
 EXAMINED_MAX = 20  # volumes at a time for which the scheduler is asked whether a copy can take over
@@ -50,6 +52,13 @@ class Surroundings:
         for volume_id in [*(each for each in copied if each not in self.takeovers), *self.takeovers][:EXAMINED_MAX]:
             self.takeovers.pop(volume_id, None)
             self.takeovers[volume_id] = _why_no_takeover(copied[volume_id], self)
+
+    @cached_property
+    def fence_kills(self) -> dict[str, objects.Task]:
+        """By volume id, the last task that the fence has killed lately."""
+        killed = (task for task in self.draft.store.table(objects.Task) if task.status.fenced_volume_id)
+        lately = (task for task in killed if self.draft.now_unix_ms < task.status.finished_unix_ms + FENCED_MS)
+        return {task.status.fenced_volume_id: task for task in sorted(lately, key=age_key)}
 
     def name_of(self, node_id: str) -> str:
         return self.nodes[node_id].meta.name if node_id in self.nodes else "a removed host"
@@ -146,9 +155,15 @@ def _why_no_takeover(volume: Volume, around: Surroundings) -> str:
     return "; ".join(sorted(f"{around.name_of(each)} {refusals[each]}" for each in hosts if each in refusals))
 
 
+def _fence(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
+    if (task := around.fence_kills.get(volume.meta.id)) is not None:
+        yield VolumeProblem(kind="fenced", level=WARNING, message=f"task {task.meta.name} was {task.status.message}")
+
+
 _CHECKS: tuple[Callable[[Volume, Surroundings], Iterator[VolumeProblem]], ...] = (
     _failures,
     _space,
     _copies,
     _takeover,
+    _fence,
 )
