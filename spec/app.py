@@ -128,6 +128,7 @@ NETWORK = Table(
         "closed",
         Choice({"open": False, "closed": True}),
         "`closed`: members need a [policy](policies.md#closed-networks) to connect to each other",
+        needs_value=True,
     ),
 )
 VOLUME = Table(

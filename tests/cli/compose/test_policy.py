@@ -154,6 +154,8 @@ def test_compose_files_have_policies_of_services_and_closed_networks() -> None:
     assert not parse(text.format("open")).spec.networks["a"].closed
     with pytest.raises(ComposeRefused, match=r"compose.yaml:2: networks.a.x-fairway.default: 'shut' is not open"):
         parse(text.format("shut"))
+    with pytest.raises(ComposeRefused, match=r"networks.a.x-fairway.default has no value"):
+        parse(text.format(""))
     with pytest.raises(ComposeRefused, match=r"x-fairway.policy needs ingress or egress"):
         service("x-fairway: {policy: {}}")
 
