@@ -443,3 +443,12 @@ def test_a_service_of_the_own_app_comes_before_others_of_its_name() -> None:
     names = names_of(replace(STACKS, frontends=(*STACKS.frontends, own)))
     assert addresses(names, "api", PROXY) == ["10.120.0.22"]
     assert addresses(names, "shop_api", PROXY) == ["10.120.0.20"]
+
+
+def test_names_with_dots_and_capitals_resolve_in_other_apps() -> None:
+    api = replace(API, aliases=(("E", "lp1.Website.projects.docker"),))
+    task = Endpoint("api3", "api.3", "id-api", "node2", "10.112.2.73", True, ("E",), hostname="Website.projects.docker")
+    frontends = tuple(api if each is API else each for each in STACKS.frontends)
+    names = names_of(replace(STACKS, frontends=frontends, endpoints=(*STACKS.endpoints, task)))
+    assert addresses(names, "lp1.website.projects.docker", PROXY) == ["10.120.0.20"]
+    assert addresses(names, "website.projects.docker", PROXY) == ["10.112.2.73"]

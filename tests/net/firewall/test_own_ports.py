@@ -39,6 +39,11 @@ table inet seen {{
   chain input {{ type filter hook input priority 500; udp length {8 + len(HELLO)} add @ports {{ udp dport }}; }}
 }}
 END"""
+CLOSED_FIREWALL = """nft -f - <<END
+table inet theirs {
+  chain input { type filter hook input priority 0; policy drop; ct state established,related accept; }
+}
+END"""
 # The second host serves its API on another port than the first.
 KNOWN = (
     replace(HOSTS[0], daemon_ports=(API,)),
@@ -190,3 +195,19 @@ def test_tasks_may_have_a_vxlan_of_their_own(world: World) -> None:
         server.bind(("10.112.2.11", CONFIG.vxlan_port))
         sender.sendto(forged(b"theirs"), server.getsockname())
         assert server.recv(200).endswith(b"theirs")
+
+
+def test_another_firewall_is_not_opened_for_tasks(world: World) -> None:
+    """It lets in what hosts send to Fairway's ports, and tasks have the addresses of their hosts."""
+    host = world.hosts[1]
+    host.shell(CLOSED_FIREWALL)
+    try:
+        host.call("check")
+        assert ask(world.hosts[0].namespace, HOSTS[1].address, OTHER_API)[0] == "host"
+        with datagrams(world.tasks["web1"]) as sender:
+            for port in (CONFIG.vxlan_port, PROBES, OTHER_API):
+                sender.sendto(HELLO, (HOSTS[1].address, port))
+        refused_at_once(world.tasks["web1"], HOSTS[1].address, OTHER_API)
+        assert not arrived(world)
+    finally:
+        host.shell("nft delete table inet theirs")
