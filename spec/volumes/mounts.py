@@ -13,6 +13,7 @@ from spec import values, words
 from spec.kinds import Flag, Integer, Own, Schema, Size, elements, entries, one_of, text_of, word_of
 from spec.problems import At
 from spec.table import Field
+from spec.volumes.remote_options import shown_options
 from spec.volumes.remotes import remote_problem
 from spec.volumes.storage import BLOCK
 
@@ -185,7 +186,7 @@ def mount_words(mount: objects.Mount) -> str:
     extra += f", its {mount.subpath}" if mount.subpath else ""
     extra += ", not filled" if mount.no_copy else ""
     extra += ", made where it is missing" if mount.create_host_path else ""
-    extra += "".join(f", {option}" for option in (mount.propagation, *mount.options) if option)
+    extra += "".join(f", {option}" for option in (mount.propagation, *shown_options(mount.options)) if option)
     return f"{kind} {source}{mount.target}{' (read only)' if mount.read_only else ''}{extra}"
 
 

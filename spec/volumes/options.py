@@ -9,11 +9,11 @@ from collections.abc import Mapping
 
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.rules.container_rules import REMOTE_FILE_SYSTEMS, remote_option_problem
+from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from spec.kinds import one_of
 from spec.problems import At
 from spec.volumes.mounts import tmpfs_option
-from spec.volumes.remote_options import read_options, with_option
+from spec.volumes.remote_options import read_options, shown_options, text_problem, with_option
 from spec.volumes.remotes import remote_problem
 
 BIND, TMPFS = "bind", "tmpfs"
@@ -30,14 +30,14 @@ def mount_of(said: Mapping[str, str]) -> objects.Mount:
         kind = BIND
     if kind not in (BIND, TMPFS, *REMOTE_FILE_SYSTEMS):
         raise ValueError(
-            f"has the type {kind or 'none'!r} with o={said.get('o', '')!r}; Fairway mounts none with o=bind, {TMPFS}, "
-            f"{one_of(REMOTE_FILE_SYSTEMS)}"
+            f"has the type {kind or 'none'!r} with o={','.join(shown_options(options))!r}; "
+            f"Fairway mounts none with o=bind, {TMPFS}, {one_of(REMOTE_FILE_SYSTEMS)}"
         )
     if not device:
         raise ValueError("needs device")
     if ".." in device.split("/") or (kind == BIND and not device.startswith("/")):
         raise ValueError(f"has the device {device!r}, which is not an absolute path without '..'")
-    for problem in filter(None, map(remote_option_problem, options)):
+    if problem := text_problem(options):
         raise ValueError(f"has in o: {problem}")
     if kind == BIND:
         return objects.Mount(kind=objects.Mount.KIND_BIND, source=device, read_only="ro" in options)

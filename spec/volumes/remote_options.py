@@ -6,8 +6,11 @@ how they read `source`, `sep` and `unc`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+
+from proto.rules.container_rules import remote_option_problem
 
 # Options of mount(8) that are flags of the system call, with their bits in <sys/mount.h>.
 FLAGS = {
@@ -45,6 +48,7 @@ _DROPPED = frozenset(
 _DROPPED_PREFIXES = ("x-", "X-", "comment=", "retry=")
 _ANY_CASE = frozenset(["source", "addr", "ip", "mountaddr", *SHARE_OPTIONS, FOLDER_OPTION])
 _PASSWORDS = ("pass=", "password=")
+_SECRET = re.compile("pass|secret|key", re.IGNORECASE)
 _SEPARATOR = "sep="
 
 
@@ -75,6 +79,20 @@ def read_options(device: str, options: Sequence[str]) -> RemoteOptions:
         elif option not in _DROPPED and not option.startswith(_DROPPED_PREFIXES):
             client.append(name + equals + value)
     return RemoteOptions(source, frozenset(flags), tuple(client), tuple(ignored))
+
+
+def text_problem(options: Sequence[str]) -> str:
+    """Of the characters and lengths. It names the whole option, since a piece may be the end of a password."""
+    if not any(map(remote_option_problem, options)):
+        return ""
+    problems = (remote_option_problem(option.replace(",", ".")) for option in _split(options))
+    return next(filter(None, problems), "an option is empty or too long")
+
+
+def shown_options(options: Sequence[str]) -> list[str]:
+    """For plans, events and errors: without passwords and keys."""
+    pairs = (option.partition("=") for option in _split(options))
+    return [name + equals + ("***" if _SECRET.search(name) and value else value) for name, equals, value in pairs]
 
 
 def with_option(options: Sequence[str], option: str) -> list[str]:

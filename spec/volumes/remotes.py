@@ -11,9 +11,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from proto.objects_pb2 import Mount
-from proto.rules.container_rules import remote_option_problem
 from spec.kinds import one_of
-from spec.volumes.remote_options import FOLDER_OPTION, RemoteOptions, read_options
+from spec.volumes.remote_options import FOLDER_OPTION, RemoteOptions, read_options, text_problem
 
 CEPH, GLUSTER = "ceph", "glusterfs"
 GLUSTER_BACKUPS = "backup-volfile-servers"
@@ -88,7 +87,7 @@ def remote_problem(mount: Mount) -> str:
         _names(mount.file_system, options)
     except ValueError as error:
         return str(error)
-    problems = [*map(remote_option_problem, mount.options)]
+    problems = [text_problem(mount.options)]
     problems += [_option_problem(mount.file_system, each) for each in options.client]
     return next((f"has in o: {problem}" for problem in problems if problem), "")
 

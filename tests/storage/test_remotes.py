@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from daemon.deploying.compose_level import says_storage
+from daemon.deploying.diff import spec_changes
 from daemon.deploying.permission_checks import permission_warnings
 from daemon.orchestration.state.permissions import asks
 from proto.control_pb2 import AppSpec
@@ -135,9 +136,22 @@ def test_a_subpath_is_below_the_source_option(options: str) -> None:
     assert [ask.value for ask in asks(settled.services["s"].container)] == ["cifs://b/y/z"]
 
 
-def test_a_refused_option_is_named_without_its_value() -> None:
-    problem = volume_options_problem({"type": "cifs", "device": "//a/x", "o": "password=open sesame"})
-    assert "password" in problem and "sesame" not in problem
+@pytest.mark.parametrize(
+    ("kind", "options"),
+    [("cifs", "password=open sesame"), ("cifs", "sep=;password=a,open sesame"), ("smb", "password=sesame")],
+)
+def test_a_refusal_quotes_no_password(kind: str, options: str) -> None:
+    problem = volume_options_problem({"type": kind, "device": "//a/x", "o": options})
+    assert problem and "sesame" not in problem
+
+
+def test_a_plan_quotes_no_password() -> None:
+    before, after = (
+        ServiceSpec(container={"mounts": [mount_of({"type": "cifs", "device": "//a/x", "o": f"password={each}"})]})
+        for each in ("sesame1", "sesame2")
+    )
+    reasons, _ = spec_changes(before, after)
+    assert reasons and "sesame" not in str(reasons)
 
 
 def test_a_failed_mount_points_to_the_log_of_the_kernel(tmp_path: Path) -> None:
