@@ -124,7 +124,11 @@ STORED: tuple[Command, ...] = (
         (
             _VOLUME,
             NODE,
-            flag("--force", help="if its node fails: take over at once, and lose the newest changes"),
+            flag(
+                "--force",
+                help="if its node fails: take over at once, and lose the newest changes. "
+                "CSI: count it as detached from nodes that the driver does not find",
+            ),
             TIMEOUT,
             OUTPUT,
         ),

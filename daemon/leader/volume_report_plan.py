@@ -9,6 +9,7 @@ from daemon.orchestration.state.claims import (
     copy_on,
     grant,
     is_lost,
+    note_detached,
     note_failure,
 )
 from daemon.orchestration.state.volume_group import LOST_KEPT_MS
@@ -45,6 +46,7 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
         claim.state, claim.takeover_wait_ms, volume.created = Claim.STATE_ACTIVE, 0, True
     if report.HasField("full"):
         volume.full = report.full
+        note_detached(volume)
     told = {each.id: each for each in report.copies}
     for each in volume.copies:
         if (news := told.get(each.id)) is not None:

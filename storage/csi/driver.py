@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import trio
+from grpc import StatusCode
 
 from proto import csi_pb2 as csi
 from proto.objects_pb2 import Volume
@@ -33,6 +34,7 @@ class Csi(Driver):
         self._plugin = plugin
         self._staging = mount_point.with_name(f"{mount_point.name}.staging")
         self._created = CsiVolume()  # until the cluster knows it
+        self._deleting = False
 
     @property
     def mounts(self) -> Sequence[Path]:
@@ -106,6 +108,7 @@ class Csi(Driver):
             await self.create()  # the only way to learn what an interrupted call has made
         except Declined:
             return
+        self._deleting = True
         await self._detach(plugin, self.volume.claim.csi_node_ids)
         for snapshot in self.volume.snapshots:
             await self.delete_snapshot(snapshot)
@@ -194,9 +197,23 @@ class Csi(Driver):
         return (await plugin.controller.ask(request, csi.ControllerPublishVolumeResponse)).publish_context
 
     async def _detach(self, plugin: Plugin, node_ids: Iterable[str]) -> None:
+        """From all that it can; then raises the first refusal. NOT_FOUND is one: a driver that can be sure that the
+        disk is detached answers OK (CSI specification, ControllerUnpublishVolume)."""
+        refusals = []
         for node_id in sorted(filter(None, node_ids)) if plugin.attaches else ():
             request = csi.ControllerUnpublishVolumeRequest(volume_id=self._disk.handle, node_id=node_id)
-            await plugin.controller.undo(request)
+            try:
+                await plugin.controller.do(request)
+            except Declined as error:
+                if error.code != StatusCode.NOT_FOUND:
+                    refusals.append(error)
+                elif not (self._deleting or self.volume.discard or node_id in self.volume.claim.csi_detached_ids):
+                    advice = (
+                        "if your storage system shows that it is not, run `fairway volume move VOLUME NODE --force`"
+                    )
+                    refusals.append(Declined(f"it may still be attached to {node_id}: {advice}; {error}", error.code))
+        if refusals:
+            raise refusals[0]
 
     async def _publish(self, plugin: Plugin, attached: Mapping[str, str]) -> None:
         await trio.Path(self.mount_point.parent).mkdir(mode=0o700, exist_ok=True)

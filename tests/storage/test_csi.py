@@ -124,6 +124,32 @@ def test_after_the_fence_the_same_host_or_another_one_mounts_it(san: San) -> Non
     run(body)
 
 
+def test_not_found_does_not_mean_detached(san: San) -> None:
+    async def body() -> None:
+        old = await written(san.driver(san.start(*ALL)))
+        fence(old)
+        claim = {"csi_node_ids": ["a", "gone", "b"]}
+        new = san.driver(san.start(*ALL, node="b"), csi=await old.create(), claim=claim)
+        san.state(faults={"ControllerUnpublishVolume": ["NOT_FOUND"] * 4})
+        for unsure in ("a", "gone"):
+            with pytest.raises(StorageFailure, match=f"may still be attached to {unsure}: .*volume move .*--force"):
+                await new.mount()
+            assert [each["node"] for each in san.state()["volumes"].values()] == [""]
+            new.volume.claim.csi_detached_ids.append(unsure)
+        san.state(faults={"ControllerUnpublishVolume": ["INTERNAL"]})
+        with pytest.raises(StorageFailure, match="INTERNAL"):
+            await new.mount()
+        san.state(faults={"ControllerUnpublishVolume": ["NOT_FOUND"] * 4})
+        await new.mount()
+        assert (new.data / "file").read_text() == "one"
+        with pytest.raises(StorageFailure, match="may still be attached to b"):
+            await new.unmount()
+        new.volume.discard = True
+        await new.unmount()
+
+    run(body)
+
+
 def test_the_least_driver_with_a_controller_of_its_own(san: San) -> None:
     async def body() -> None:
         node, controller = san.start("node"), san.start("controller", socket="controller")

@@ -74,6 +74,7 @@ def grant(volume: Volume, node: Node, pool: str) -> None:
         if plugin.name == volume.storage.plugin:
             others = [each for each in claim.csi_node_ids if each != plugin.node_id]
             claim.csi_node_ids[:] = [*others, plugin.node_id][-CSI_NODES_MAX:]
+            claim.csi_detached_ids[:] = [each for each in claim.csi_detached_ids if each in claim.csi_node_ids[:-1]]
     if (copy := copy_on(volume, node.meta.id)) is not None:
         volume.copies.remove(copy)
     volume.node_id, volume.pool, volume.problem, volume.unchanged = node.meta.id, pool, "", False
@@ -81,6 +82,12 @@ def grant(volume: Volume, node: Node, pool: str) -> None:
     volume.ClearField("search")
     if not volume.created:
         volume.size_bytes = volume.storage.size_bytes
+
+
+def note_detached(volume: Volume, *, own_too: bool = False) -> None:
+    """A CSI volume counts as detached from its earlier hosts, also if its driver no longer knows them."""
+    claim = volume.claim
+    claim.csi_detached_ids[:] = claim.csi_node_ids[: None if own_too else -1]
 
 
 def claim_folder(volume: Volume, node: Node) -> None:
