@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from daemon.deploying.implied_permissions import implied_warnings
 from daemon.deploying.outside_addresses import floating_warnings
 from daemon.deploying.permission_checks import permission_warnings, unlimited_warnings
 from daemon.orchestration.state import constraints
@@ -86,6 +87,7 @@ def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
         yield "its network policy does not apply to its routes; limit their clients with allow_from"
     yield from permission_warnings(spec)
     yield from unlimited_warnings(store, spec, Asker(app.tenant or DEFAULT_TENANT, app.name, name))
+    yield from implied_warnings(store, app, name)
     yield from _of_budget(spec)
     yield from _of_dependencies(app, spec)
 

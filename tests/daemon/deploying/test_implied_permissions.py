@@ -8,7 +8,7 @@ import pytest
 
 from daemon.commands.own_folders import mount_warnings
 from daemon.config import Config
-from daemon.deploying.implied_permissions import check_debug, implied_warnings
+from daemon.deploying.implied_permissions import check_debug
 from daemon.errors import Refused
 from daemon.orchestration.state.permissions import Asker, asks, refused
 from proto import objects_pb2 as objects
@@ -82,8 +82,7 @@ def test_a_service_that_already_joins_gets_a_warning_unless_the_cluster_is_stric
     stored.CopyFrom(model.service("main"))
     stored.spec.container.host_processes = True
     model.apply(TransactionBuilder().update(stored))
-    assert any("`fairway allow host-pid shop/side`" in each for each in implied_warnings(model.store, app, "side"))
-    model.deploy(app)
+    assert any("`fairway allow host-pid shop/side`" in each for each in model.deploy(app).warnings)
     make_strict(model)
     with pytest.raises(Refused, match="host-pid shop/side"):
         model.deploy(app)
