@@ -44,9 +44,9 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
         if is_lost(volume) and not volume.created:  # from now on somebody can look at it
             volume.kept_until_unix_ms = now_unix_ms + LOST_KEPT_MS
         claim.state, claim.takeover_wait_ms, volume.created = Claim.STATE_ACTIVE, 0, True
+        note_detached(volume)
     if report.HasField("full"):
         volume.full = report.full
-        note_detached(volume)
     told = {each.id: each for each in report.copies}
     for each in volume.copies:
         if (news := told.get(each.id)) is not None:
