@@ -12,6 +12,7 @@ from daemon.orchestration.state.budget import bounded, budget_text, required_slo
 from daemon.orchestration.state.permissions import Asker
 from daemon.orchestration.state.services import follows_hosts, is_job, volume_of
 from daemon.orchestration.state.tasks import named_volumes
+from daemon.orchestration.state.voters import few_voters_warning
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -30,7 +31,13 @@ def warnings_of(store: Store, app: control.AppSpec) -> list[str]:
     if len(store.table(objects.Node)) > 1 and any(spec.container.mounts for spec in app.services.values()):
         found += _of_new_volumes(store, app, changed=False)
         found += _of_new_volumes(store, app, changed=True)
-    return found
+    return [*found, *_of_failover(store, app)]
+
+
+def _of_failover(store: Store, app: control.AppSpec) -> Iterator[str]:
+    names = sorted(name for name, each in app.volumes.items() if fails_over(each.storage))
+    if names and (warning := few_voters_warning({node.meta.id: node for node in store.table(objects.Node)})):
+        yield f"{'volume' if len(names) == 1 else 'volumes'} {names_text(names, 'volumes')}: {warning}"
 
 
 def _of_new_volumes(store: Store, app: control.AppSpec, changed: bool) -> Iterator[str]:
