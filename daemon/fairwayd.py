@@ -250,7 +250,8 @@ class Fairwayd:
         identity.forget()
         set_aside(self._config.host.state_folder / "raft")
         (self._config.host.state_folder / "host-state.pb").unlink(missing_ok=True)
-        durable.sync(self._config.host.state_folder)
+        if self._config.host.state_folder.exists():
+            durable.sync(self._config.host.state_folder)
 
     # ---- who may call what ---------------------------------------------------------------------------
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 
 class StorageFailure(Exception):
     """Base of all."""
@@ -21,6 +23,14 @@ class NotFound(StorageFailure):
 
 class NoSpace(StorageFailure):
     """The disk that holds the volumes is full."""
+
+
+class VolumeFull(NoSpace):
+    """The files of an image or a project do not fit into the volume whose data are at `path`."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(f"the disk below {path.parent} is full")
+        self.path = path
 
 
 class InUse(StorageFailure):

@@ -19,7 +19,7 @@ from google.protobuf.message import DecodeError
 from proto.process import durable
 from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
 from storage.beneath import opened_folder, opened_top, placed, split
-from storage.errors import InvalidMount, NoSpace, NotFound
+from storage.errors import InvalidMount, NotFound, VolumeFull
 from storage.following_plan import Update, entries_of, plan_update, sparing, while_rewriting
 from storage.mount_sources import checked_source
 from storage.trees import CHUNK_BYTES, is_empty, read_all, read_at
@@ -43,7 +43,7 @@ def follow(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()
     """Gives the volume the files of this digest, which are in the folder `files`; returns what it keeps instead.
 
     `mounted`: subpaths that tasks have mounted. Those are never removed or replaced, or a later task would get another
-    file than the running ones. Raises NoSpace, OSError."""
+    file than the running ones. Raises VolumeFull, OSError."""
     before = _recorded(data)
     if before.digest == digest:
         return []
@@ -68,7 +68,7 @@ def follow(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()
         _record(data, tree)
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise NoSpace(f"the disk below {data.parent} is full") from None
+            raise VolumeFull(data) from None
         raise
     return update.kept + [KeptFile(path=entry.path, reason=KeptFile.REASON_CHANGED) for entry in refused]
 

@@ -7,6 +7,7 @@ import ctypes
 import errno
 import fcntl
 import os
+import re
 import struct
 import subprocess
 import tempfile
@@ -112,9 +113,36 @@ async def mount_attached(image: Path, target: Path, file_system: str, options: s
     return True
 
 
+def device_at(target: Path) -> str:
+    """The device that is mounted there; empty where there is none. Blocking."""
+    place = re.sub(rb"[ \t\n\\]", lambda found: b"\\%03o" % found[0][0], bytes(target.parent.resolve() / target.name))
+    lines = (line.split(b" ") for line in Path("/proc/self/mounts").read_bytes().splitlines())
+    return next((os.fsdecode(fields[0]) for fields in reversed([*lines]) if fields[1] == place), "")
+
+
+def allow_discards(target: Path, allowed: bool) -> None:
+    """For the loop device that is mounted there, which punches a hole into its file for each. Blocking.
+
+    The setting outlives the mount, so it is taken back for the next user of the device. Where /sys is read-only,
+    nothing changes."""
+    if (device := device_at(target)).startswith("/dev/loop"):
+        queue = Path("/sys/block", Path(device).name, "queue")
+        with contextlib.suppress(OSError):
+            (queue / "discard_max_bytes").write_text((queue / "discard_max_hw_bytes").read_text() if allowed else "0")
+
+
+def fill_holes(file: int) -> None:
+    """Reserves space for the holes of a file that may be in use: posix_fallocate(3) could write to it. Blocking."""
+    size = os.fstat(file).st_size
+    failed = size and _libc.fallocate64(file, 0, ctypes.c_int64(0), ctypes.c_int64(size))
+    if failed and (code := ctypes.get_errno()) != errno.EOPNOTSUPP:
+        raise OSError(code, os.strerror(code))
+
+
 async def resize_device(target: Path) -> str:
     """Tells the loop device that is mounted there the size of its file; returns its name."""
-    name = (await run(["findmnt", "--noheadings", "--nofsroot", "--output=SOURCE", "--mountpoint", target])).strip()
+    if not (name := await trio.to_thread.run_sync(device_at, target)):
+        raise StorageFailure("it is no longer mounted")
     async with await trio.open_file(name, "rb") as device:
         await trio.to_thread.run_sync(fcntl.ioctl, device.fileno(), _LOOP_SET_CAPACITY)
     return name

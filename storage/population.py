@@ -12,12 +12,16 @@ import shutil
 import stat
 import threading
 import weakref
+from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
+from proto.formats.tar_out import Packing
 from proto.process import durable
+from proto.rules.copy_rules import CopyRefused
 from storage.beneath import RENAME_NOREPLACE, opened_top, rename_with
-from storage.errors import NoSpace
-from storage.trees import is_empty, remove_tree
+from storage.errors import InvalidMount, VolumeFull
+from storage.trees import is_empty, remove_tree, unpack_folder
 
 LINKS_MAX = 16
 FILLING, FILLED = ".data.filling", ".data.filled"  # beside the volume's folder: the copy, and the complete copy
@@ -28,9 +32,9 @@ _finding_lock = threading.Lock()
 def populate(volume_path: Path, image_root: Path, inside: str) -> bool:
     """Copies the folder `inside` of the image into an empty volume; True where something was copied.
 
-    Owners, modes, times, links and extended attributes are kept, and the volume's own folder gets those of the
+    Owners, modes, times, links, holes and attributes are kept, and the volume's own folder gets those of the
     image's. That folder is never replaced, because a running task may have mounted it: the copy is made beside it,
-    and its entries move in when it is complete. Raises NoSpace or OSError, and then the volume stays empty.
+    and its entries move in when it is complete. Raises VolumeFull or OSError, and then the volume stays empty.
     """
     source, filling = _in_root(image_root, inside), volume_path.with_name(FILLING)
     with _lock_of(volume_path):
@@ -45,7 +49,7 @@ def populate(volume_path: Path, image_root: Path, inside: str) -> bool:
             durable.replace(filling, volume_path.with_name(FILLED))
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                raise NoSpace(f"the disk below {volume_path.parent} is full") from None
+                raise VolumeFull(volume_path) from None
             raise
         finally:
             remove_tree(filling)
@@ -113,35 +117,17 @@ def _in_root(root: Path, inside: str) -> Path | None:
 
 
 def _copy_folder(source: Path, target: Path) -> None:
-    target.mkdir(mode=0o700)
-    with os.scandir(source) as entries:
-        for entry in entries:
-            there = target / entry.name
-            if entry.is_dir(follow_symlinks=False):
-                _copy_folder(Path(entry.path), there)
-            elif entry.is_symlink():
-                there.symlink_to(Path(entry.path).readlink())
-                _copy_attributes(Path(entry.path), there)
-            elif entry.is_file(follow_symlinks=False):
-                shutil.copyfile(entry.path, there, follow_symlinks=False)
-                _copy_attributes(Path(entry.path), there)
-            else:
-                _copy_special(Path(entry.path), there)
-    _copy_attributes(source, target)
+    """By way of an archive, which keeps what an export and an import keep."""
+    with contextlib.closing(Packing(exact=True).pack(os.open(source, os.O_PATH | os.O_CLOEXEC), ".")) as chunks:
+        try:
+            unpack_folder(_Chunks(chunks), target.parent.resolve(), target.name)
+        except CopyRefused as error:
+            raise InvalidMount(f"the first files of a volume cannot be copied: {error}") from error
 
 
-def _copy_special(source: Path, target: Path) -> None:
-    """A FIFO or device; a socket means nothing without who listens."""
-    info = source.lstat()
-    if stat.S_ISSOCK(info.st_mode):
-        return
-    os.mknod(target, info.st_mode, info.st_rdev)
-    _copy_attributes(source, target)
+@dataclass
+class _Chunks:
+    chunks: Iterator[bytes]
 
-
-def _copy_attributes(source: Path, target: Path) -> None:
-    info = source.lstat()
-    os.chown(target, info.st_uid, info.st_gid, follow_symlinks=False)
-    # After chown, which clears set-user-ID bits and file capabilities; copystat brings both back.
-    with contextlib.suppress(NotImplementedError):
-        shutil.copystat(source, target, follow_symlinks=False)
+    def read(self, _count: int, /) -> bytes:
+        return next(self.chunks, b"")

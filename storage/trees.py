@@ -10,8 +10,10 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from proto.formats.tar_in import Incoming, Unpacking
+from proto.formats.tar_out import as_it_is
 from proto.shipped_pb2 import ShippedEntry
-from storage.beneath import opened_folder, split
+from storage.beneath import open_folder, opened_folder, opened_top, split
 
 CHUNK_BYTES = 128 << 10
 
@@ -27,6 +29,17 @@ def remove_tree(path: Path) -> None:
     with suppress(OSError):
         path.unlink()
     shutil.rmtree(path, ignore_errors=True)
+
+
+def unpack_folder(incoming: Incoming, into: Path, name: str) -> Unpacking:
+    """Makes `name` in the folder `into` from an archive of a folder. Links in the archive are not followed. Raises
+    OSError, CopyRefused."""
+    with opened_top(into) as root:
+        unpacking = Unpacking(
+            lambda parts: open_folder(root, [*map(os.fsencode, parts)]), as_it_is, keep_special_bits=True, exact=True
+        )
+        unpacking.unpack(incoming, ".", name)
+    return unpacking
 
 
 def read_all(root: int) -> Iterator[ShippedEntry]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,27 +15,22 @@ from storage import population
 from storage.beneath import RENAME_EXCHANGE, opened_top, rename_with
 from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
 from storage.mount_sources import checked_folder, checked_source
-from storage.trees import is_empty, remove_tree
+from storage.trees import is_empty, remove_tree, unpack_folder
 
 BESIDE = ".data.importing"
 _ROOT, _OLD = "data", "old"
-_END_BYTES = 1024  # two blocks of zeros: https://www.gnu.org/software/tar/manual/html_node/Standard.html
-_CHUNK_BYTES = 128 << 10
 
 
 @usual_umask()
 def unpack_beside(path: Path, incoming: Incoming) -> Unpacking:
-    """Unpacks an archive of a folder beside the volume's data at `path`, with owners, modes and times; blocking.
+    """Unpacks an archive of a folder beside the volume's data at `path`, with all that describes its files; blocking.
     Raises StorageFailure, and then nothing of it is left."""
     beside = _beside(path)
     population.finish(path)
     clean_up(path)
     beside.mkdir(mode=0o700)
-    unpacking = Unpacking(_opener(beside), lambda user, group: (user, group), keep_special_bits=True)
-    whole = _Whole(incoming)
     try:
-        unpacking.unpack(whole, ".", _ROOT)
-        whole.check_end()
+        unpacking = unpack_folder(incoming, beside, _ROOT)
         with suppress(FileExistsError):
             (beside / _ROOT).mkdir(mode=0o755)  # of an archive without entries
         try:
@@ -49,30 +43,11 @@ def unpack_beside(path: Path, incoming: Incoming) -> Unpacking:
         if isinstance(error, CopyRefused):
             raise InvalidMount(str(error)) from error
         if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise NoSpace(f"{error.filename}: no space is left on the disk of the volume's host") from error
+            raise NoSpace(f"no space is left for {error.filename}") from error
         if isinstance(error, OSError):
             raise StorageFailure(f"{error.filename}: {error.strerror or error}") from error
         raise
     return unpacking
-
-
-class _Whole:
-    """An archive whose end is known to be there: without it, one that broke off between two files looks whole."""
-
-    def __init__(self, incoming: Incoming) -> None:
-        self._incoming = incoming
-        self._last = b""
-
-    def read(self, count: int, /) -> bytes:
-        data = self._incoming.read(count)
-        self._last = (self._last + data[-_END_BYTES:])[-_END_BYTES:]
-        return data
-
-    def check_end(self) -> None:
-        while self.read(_CHUNK_BYTES):
-            pass
-        if self._last != bytes(_END_BYTES):
-            raise CopyRefused("the archive broke off: it has no end")
 
 
 def put_in_place(path: Path, replace: bool) -> None:
@@ -116,18 +91,3 @@ def holds_data(path: Path) -> bool:
 
 def _beside(path: Path) -> Path:
     return path.with_name(BESIDE)
-
-
-def _opener(folder: Path) -> Callable[[Sequence[str]], int]:
-    def open_folder(parts: Sequence[str]) -> int:
-        """A link of the archive is not followed: it could lead out of the volume."""
-        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
-        for part in parts:
-            above = descriptor
-            try:
-                descriptor = os.open(part, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=above)
-            finally:
-                os.close(above)
-        return descriptor
-
-    return open_folder

@@ -41,8 +41,9 @@ from runtime.health.probes import Way
 from runtime.model import BindMount, ContainerExit, ContainerRequest, ObservedContainer, TmpfsMount
 from runtime.oci import build as oci_spec
 from runtime.runtime import Runtime
+from spec.volumes.space import what_is_full
 from storage import mount_plan
-from storage.errors import StorageFailure
+from storage.errors import StorageFailure, VolumeFull
 from storage.population import populate
 from storage.volumes import LocalVolumes, PreparedMount
 
@@ -231,12 +232,17 @@ class ContainerHost:
             self._keep_data.add(task.meta.id)
         allowed = self._guard.mounts(task)
         subpaths = self._mounted_subpaths() if shipped else {}
-        prepared = await self._volumes.prepare(
-            task.meta.id, task.app, needs, self._volume_ids(task), allowed, shipped, task.inherits, paths, subpaths
-        )
-        fresh = [mount for mount in prepared if mount.wants_image_content]
-        if fresh:
-            await self._runtime.images.with_files(task.image_digest, lambda root: _populate(fresh, root))
+        try:
+            prepared = await self._volumes.prepare(
+                task.meta.id, task.app, needs, self._volume_ids(task), allowed, shipped, task.inherits, paths, subpaths
+            )
+            if fresh := [mount for mount in prepared if mount.wants_image_content]:
+                await self._runtime.images.with_files(task.image_digest, lambda root: _populate(fresh, root))
+        except VolumeFull as error:
+            for name, each in opened.items():
+                if each.path == error.path:
+                    raise TaskFailure(f"volume {name}: its files do not fit; {what_is_full(each.volume)}") from error
+            raise
         for each in opened.values():
             await trio.to_thread.run_sync(each.set_owner)
         return tuple(runtime_mount(mount, task.spec.container.isolation.runtime) for mount in prepared)

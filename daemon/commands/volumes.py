@@ -25,6 +25,7 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import part_name_problem
 from spec.volumes.storage import (
+    IMAGE,
     SIZE_BYTES_MAX,
     SNAPSHOTS_MAX,
     Can,
@@ -88,7 +89,9 @@ def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, Export
     if not volume.node_id:
         raise _not_now(volume, "has no data yet")
     if not request.snapshot and not request.live:
-        check_unused(volume, store.table(objects.Task), ", or use --snapshot or --live")
+        has_snapshots = volume.storage.driver == IMAGE and Can.SNAPSHOT in capabilities(volume.storage)
+        other_way = "--snapshot or --live" if has_snapshots else "--live, which reads files while they change"
+        check_unused(volume, store.table(objects.Task), f", or use {other_way}")
     snapshot = find_snapshot(volume, request.snapshot).id if request.snapshot else ""
     return volume.node_id, ExportVolumeRequest(volume=volume.meta.id, snapshot=snapshot)
 

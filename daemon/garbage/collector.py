@@ -22,7 +22,7 @@ from daemon.garbage.observation import INCOMING, Need, Observer
 from daemon.host.disk_space import CONDITION
 from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
-from proto.process import beat
+from proto.process import beat, durable
 from runtime.errors import NotFound, RuntimeFailure
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
@@ -292,9 +292,7 @@ class Collector:
             logger.warning("%s cannot be read, images count as used now: %s", self._path, error)
 
     def _save(self) -> None:
-        temporary = self._path.with_suffix(".new")
-        temporary.write_text(json.dumps(self._unused_unix_ms))
-        temporary.replace(self._path)
+        durable.write(self._path, json.dumps(self._unused_unix_ms).encode())
 
 
 _WHY: Mapping[str, str] = {

@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError
 
 from proto.host_pb2 import HostItem, HostState
 from proto.objects_pb2 import Cluster, Frontend, Image, Node, Task, TaskStatus, Volume
+from proto.process import durable
 from storage.volumes import LocalVolume
 
 logger = logging.getLogger(__name__)
@@ -173,12 +174,8 @@ def _kind(key: str) -> str:
 
 
 def save(view: HostState, path: Path) -> None:
-    """Replaces the file at `path` atomically. Not synced: a torn file is ignored at the next start."""
-    temporary = path.with_suffix(".new")
-    temporary.unlink(missing_ok=True)  # one of another mode
-    temporary.touch(mode=0o600)
-    temporary.write_bytes(view.SerializeToString())
-    temporary.replace(path)
+    """Blocking. Raises OSError."""
+    durable.write(path, view.SerializeToString())
 
 
 def load(path: Path) -> HostState | None:

@@ -13,12 +13,12 @@ import time
 from pathlib import Path
 
 from daemon.errors import Kind, Refused
-from daemon.identity.atomic_files import write_atomically
 from daemon.ids import is_id
 from daemon.maintenance import supervisor
 from daemon.maintenance.supervisor import ENDED, LOCK, OUTPUT, STARTED
 from daemon.systemd import detaching
 from proto.maintenance_pb2 import ProgramStatus, RunProgramRequest
+from proto.process import durable
 
 RUNS_KEPT_MAX = 100  # more than the cluster remembers
 START_S_MAX = 8.0
@@ -96,7 +96,7 @@ class Programs:
                 "FAIRWAY_RUN": request.run_name,
             },
         }
-        write_atomically(order_file, json.dumps(order).encode(), 0o600)
+        durable.write(order_file, json.dumps(order).encode(), 0o600)
         until_s = time.monotonic() + START_S_MAX
         # Package managers need system calls that fairwayd's unit denies.
         argv = [*detaching(f"fairway-maintenance-{name}"), sys.executable, "-I", supervisor.__file__, str(order_file)]
@@ -114,7 +114,7 @@ def _argv(request: RunProgramRequest, script: Path) -> list[str]:
         case "reboot":
             return ["reboot"]
         case "script":  # /run is often mounted noexec, so its first line is read here
-            write_atomically(script, request.script, 0o600)
+            durable.write(script, request.script, 0o600)
             first = request.script.partition(b"\n")[0].decode(errors="replace")
             interpreter = first[2:].strip().split(maxsplit=1) if first.startswith("#!") else []
             return [*(interpreter or [SHELL]), str(script)]

@@ -14,6 +14,7 @@ from daemon.orchestration.state.volumes import check_unused
 from daemon.volumes.serving import VolumeServing
 from proto import volume_data_pb2 as messages
 from proto.rules.copy_rules import CopyRefused
+from spec.volumes.space import what_is_full
 from storage import volume_import
 from storage.errors import InvalidMount, NoSpace, StorageFailure
 from storage.volumes import LocalVolumes
@@ -44,7 +45,10 @@ class VolumeImports:
             async with self._serving.files(target.volume_id) as path:
                 return await self._fill(target, path, receive)
         except NoSpace as error:
-            raise Refused(f"{name}: {error}", Kind.EXHAUSTED) from error
+            volume = self._view.volume(target.volume_id)
+            full = f"; {what_is_full(volume)}" if volume is not None else ""
+            both = ". Its old data stay until the import is complete, so it needs room for both" * target.replace
+            raise Refused(f"{name}: {error}{full}{both}", Kind.EXHAUSTED) from error
         except InvalidMount as error:
             raise Refused(f"{name}: {error}") from error
         except (StorageFailure, OSError) as error:
@@ -65,11 +69,14 @@ class VolumeImports:
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(volume_import.clean_up, path)
-        return messages.ImportVolumeReply(files=done.file_count, bytes=done.byte_count, skipped=done.skipped)
+        return messages.ImportVolumeReply(files=done.file_count, bytes=done.byte_count, warnings=done.warnings)
 
     def _check(self, target: messages.VolumeTarget, holds_data: bool) -> None:
         if (volume := self._view.volume(target.volume_id)) is not None:
             check_unused(volume, self._view.tasks)
+        if self._serving.visitors(target.volume_id) > 1:  # its reader would miss what is deleted meanwhile
+            name = f"volume {target.app}/{target.volume}"
+            raise Refused(f"{name} is being exported or cloned; try again when that is done", Kind.NOT_POSSIBLE)
         if holds_data and not target.replace:
             raise Refused(
                 f"volume {target.app}/{target.volume} already contains data; use --replace to overwrite it",

@@ -17,8 +17,9 @@ from daemon.volumes.role import Copy, Host
 from proto import storage_pb2 as messages
 from proto.formats.tar_out import Packing
 from proto.rules.copy_rules import CopyRefused
-from storage import fence
+from storage import fence, population
 from storage.errors import NoSpace, StorageFailure
+from storage.mount_sources import checked_folder
 
 NEWS_S_MAX = 5.0  # the caller may have heard of a change before this host
 
@@ -81,13 +82,23 @@ class VolumeServing:
             with self._host.visited(volume_id):
                 yield await self._presence.folder(volume)
 
+    def visitors(self, volume_id: str) -> int:
+        """How many imports, exports and clones have the volume open."""
+        return self._host.visits[volume_id]
+
     async def export(self, request: messages.ExportVolumeRequest, send: Send) -> None:
         with _refusing():
             async with self.files(request.volume, request.snapshot) as path:
+                await trio.to_thread.run_sync(checked_folder, path)
+                if not request.snapshot:
+                    await trio.to_thread.run_sync(population.finish, path)
                 top = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
-                with contextlib.closing(Packing().pack(top, ".")) as chunks:
+                packing = Packing(exact=True)
+                with contextlib.closing(packing.pack(top, ".")) as chunks:
                     while data := await trio.to_thread.run_sync(next, chunks, b""):
                         await send(messages.ExportVolumeReply(data=data))
+                if packing.warnings:
+                    await send(messages.ExportVolumeReply(warnings=packing.warnings))
 
 
 @contextlib.contextmanager

@@ -6,6 +6,7 @@ stays as it is, what exists as anything else is replaced.
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import stat
@@ -13,12 +14,15 @@ import tarfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Protocol
+from pathlib import Path
+from typing import Protocol, Self
 
-from proto.rules.copy_rules import CopyRefused, parts_of
+from proto.formats import tar_attributes, tar_sparse
+from proto.rules.copy_rules import CopyRefused, parts_of, printable
 
 CHUNK_BYTES = 128 << 10
 SKIPPED_MAX = 20
+_MAGIC = slice(257, 262)  # in a header
 
 
 class Incoming(Protocol):
@@ -30,57 +34,69 @@ class Incoming(Protocol):
 @dataclass
 class Unpacking:
     """`open_folder`: a descriptor of the folder with these names below the goal; FileNotFoundError, NotADirectoryError.
-    `owner`: (user, group) for a file of the archive with these; None: whoever unpacks."""
+    `owner`: (user, group) for a file of the archive with these; None: whoever unpacks.
+    `exact`, for a goal that is new: also devices, extended attributes and ACLs, and the archive must be whole."""
 
     open_folder: Callable[[Sequence[str]], int]
     owner: Callable[[int, int], tuple[int, int] | None]
     keep_special_bits: bool = False
+    exact: bool = False
     file_count: int = 0
     byte_count: int = 0
     skipped: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
     _made: list[tuple[list[str], tarfile.TarInfo]] = field(default_factory=list)
 
     def unpack(self, incoming: Incoming, first: str | None, name: str) -> None:
         """Entries below the name `first` get `name` instead ("": none); with `first` None all keep their own. Raises
         OSError whose filename is the entry's, CopyRefused."""
+        kind = _WholeEntry if self.exact else tarfile.TarInfo
         try:
-            with tarfile.open(fileobj=incoming, mode="r|", bufsize=CHUNK_BYTES) as archive:  # type: ignore[call-overload]
+            with tarfile.open(fileobj=incoming, mode="r|", bufsize=CHUNK_BYTES, tarinfo=kind) as archive:  # type: ignore[call-overload]
                 for entry in _entries(archive):
+                    regions = tar_sparse.regions_of(entry)
                     parts = _renamed(parts_of(entry.name), first, name)
                     if parts:
-                        self._take(archive, entry, parts, first, name)
-        except tarfile.TarError as error:
+                        self._finish_folders(parts)
+                        with _naming(entry.name if self.exact else "/".join(parts)):
+                            self._take(archive, entry, regions, parts, first, name)
+                    if (
+                        entry.sparse is not None
+                    ):  # tarfile looks for the next entry in the wrong place after a large one
+                        stored = sum(length for _, length in regions)
+                        archive.offset = entry.offset_data + stored + -stored % tarfile.BLOCKSIZE
+                if self.exact:
+                    _check_rest(archive)
+            self._finish_folders([])
+        except (tarfile.TarError, ValueError) as error:
             raise CopyRefused(f"this is no whole tar archive: {error}") from error
         finally:
-            self._finish_folders([])
+            with suppress(OSError, CopyRefused):
+                self._finish_folders([])
 
     def _take(
-        self, archive: tarfile.TarFile, entry: tarfile.TarInfo, parts: list[str], first: str | None, name: str
+        self,
+        archive: tarfile.TarFile,
+        entry: tarfile.TarInfo,
+        regions: Sequence[tar_sparse.Region],
+        parts: list[str],
+        first: str | None,
+        name: str,
     ) -> None:
-        self._finish_folders(parts)
-        try:
-            if entry.isdir():
-                self._folder(parts, entry)
-            elif entry.isreg():
-                self._file(archive, entry, parts)
-            elif entry.issym():
-                with self._placed(parts) as (folder, temporary):
-                    os.symlink(entry.linkname, temporary, dir_fd=folder)
-                    self._give(entry, temporary, folder)
-                    os.utime(temporary, (entry.mtime, entry.mtime), dir_fd=folder, follow_symlinks=False)
-            elif entry.islnk():
-                self._hard_link(_renamed(parts_of(entry.linkname), first, name), parts)
-            elif entry.isfifo():
-                with self._placed(parts) as (folder, temporary):
-                    os.mkfifo(temporary, stat.S_IMODE(entry.mode), dir_fd=folder)
-                    self._give(entry, temporary, folder)
-                    os.utime(temporary, (entry.mtime, entry.mtime), dir_fd=folder, follow_symlinks=False)
-            else:
-                if len(self.skipped) < SKIPPED_MAX:
-                    self.skipped.append(entry.name)
-                return
-        except OSError as error:
-            raise OSError(error.errno, error.strerror, "/".join(parts)) from error
+        if entry.isdir():
+            self._folder(parts, entry)
+        elif entry.islnk():
+            self._hard_link(_renamed(parts_of(entry.linkname), first, name), parts)
+        elif entry.isreg():
+            self._file(archive, entry, regions, parts)
+        elif entry.issym() or entry.isfifo() or (self.exact and entry.isdev()):
+            self._special(entry, parts)
+        else:
+            if self.exact:
+                self._warn(f"{entry.name} was skipped: its type {entry.type.decode('latin-1')!r} is not known")
+            elif len(self.skipped) < SKIPPED_MAX:
+                self.skipped.append(printable(entry.name))
+            return
         self.file_count += 1
 
     def _folder(self, parts: list[str], entry: tarfile.TarInfo) -> None:
@@ -89,47 +105,92 @@ class Unpacking:
                 os.mkdir(parts[-1], 0o700, dir_fd=above)
             except FileExistsError:
                 os.close(self.open_folder(parts))  # NotADirectoryError: it is something else
-                return
-            self._give(entry, parts[-1], above)
+                if not self.exact:  # else the archive lists the folder after its content
+                    return
         self._made.append((parts, entry))
 
     def _finish_folders(self, next_parts: list[str]) -> None:
-        """Modes and times of the folders that have been made, once nothing more comes into them."""
+        """Describes the folders that have been made, once nothing more comes into them."""
         while self._made and next_parts[: len(self._made[-1][0])] != self._made[-1][0]:
             parts, entry = self._made.pop()
-            with suppress(OSError), self._open(parts) as folder:
-                os.fchmod(folder, self._mode(entry))
-                os.utime(folder, (entry.mtime, entry.mtime))
+            with suppress(*() if self.exact else (OSError,)), _naming(entry.name), self._open(parts) as folder:
+                self._describe(folder, entry)
 
-    def _file(self, archive: tarfile.TarFile, entry: tarfile.TarInfo, parts: list[str]) -> None:
-        content = archive.extractfile(entry)
-        assert content is not None
+    def _file(
+        self, archive: tarfile.TarFile, entry: tarfile.TarInfo, regions: Sequence[tar_sparse.Region], parts: list[str]
+    ) -> None:
         with self._placed(parts) as (folder, temporary):
             made = os.open(
                 temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600, dir_fd=folder
             )
-            with os.fdopen(made, "wb", buffering=0) as file:
-                while data := content.read(CHUNK_BYTES):
-                    view = memoryview(data)
-                    while view:
-                        view = view[file.write(view) or 0 :]
-                    self.byte_count += len(data)
-                owner = self.owner(entry.uid, entry.gid)
-                if owner is not None:
-                    os.fchown(made, *owner)
-                os.fchmod(made, self._mode(entry))  # after the owner, whose change takes bits away
-                os.utime(made, (entry.mtime, entry.mtime))
+            try:
+                for offset, length in regions:
+                    end = offset + length
+                    while offset < end:
+                        view = memoryview(_read(archive, min(end - offset, CHUNK_BYTES)))
+                        if not view:
+                            raise tarfile.ReadError("unexpected end of data")
+                        while view:
+                            written = os.pwrite(made, view, offset)
+                            view, offset = view[written:], offset + written
+                    self.byte_count += length
+                if entry.sparse is not None:
+                    os.ftruncate(made, entry.size)
+                self._describe(made, entry)
+            finally:
+                os.close(made)
+
+    def _special(self, entry: tarfile.TarInfo, parts: list[str]) -> None:
+        with self._placed(parts) as (folder, temporary):
+            if entry.issym():
+                os.symlink(entry.linkname, temporary, dir_fd=folder)
+            elif entry.isfifo():
+                os.mkfifo(temporary, stat.S_IMODE(entry.mode), dir_fd=folder)
+            else:
+                kind = stat.S_IFCHR if entry.ischr() else stat.S_IFBLK
+                os.mknod(temporary, kind, os.makedev(entry.devmajor, entry.devminor), dir_fd=folder)
+            if (owner := self.owner(entry.uid, entry.gid)) is not None:
+                os.chown(temporary, *owner, dir_fd=folder, follow_symlinks=False)
+            if self.exact:
+                made = os.open(temporary, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
+                try:
+                    self._set_attributes(f"/proc/self/fd/{made}", entry)
+                    if not entry.issym():
+                        Path(f"/proc/self/fd/{made}").chmod(self._mode(entry))
+                finally:
+                    os.close(made)
+            os.utime(temporary, ns=_times(entry), dir_fd=folder, follow_symlinks=False)
+
+    def _describe(self, made: int, entry: tarfile.TarInfo) -> None:
+        """The owner comes first, since its change clears set-user-ID bits and capabilities."""
+        if (owner := self.owner(entry.uid, entry.gid)) is not None:
+            os.fchown(made, *owner)
+        if self.exact:
+            self._set_attributes(made, entry)
+        os.fchmod(made, self._mode(entry))
+        os.utime(made, ns=_times(entry))
+
+    def _set_attributes(self, made: int | str, entry: tarfile.TarInfo) -> None:
+        for name, value in tar_attributes.attributes_of(entry.pax_headers).items():
+            try:
+                os.setxattr(made, name, value)
+            except OSError as error:
+                if tar_attributes.is_essential(name) and not tar_attributes.is_plain_mode(name, value):
+                    raise OSError(error.errno, f"its attribute {name} cannot be set: {error.strerror}") from error
+                if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                    raise
+                if not tar_attributes.is_essential(name):
+                    self._warn(f"the attribute {name} was skipped: {error.strerror}")
+
+    def _warn(self, warning: str) -> None:
+        if len(self.warnings) < SKIPPED_MAX and printable(warning) not in self.warnings:
+            self.warnings.append(printable(warning))
 
     def _hard_link(self, source: list[str], parts: list[str]) -> None:
         if not source:
             raise CopyRefused(f"the archive's entry {'/'.join(parts)} is a link to what is not in it")
         with self._open(source[:-1]) as there, self._placed(parts) as (folder, temporary):
             os.link(source[-1], temporary, src_dir_fd=there, dst_dir_fd=folder, follow_symlinks=False)
-
-    def _give(self, entry: tarfile.TarInfo, name: str, folder: int) -> None:
-        owner = self.owner(entry.uid, entry.gid)
-        if owner is not None:
-            os.chown(name, *owner, dir_fd=folder, follow_symlinks=False)
 
     def _mode(self, entry: tarfile.TarInfo) -> int:
         return stat.S_IMODE(entry.mode) & (0o7777 if self.keep_special_bits else 0o1777)
@@ -164,6 +225,46 @@ class Unpacking:
             finally:
                 with suppress(FileNotFoundError):  # renamed; not of a hard link to what has the name already
                     os.unlink(temporary, dir_fd=folder)
+
+
+class _WholeEntry(tarfile.TarInfo):
+    """tarfile takes a damaged or missing header for the end of the archive."""
+
+    @classmethod
+    def fromtarfile(cls, archive: tarfile.TarFile) -> Self:
+        try:
+            return super().fromtarfile(archive)
+        except tarfile.EOFHeaderError:  # type: ignore[attr-defined]
+            raise
+        except tarfile.HeaderError as error:
+            raise tarfile.ReadError(f"{error} at byte {archive.offset}") from error
+
+
+def _check_rest(archive: tarfile.TarFile) -> None:
+    """Reads what follows the block that ends the archive."""
+    while block := _read(archive, tarfile.BLOCKSIZE):
+        if block[_MAGIC] == b"ustar":
+            raise tarfile.ReadError("entries follow its end; it is damaged, or several archives were concatenated")
+
+
+def _read(archive: tarfile.TarFile, count: int) -> bytes:
+    assert archive.fileobj is not None
+    return archive.fileobj.read(count)
+
+
+def _times(entry: tarfile.TarInfo) -> tuple[int, int]:
+    unix_ns = tar_attributes.time_ns(entry.pax_headers.get("mtime", str(entry.mtime)))
+    return unix_ns, unix_ns
+
+
+@contextmanager
+def _naming(name: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise OSError(error.errno, printable(error.strerror or ""), printable(name)) from error
+    except (ValueError, ArithmeticError) as error:
+        raise CopyRefused(f"{name}: {error}") from error
 
 
 def _entries(archive: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:

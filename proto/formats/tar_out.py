@@ -6,17 +6,23 @@ meanwhile gets nothing into the archive that is not in the tree.
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import tarfile
 from collections.abc import Callable, Collection, Generator, Iterator
 from dataclasses import dataclass, field
 
-from proto.rules.copy_rules import CopyRefused
+from proto.formats import tar_attributes, tar_sparse
+from proto.rules.copy_rules import CopyRefused, printable
 
 CHUNK_BYTES = 128 << 10
 DEPTH_MAX = 200  # one descriptor each
-HARD_LINKS_MAX = 100_000  # further ones are copied as files of their own
+HARD_LINKS_MAX = 1_000_000  # files of which further names are still to come
+REGIONS_MAX = 250_000  # of data in a file with holes
+WARNINGS_MAX = 20
+_SUBVOLUME_INODE = 256  # of the top folder of each btrfs subvolume
+_DEVICES = {stat.S_IFCHR: tarfile.CHRTYPE, stat.S_IFBLK: tarfile.BLKTYPE}
 _KINDS = {
     stat.S_IFREG: tarfile.REGTYPE,
     stat.S_IFDIR: tarfile.DIRTYPE,
@@ -34,11 +40,14 @@ def as_it_is(user: int, group: int) -> tuple[int, int]:
 @dataclass
 class Packing:
     """`owner`: (user, group) to write for those of a file; folders on file systems of `left_out` (st_dev) are passed
-    over, but for the first; sockets and devices always are."""
+    over, but for the first. `exact`: also devices, holes, extended attributes, ACLs and nanoseconds; `warnings` then
+    names what an archive cannot hold."""
 
     owner: Owner = as_it_is
     left_out: Collection[int] = ()
-    _links: dict[tuple[int, int], str] = field(default_factory=dict)
+    exact: bool = False
+    warnings: list[str] = field(default_factory=list)
+    _links: dict[tuple[int, int], tuple[str, int]] = field(default_factory=dict)  # first name, names to come
 
     def pack(self, descriptor: int, name: str) -> Generator[bytes, None, None]:
         """The archive of what an O_PATH descriptor stands for, as `name`: chunks of CHUNK_BYTES, the last shorter.
@@ -55,7 +64,7 @@ class Packing:
         yield from self._entry(descriptor, name, 0)
         yield bytes(2 * tarfile.BLOCKSIZE)
 
-    def _entry(self, descriptor: int, name: str, depth: int) -> Iterator[bytes]:
+    def _entry(self, descriptor: int, name: str, depth: int, above: int = 0) -> Iterator[bytes]:
         try:
             info = os.fstat(descriptor)
             if depth and stat.S_ISDIR(info.st_mode) and info.st_dev in self.left_out:
@@ -66,15 +75,18 @@ class Packing:
             if stat.S_ISREG(info.st_mode) and header.type == tarfile.REGTYPE:
                 yield from self._file(descriptor, header)
                 return
+            if depth and stat.S_ISDIR(info.st_mode) and info.st_ino == _SUBVOLUME_INODE and info.st_dev != above:
+                self._warn(f"{name} is a btrfs subvolume; the archive has it as a plain folder")
             yield _packed(header)
             if stat.S_ISDIR(info.st_mode):
-                yield from self._folder(descriptor, name, depth)
+                yield from self._folder(descriptor, name, depth, info.st_dev)
         finally:
             os.close(descriptor)
 
     def _header(self, descriptor: int, info: os.stat_result, name: str) -> tarfile.TarInfo | None:
-        kind = _KINDS.get(stat.S_IFMT(info.st_mode))
+        kind = (_KINDS | _DEVICES if self.exact else _KINDS).get(stat.S_IFMT(info.st_mode))
         if kind is None:
+            self._warn(f"{name} was skipped: it is a socket")
             return None
         header = tarfile.TarInfo(name)
         header.type, header.mode, header.mtime = (
@@ -83,31 +95,73 @@ class Packing:
             max(info.st_mtime_ns // 1_000_000_000, 0),
         )
         header.uid, header.gid = self.owner(info.st_uid, info.st_gid)
+        if kind != tarfile.DIRTYPE and (first := self._first_name(info, name)):
+            header.type, header.linkname = tarfile.LNKTYPE, first
+            return header
         if kind == tarfile.SYMTYPE:
             header.linkname = os.readlink("", dir_fd=descriptor)
-        elif kind == tarfile.REGTYPE and info.st_nlink > 1:
-            first = self._links.get((info.st_dev, info.st_ino))
-            if first is not None:
-                header.type, header.linkname = tarfile.LNKTYPE, first
-            elif len(self._links) < HARD_LINKS_MAX:
-                self._links[info.st_dev, info.st_ino] = name
+        elif kind in _DEVICES.values():
+            header.devmajor, header.devminor = os.major(info.st_rdev), os.minor(info.st_rdev)
+        if self.exact:
+            records = tar_attributes.records_of(_attributes(descriptor))
+            header.pax_headers = {"mtime": tar_attributes.time_text(info.st_mtime_ns), **records}
         return header
+
+    def _first_name(self, info: os.stat_result, name: str) -> str:
+        """Of a file that is already in the archive; else empty."""
+        if info.st_nlink < 2:
+            return ""
+        first, left = self._links.pop((info.st_dev, info.st_ino), ("", info.st_nlink))
+        if left > 1 and len(self._links) < HARD_LINKS_MAX:
+            self._links[info.st_dev, info.st_ino] = first or name, left - 1
+        elif left > 1 and self.exact:
+            raise CopyRefused(f"{name}: an archive cannot keep the hard links of more than {HARD_LINKS_MAX:,} files")
+        return first
 
     def _file(self, descriptor: int, header: tarfile.TarInfo) -> Iterator[bytes]:
         """Exactly as long as its header says, however the file grows or shrinks meanwhile."""
         opened = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | os.O_NOCTTY)
         try:
-            header.size = left = os.fstat(opened).st_size
-            yield _packed(header)
-            while left:
-                data = os.read(opened, min(left, CHUNK_BYTES)) or bytes(min(left, CHUNK_BYTES))
-                left -= len(data)
-                yield data
-            yield bytes(-header.size % tarfile.BLOCKSIZE)
+            header.size = os.fstat(opened).st_size
+            regions = self._regions(opened, header) if self.exact else [(0, header.size)]
+            stored = sum(length for _, length in regions)
+            yield _packed(header) if stored == header.size else tar_sparse.head(header, regions)
+            for offset, length in regions:
+                end = offset + length
+                while offset < end:
+                    count = min(end - offset, CHUNK_BYTES)
+                    data = os.pread(opened, count, offset) or bytes(count)
+                    offset += len(data)
+                    yield data
+            yield bytes(-stored % tarfile.BLOCKSIZE)
         finally:
             os.close(opened)
 
-    def _folder(self, descriptor: int, name: str, depth: int) -> Iterator[bytes]:
+    def _regions(self, file: int, header: tarfile.TarInfo) -> list[tar_sparse.Region]:
+        """Where it has data, in whole blocks of the archive."""
+        found: list[tar_sparse.Region] = []
+        end = 0
+        while end < header.size:
+            try:
+                start = os.lseek(file, end, os.SEEK_DATA)
+                end = os.lseek(file, start, os.SEEK_HOLE)
+            except OSError as error:
+                if error.errno == errno.ENXIO:  # only a hole follows
+                    break
+                raise
+            if len(found) == REGIONS_MAX:
+                self._warn(f"{header.name} has more than {REGIONS_MAX:,} holes; the archive has zeros for the others")
+                end = header.size
+            start, end = start - start % tarfile.BLOCKSIZE, min(end + -end % tarfile.BLOCKSIZE, header.size)
+            if start < end:
+                found.append((start, end - start))
+        return found
+
+    def _warn(self, warning: str) -> None:
+        if self.exact and len(self.warnings) < WARNINGS_MAX:
+            self.warnings.append(printable(warning))
+
+    def _folder(self, descriptor: int, name: str, depth: int, device: int) -> Iterator[bytes]:
         if depth >= DEPTH_MAX:
             raise CopyRefused(f"{name} is nested more than {DEPTH_MAX} folders deep")
         opened = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -118,9 +172,26 @@ class Packing:
                         below = os.open(entry.name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=opened)
                     except FileNotFoundError:
                         continue  # removed meanwhile
-                    yield from self._entry(below, f"{name}/{entry.name}", depth + 1)
+                    yield from self._entry(below, f"{name}/{entry.name}", depth + 1, device)
         finally:
             os.close(opened)
+
+
+def _attributes(descriptor: int) -> dict[str, bytes]:
+    path, found = f"/proc/self/fd/{descriptor}", {}
+    try:
+        names = os.listxattr(path)
+    except OSError as error:
+        if error.errno == errno.ENOTSUP:
+            return {}
+        raise
+    for name in names:
+        try:
+            found[name] = os.getxattr(path, name)
+        except OSError as error:
+            if error.errno != errno.ENODATA:  # removed meanwhile
+                raise
+    return found
 
 
 def _packed(header: tarfile.TarInfo) -> bytes:

@@ -22,6 +22,14 @@ class Present(enum.Enum):
 class CopyRefused(Exception):
     """The message says what is wrong and what to do."""
 
+    def __init__(self, message: str) -> None:
+        super().__init__(printable(message))
+
+
+def printable(text: str) -> str:
+    """For messages with names of files, which need not be UTF-8 and may hold control characters."""
+    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
+
 
 @dataclass(frozen=True)
 class Goal:

@@ -6,6 +6,7 @@ A point counts once the file NAME.point is beside it: `btrfs receive` may take a
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Collection, Sequence
 from pathlib import Path
 
@@ -14,10 +15,12 @@ import trio
 from proto.process import durable
 from proto.storage_pb2 import VolumeSnapshot
 from storage.drivers.image import POINT, Image
+from storage.errors import StorageFailure
 from storage.mount_sources import checked_source
 from storage.mounting import Command, run, unmount
 
 _LIVE, _NEXT, _OLD = "live", "next", "old"
+INNER_NAMED_MAX = 5
 
 
 class Btrfs(Image):
@@ -56,10 +59,6 @@ class Btrfs(Image):
         self._subvolume(_LIVE)
         await self._make_data()
 
-    async def unmount(self) -> None:
-        for each in self.mounts:
-            await unmount(each)
-
     async def snapshot(self, name: str) -> str:
         if name not in await self.points():
             await self._delete(name)
@@ -72,6 +71,7 @@ class Btrfs(Image):
     async def restore(self, point: str) -> None:
         await self._attach(self._image, self.mount_point)
         top = trio.Path(self.mount_point)
+        await self._refuse_inner(_LIVE, "a restore would delete them")
         await self._delete(_NEXT, _OLD)
         await run(["btrfs", "subvolume", "snapshot", self._subvolume(point), self.mount_point / _NEXT])
         if await (top / _LIVE).exists():
@@ -82,6 +82,11 @@ class Btrfs(Image):
 
     async def mark(self, point: str) -> None:
         await run(["btrfs", "subvolume", "snapshot", "-r", self._subvolume(_LIVE), self.mount_point / point])
+        try:  # afterwards, since a task may create one at any moment
+            await self._refuse_inner(_LIVE, "snapshots, copies and moves would leave them out")
+        except StorageFailure:
+            await self._delete(point)
+            raise
         await _declare(self.mount_point, point)
 
     async def points(self) -> Collection[str]:
@@ -102,6 +107,7 @@ class Btrfs(Image):
         await unmount(self._fresh)
         if parent:
             await trio.Path(self._incoming).unlink(missing_ok=True)
+            await self._refuse_inner(_LIVE, "no other host has them")
             await self._delete(_LIVE)
             if self._image.stat().st_size < self.volume.storage.size_bytes:
                 await self.grow(in_use=False)
@@ -117,6 +123,18 @@ class Btrfs(Image):
         if top == self._fresh:
             await self.unmount()
             await self._settle(self._incoming, self._image)
+
+    async def _refuse_inner(self, name: str, consequence: str) -> None:
+        """A btrfs snapshot has an empty folder in the place of each subvolume that a task has created."""
+        if not (self.mount_point / name).exists():
+            return
+        listed = await run(["btrfs", "subvolume", "list", "-o", self._subvolume(name)])
+        if found := re.findall(rf"^ID .*? path (?:{name}/)?(?:data(?=/))?(.*)$", listed, re.MULTILINE):
+            more = f" and {len(found) - INNER_NAMED_MAX} more" if len(found) > INNER_NAMED_MAX else ""
+            raise StorageFailure(
+                f"it contains btrfs subvolumes, and {consequence}: {', '.join(found[:INNER_NAMED_MAX])}{more}; "
+                "replace them with plain folders, or export the volume and import it into one with xfs"
+            )
 
     async def _delete(self, *names: str) -> None:
         for name in names:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import sys
 from collections.abc import Collection
@@ -16,7 +17,19 @@ from spec.words import bytes_text
 from storage.drivers import extents
 from storage.drivers.driver import Driver
 from storage.errors import InUse, NoSpace, StorageFailure
-from storage.mounting import Command, detached, mount_attached, mount_image, resize_device, run
+from storage.mounting import (
+    Command,
+    allow_discards,
+    detached,
+    fill_holes,
+    mount_attached,
+    mount_image,
+    resize_device,
+    run,
+    unmount,
+)
+
+log = logging.getLogger(__name__)
 
 # Discards would punch holes into the image, and give its reserved space away. So would zeroing inode tables.
 _MKFS = {
@@ -30,6 +43,8 @@ POINT = ".point"
 
 
 class Image(Driver):
+    _guarded = False  # its reserved space was checked; an earlier version may have mounted it
+
     @property
     def _image(self) -> Path:
         return self.folder / "image"
@@ -46,6 +61,16 @@ class Image(Driver):
     async def mount(self) -> None:
         await self._attach(self._image, self.mount_point)
         await self._make_data()
+
+    async def unmount(self) -> None:
+        for each in self.mounts:
+            await trio.to_thread.run_sync(allow_discards, each, True)
+            self._guarded = False
+            try:
+                await unmount(each)
+            except StorageFailure:
+                await trio.to_thread.run_sync(allow_discards, each, False)
+                raise
 
     async def grow(self, in_use: bool) -> None:
         await self._reserve(self._image)
@@ -113,6 +138,10 @@ class Image(Driver):
             except InUse:
                 if not await mount_attached(image, target, file_system, _OPTIONS[file_system]):
                     raise
+            self._guarded = False
+        if not self._guarded:
+            await trio.to_thread.run_sync(_keep_reserved, image, target)
+            self._guarded = True
 
     async def _wait_detached(self) -> None:
         def blocking() -> None:
@@ -135,7 +164,9 @@ class Image(Driver):
                 try:
                     if size_bytes - before.st_blocks * 512 > disk.f_bavail * disk.f_frsize:
                         raise OSError(errno.ENOSPC, "")  # before the disk is full for others
-                    os.posix_fallocate(file.fileno(), 0, size_bytes)
+                    fill_holes(file.fileno())
+                    if size_bytes > before.st_size:
+                        os.posix_fallocate(file.fileno(), before.st_size, size_bytes - before.st_size)
                     os.fsync(file.fileno())
                 except OSError as error:
                     file.truncate(before.st_size)
@@ -147,3 +178,17 @@ class Image(Driver):
 
     async def _settle(self, fresh: Path, place: Path) -> None:
         await trio.to_thread.run_sync(durable.replace, fresh, place)
+
+
+def _keep_reserved(image: Path, target: Path) -> None:
+    """Keeps `fstrim` from giving the image's space away, and takes back what it has given. Blocking."""
+    allow_discards(target, False)
+    with image.open("r+b", 0) as file:
+        info, disk = os.fstat(file.fileno()), os.fstatvfs(file.fileno())
+        try:
+            if (lacking := info.st_size - info.st_blocks * 512) > disk.f_bavail * disk.f_frsize:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            if lacking > 0:
+                fill_holes(file.fileno())
+        except OSError as error:
+            log.warning("the space of %s is not fully reserved: %s", image, error.strerror)

@@ -17,7 +17,11 @@ from storage.mount_sources import checked_folder
 from storage.mounting import MS_NODEV, MS_REMOUNT, Command, mount
 from storage.trees import remove_tree
 
-_TAR = ("tar", "--numeric-owner", "--xattrs", "--xattrs-include=*", "--acls", "--file=-", "--directory")
+_TAR = ("tar", "--numeric-owner", "--xattrs", "--xattrs-include=*", "--file=-", "--directory")
+# ACLs come as extended attributes: with --acls, tar would look up the names of their users on this host.
+_EXTRACT = ("--extract", "--ignore-zeros", "--xattrs-exclude=btrfs.*", "--warning=no-timestamp")
+# tar only warns of an attribute that the file system does not take.
+_WARNINGS_FAIL = ("sh", "-c", 'said=$("$@" 2>&1) && test -z "$said" || { echo "$said" >&2; exit 1; }', "sh")
 _INCOMING, _RECEIVED = ".incoming", ".received"
 CONTENT = ("data", following.RECORD, population.FILLED)
 
@@ -42,13 +46,13 @@ class Local(Driver):
 
     def sender(self, point: str, parent: str) -> Command:
         names = [name for name in CONTENT if (self.folder / name).exists()]
-        return [*_TAR, self.folder, "--create", "--sparse", "--format=posix", *names]
+        return [*_TAR, self.folder, "--create", "--acls", "--sparse", "--format=posix", *names]
 
     async def receiver(self, parent: str) -> Command:
         for name in (_INCOMING, _RECEIVED):
             await trio.to_thread.run_sync(remove_tree, self.folder / name)
         await trio.Path(self.folder / _INCOMING).mkdir(mode=0o700)
-        return [*_TAR, self.folder / _INCOMING, "--extract", "--ignore-zeros"]
+        return [*_WARNINGS_FAIL, *_TAR, self.folder / _INCOMING, *_EXTRACT]
 
     async def received(self, point: str) -> None:
         await trio.to_thread.run_sync(checked_folder, self.folder / _INCOMING / self.data.name)

@@ -9,6 +9,7 @@ import io
 import os
 import stat
 import sys
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, cast
@@ -40,6 +41,8 @@ def import_volume(options: argparse.Namespace) -> int:
             raise
     for name in reply.skipped:
         output.warn(f"{name} was skipped: it is a device")
+    for warning in reply.warnings:
+        output.warn(warning)
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:
@@ -57,6 +60,8 @@ def export_volume(options: argparse.Namespace) -> int:
         with _written(options.file) as file:
             for reply in connect(options).stream(asked, lambda control: control.ExportVolume(request)):
                 file.write(reply.data)
+                for warning in reply.warnings:
+                    output.warn(warning)
     except OSError as error:
         raise CommandFailed(asked, f"{options.file}: {error.strerror or error}") from error
     return EXIT_OK
@@ -94,7 +99,7 @@ class _Sending:
         try:
             while data := self._file.read(CHUNK_BYTES):
                 yield messages.ImportVolumeRequest(data=data)
-        except (OSError, EOFError) as error:
+        except (OSError, EOFError, zlib.error) as error:
             self.failure = error
             return
         yield messages.ImportVolumeRequest(end=True)

@@ -58,7 +58,10 @@ def require(draft: Draft, volume: Volume, can: Can, what: str) -> None:
             able &= ~((Can(0) if plugin.grows else Can.GROW) | (Can(0) if plugin.snapshots else Can.SNAPSHOT))
     if can not in able:
         driver = kind_words(volume.storage)
-        raise Refused(f"volume {full_name(volume)} has the driver {driver}, which cannot {what}", Kind.NOT_POSSIBLE)
+        words = f"volume {full_name(volume)} has the driver {driver}, which cannot {what}"
+        if can is Can.SNAPSHOT:
+            words += f"; snapshots need `driver: image` with `filesystem: btrfs`: {_ANEW}"
+        raise Refused(words, Kind.NOT_POSSIBLE)
 
 
 def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:

@@ -1,0 +1,86 @@
+"""Extended attributes, ACLs and exact times as pax records, in the form that GNU tar and libarchive use. Pure.
+
+Linux keeps ACLs as extended attributes with numeric ids, so they are written as such.
+"""
+
+from __future__ import annotations
+
+import decimal
+import os
+import struct
+import urllib.parse
+from collections.abc import Mapping
+
+HOST_LABEL = "security.selinux"  # the policy of each host sets it
+_PREFIX = "SCHILY.xattr."
+_ACLS = {"SCHILY.acl.access": "system.posix_acl_access", "SCHILY.acl.default": "system.posix_acl_default"}
+_ESSENTIAL = ("user.", "trusted.", "security.capability", *_ACLS.values())
+_ACL_VERSION, _NO_ID = 2, 0xFFFFFFFF  # <linux/posix_acl_xattr.h>
+_ACL_TAGS = {"user": (0x1, 0x2), "group": (0x4, 0x8), "mask": (0x10, 0x10), "other": (0x20, 0x20)}  # without, with id
+
+
+def is_essential(name: str) -> bool:
+    """The others belong to one kind of file system, or to another operating system."""
+    return name.startswith(_ESSENTIAL)
+
+
+def is_plain_mode(name: str, value: bytes) -> bool:
+    """An ACL that says no more than the mode does. `tar --acls` writes one for every folder with a default ACL."""
+    return name == _ACLS["SCHILY.acl.access"] and len(value) == len(_acl("user::,group::,other::"))
+
+
+def records_of(attributes: Mapping[str, bytes]) -> dict[str, str]:
+    return {
+        _PREFIX + _escaped(name): value.decode("utf-8", "surrogateescape")
+        for name, value in attributes.items()
+        if name != HOST_LABEL
+    }
+
+
+def attributes_of(records: Mapping[str, str]) -> dict[str, bytes]:
+    """Raises ValueError for an ACL that cannot be applied."""
+    found = {
+        os.fsdecode(urllib.parse.unquote_to_bytes(key.removeprefix(_PREFIX).encode("utf-8", "surrogateescape"))): (
+            value.encode("utf-8", "surrogateescape")
+        )
+        for key, value in records.items()
+        if key.startswith(_PREFIX)
+    }
+    for key, name in _ACLS.items():
+        if name not in found and records.get(key, "").strip():
+            found[name] = _acl(records[key])
+    found.pop(HOST_LABEL, None)
+    return found
+
+
+def time_text(unix_ns: int) -> str:
+    return format(decimal.Decimal(unix_ns).scaleb(-9), "f")
+
+
+def time_ns(text: str) -> int:
+    """Raises ArithmeticError, ValueError."""
+    return int(decimal.Decimal(text[:40]).scaleb(9).quantize(1))
+
+
+def _escaped(name: str) -> str:
+    """A key is UTF-8, and ends at the first `=`."""
+    return "".join(
+        f"%{os.fsencode(each)[0]:02X}" if each in "%=" or "\udc80" <= each <= "\udcff" else each for each in name
+    )
+
+
+def _acl(text: str) -> bytes:
+    """From the text form of acl(5). libarchive adds the id as a fourth field."""
+    entries = []
+    for line in text.replace(",", "\n").splitlines():
+        if line := line.partition("#")[0].strip():
+            kind, who, rights, *number = line.split(":")
+            who = number[0] if number else who
+            if kind not in _ACL_TAGS or (who and not (who.isdecimal() and int(who) < _NO_ID)):
+                raise ValueError(
+                    f"its ACL entry {line!r} has no numeric id; pack the archive with --xattrs --xattrs-include='*'"
+                )
+            bits = sum(bit for letter, bit in (("r", 4), ("w", 2), ("x", 1)) if letter in rights)
+            entries.append((_ACL_TAGS[kind][bool(who)], int(who) if who else _NO_ID, bits))
+    packed = (struct.pack("<HHI", tag, bits, who) for tag, who, bits in sorted(entries))
+    return struct.pack("<I", _ACL_VERSION) + b"".join(packed)

@@ -1,0 +1,51 @@
+"""Files with holes in a tar archive. Pure.
+
+They are written in GNU's pax format 1.0: https://www.gnu.org/software/tar/manual/html_node/PAX-1.html
+"""
+
+from __future__ import annotations
+
+import posixpath
+import tarfile
+from collections.abc import Sequence
+
+Region = tuple[int, int]  # offset and length of data
+_SIZE, _CHECKSUM = slice(124, 136), slice(148, 156)  # in a ustar header
+
+
+def head(header: tarfile.TarInfo, regions: Sequence[Region]) -> bytes:
+    """All that comes before the data of these regions. Changes `header`, which has the file's name and size."""
+    ended = [*regions, (header.size, 0)]
+    listed = f"{len(ended)}\n{''.join(f'{offset} {length} ' for offset, length in ended)}".replace(" ", "\n").encode()
+    listed += bytes(-len(listed) % tarfile.BLOCKSIZE)
+    folder, name = posixpath.split(header.name)
+    header.pax_headers = {
+        "path": posixpath.join(folder, "GNUSparseFile.0", name),  # for programs that do not know the format
+        "GNU.sparse.major": "1",
+        "GNU.sparse.minor": "0",
+        "GNU.sparse.name": header.name,
+        "GNU.sparse.realsize": str(header.size),
+        **header.pax_headers,
+    }
+    header.name, header.size = header.pax_headers["path"], 0
+    packed = header.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
+    # From 8 GiB on, tarfile would write the size as a pax record, which it then misreads for sparse files.
+    last = bytearray(packed[-tarfile.BLOCKSIZE :])
+    size = len(listed) + sum(length for _, length in regions)
+    last[_SIZE] = b"%011o\0" % size if size < 8**11 else b"\x80" + size.to_bytes(11, "big")
+    last[_CHECKSUM] = b" " * 8
+    last[_CHECKSUM] = b"%06o\0 " % sum(last)
+    return packed[: -tarfile.BLOCKSIZE] + last + listed
+
+
+def regions_of(entry: tarfile.TarInfo) -> list[Region]:
+    """Of a regular file in any format. Corrects its name and size, for which tarfile takes whichever pax record comes
+    last. Raises ValueError."""
+    if entry.sparse is None:
+        return [(0, entry.size)]
+    entry.name = entry.pax_headers.get("GNU.sparse.name", entry.name)
+    entry.size = int(entry.pax_headers.get("GNU.sparse.realsize", entry.size))
+    listed: Sequence[Region] = entry.sparse  # type: ignore[assignment]
+    if any(offset < 0 or length < 0 or offset + length > entry.size for offset, length in listed):
+        raise ValueError("its list of holes is damaged")
+    return [region for region in listed if region[1]]
