@@ -174,6 +174,10 @@ def _clone(draft: Draft, volume: Volume, name: str, snapshot: str) -> Volume:
 def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     _check_single(draft, volume)
     nodes, name = _nodes(draft.store), target.meta.name
+    if force and volume.claim.csi_node_ids:
+        claims.note_detached(volume, own_too=volume.node_id != target.meta.id)
+        if volume.node_id == target.meta.id:
+            volume.problem = ""  # its host tries again
     if force and volume.search.finds.get(target.meta.id, VolumeFind()).kind:
         take_found(draft, volume, target)
         return

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from daemon.commands.volumes import plan_change
 from daemon.leader.volume_report_plan import merge_report
 from daemon.orchestration.state.claims import grant
 from proto import objects_pb2 as objects
-from proto.storage_pb2 import VolumeReport
+from proto.storage_pb2 import ChangeVolumeRequest, VolumeReport
+from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
 
 
@@ -23,3 +25,9 @@ def test_hosts_count_as_detached_once_a_later_one_is_active_or_an_operator_says_
     assert volume.claim.csi_detached_ids == ["a"]
     grant(volume, a, "")
     assert not volume.claim.csi_detached_ids
+
+    model.apply(TransactionBuilder().create(volume))
+    for force, detached in ((False, []), (True, ["b"])):
+        request = ChangeVolumeRequest(volume="data", move="a", force=force)
+        model.apply(plan_change(model.store, request, 0, model.new_id)[0])
+        assert model.store.get(objects.Volume, volume.meta.id).claim.csi_detached_ids == detached
