@@ -196,6 +196,7 @@ class ContainerHost:
             environment={},
             joined=joined_by(task),
             confined=self._guard.confined,
+            own_log_receiver=self._guard.own_log_receiver(task),
         )
 
     def _volume_ids(self, task: objects.Task) -> dict[str, str]:
