@@ -57,14 +57,19 @@ def kill_and_wait(process: ProcessMark, timeout_seconds: float = 20.0, thaw: Seq
     while alive(process):
         with contextlib.suppress(ProcessLookupError):
             os.kill(process.pid, signal.SIGKILL)
-        for folder in thaw:
-            with contextlib.suppress(OSError):
-                fcntl.ioctl(folder, _FITHAW)
+        _thaw(thaw)
         if time.monotonic() > deadline:
             raise LabError(f"process {process.pid} does not end {timeout_seconds:.0f} s after SIGKILL")
         time.sleep(_GONE_POLL_SECONDS)
+    _thaw(thaw)  # a freeze may have been under way until the end
     with contextlib.suppress(ChildProcessError):
         os.waitpid(process.pid, os.WNOHANG)
+
+
+def _thaw(folders: Sequence[int]) -> None:
+    for folder in folders:
+        with contextlib.suppress(OSError):
+            fcntl.ioctl(folder, _FITHAW)
 
 
 def namespace_pids(init: ProcessMark) -> dict[int, int]:

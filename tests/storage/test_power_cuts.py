@@ -1,0 +1,116 @@
+"""What Fairway has reported as written is there after a power cut, on a disk that loses unsynced writes."""
+
+from __future__ import annotations
+
+import io
+import itertools
+import os
+import shutil
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from cli.commands.volumes.data import _written
+from lab import disk as disks
+from proto.objects_pb2 import Mount, Volume
+from proto.process import durable
+from storage import following, mount_plan, volume_import
+from storage.drivers.simple import Local
+from storage.population import populate
+from storage.project_files import ProjectFiles
+from storage.replica import Replica
+from storage.volumes import LocalVolumes
+from tests.storage.test_following import DIGESTS, USER, layer
+from tests.storage.test_replicas import ONE, send
+from tests.storage.test_volume_import import archive
+
+
+@pytest.fixture(params=itertools.product([64 << 20, disks.XFS_BYTES_MIN], [False, True]), ids=str)
+def disk(request, tmp_path):
+    """ext4 and xfs, each with and without the last entries of its journal."""
+    (size_bytes, commit_journal), path = request.param, tmp_path / "disk"
+
+    def cut():
+        disks.stop(path, commit_journal)
+        disks.restart(path)
+
+    disks.make(path, size_bytes)
+    yield SimpleNamespace(path=path, cut=cut)
+    disks.unmount(path)
+
+
+def texts(folder):
+    return {str(each.relative_to(folder)): each.read_text() for each in folder.rglob("*") if each.is_file()}
+
+
+def test_an_import_and_the_record_of_its_volume(disk):
+    volumes = LocalVolumes(disk.path / "volumes")
+    data = trio.run(volumes.ensure, "v1", "shop", "data")
+    for count in (2, durable.SINGLE_SYNCS_MAX + 1):
+        files = {f"base/{number}": f"row of {count}" for number in range(count)}
+        content = archive(*((name, text.encode(), 0o644) for name, text in files.items()))
+        volume_import.unpack_beside(data, io.BytesIO(content))
+        volume_import.put_in_place(data, replace=True)
+        volume_import.commit(data)
+        disk.cut()
+        assert texts(data) == files
+    assert [each.name for each in trio.run(volumes.list)] == ["data"]
+
+
+def test_first_files_and_project_files(disk, tmp_path):
+    (tmp_path / "image/data/sub").mkdir(parents=True)
+    (tmp_path / "image/data/sub/first").write_text("of the image")
+    volumes, project = LocalVolumes(disk.path / "volumes"), ProjectFiles(disk.path / "project-files")
+    data = trio.run(volumes.ensure, "v1", "shop", "data")
+    populate(data, tmp_path / "image", "/data")
+    disk.cut()
+    assert texts(data) == {"sub/first": "of the image"}
+    for digest, files in zip(DIGESTS, ({"a": "1", "sub/b": "1"}, {"a": "2"}), strict=False):
+        unpacked = project.unpack(digest, USER, layer(files), 0)
+        disk.cut()
+        assert texts(unpacked) == files
+        needs = mount_plan.plan([Mount(kind=Mount.KIND_VOLUME, source="data", target="/a", shipped={"digest": digest})])
+        trio.run(lambda: volumes.prepare("task", "shop", needs, {"data": "v1"}, files={digest: unpacked}))  # noqa: B023
+        disk.cut()
+        assert texts(data) == {"sub/first": "of the image", **files}
+        assert following.begun_with(data).digest == digest
+
+
+def test_a_moved_volume(disk, tmp_path):
+    volume = Volume(meta={"id": "v1"}, claim={"number": 1})
+    source, target = (Replica(Local(volume, pool / "v1", tmp_path / "none")) for pool in (tmp_path, disk.path))
+    trio.run(source.activate)
+    (source.driver.data / "row").write_text("moved")
+    trio.run(send, source, target, ONE)
+    disk.cut()
+    trio.run(target.activate)
+    disk.cut()
+    assert texts(target.driver.data) == {"row": "moved"}
+    assert trio.run(target.record).primary
+
+
+def test_an_export_replaces_an_older_file_only_when_it_is_complete(disk):
+    path = disk.path / "export.tar"
+    with _written(str(path)) as file:
+        file.write(b"monday")
+    with pytest.raises(ConnectionError), _written(str(path)) as file:
+        file.write(b"tues")
+        raise ConnectionError
+    disk.cut()
+    assert path.read_bytes() == b"monday"
+
+
+def test_old_data_come_back_where_an_import_stopped_between_two_renames(tmp_path, monkeypatch):
+    """On a file system that cannot exchange two folders."""
+    volumes = LocalVolumes(tmp_path)
+    data = trio.run(volumes.ensure, "v1", "shop", "data")
+    (data / "row").write_text("old")
+    volume_import.unpack_beside(data, io.BytesIO(archive()))
+    monkeypatch.setattr(volume_import, "rename_with", lambda *_: False)
+    shutil.rmtree(data.with_name(volume_import.BESIDE) / "data")
+    with pytest.raises(FileNotFoundError):
+        volume_import.put_in_place(data, replace=True)
+    assert not os.path.lexists(data)
+    volumes.forget_imports()
+    assert texts(data) == {"row": "old"}
