@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import random
 import shutil
 from collections.abc import Awaitable, Callable, Iterable
@@ -12,6 +13,7 @@ from pathlib import Path
 import trio
 
 from proto import containerd_pb2 as api
+from proto.process import durable
 from runtime.containerd.connection import Connection
 from runtime.errors import AlreadyExists, InvalidImage, NoSpace, NotFound, RuntimeFailure
 from runtime.images import manifests as image_model
@@ -120,6 +122,7 @@ class Unpacker:
             )
             if applied.applied.digest != diff_id:
                 raise InvalidImage(f"layer {layer.digest} does not unpack to {diff_id}: the image is damaged")
+            await trio.to_thread.run_sync(_sync, written)
             commit = api.CommitSnapshotRequest(snapshotter=self._snapshotter, name=name, key=key)
             await self._connection.do("snapshots.v1.Snapshots/Commit", commit, lease=lease)
         except BaseException as error:
@@ -136,6 +139,16 @@ class Unpacker:
 def root_label(snapshotter: str) -> str:
     """Of an image's configuration: the name of its top snapshot, which stays as long as the label."""
     return f"containerd.io/gc.ref.snapshot.{snapshotter}"
+
+
+def _sync(folders: Iterable[Path]) -> None:
+    """containerd does not, and after a power cut it would take a layer with empty files for a whole one."""
+    try:
+        for folder in filter(Path.exists, folders):  # containerd may have a mount namespace of its own
+            durable.sync_tree(folder)
+    except OSError as error:
+        kind = NoSpace if error.errno in (errno.ENOSPC, errno.EDQUOT) else RuntimeFailure
+        raise kind(f"an unpacked layer cannot be written to containerd's disk: {error.strerror}") from error
 
 
 def _written_folders(mounts: Iterable[api.Mount]) -> list[Path]:
