@@ -117,10 +117,11 @@ def _in_root(root: Path, inside: str) -> Path | None:
 
 
 def _copy_folder(source: Path, target: Path) -> None:
-    """By way of an archive, which keeps what an export and an import keep."""
+    """By way of an archive, which keeps what an export and an import keep. As in Docker, attributes that the
+    volume cannot store do not keep the task from starting."""
     with contextlib.closing(Packing(exact=True).pack(os.open(source, os.O_PATH | os.O_CLOEXEC), ".")) as chunks:
         try:
-            unpack_folder(_Chunks(chunks), target.parent.resolve(), target.name)
+            unpack_folder(_Chunks(chunks), target.parent.resolve(), target.name, needs_attributes=False)
         except CopyRefused as error:
             raise InvalidMount(f"the first files of a volume cannot be copied: {error}") from error
 

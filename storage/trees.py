@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import os
 import shutil
 import stat
+import struct
+import subprocess
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +19,8 @@ from proto.shipped_pb2 import ShippedEntry
 from storage.beneath import open_folder, opened_folder, opened_top, split
 
 CHUNK_BYTES = 128 << 10
+_GET_FLAGS, _SET_FLAGS, _IMMUTABLE_OR_APPEND = 0x80086601, 0x40086602, 0x30  # <linux/fs.h>
+_SET_SUBVOLUME_FLAGS = 0x4008941A  # <linux/btrfs.h>
 
 
 def is_empty(folder: Path) -> bool:
@@ -28,15 +33,40 @@ def remove_tree(path: Path) -> None:
     """Removes what it can of a folder, or whatever else is there. Links are not followed."""
     with suppress(OSError):
         path.unlink()
-    shutil.rmtree(path, ignore_errors=True)
+    with suppress(RecursionError):
+        shutil.rmtree(path, ignore_errors=True)
+    if path.is_dir() and not path.is_symlink():  # tasks can make files that resist, and folders of any depth
+        with suppress(OSError, RecursionError):
+            for _, _, names, folder in os.fwalk(path):
+                _unprotect(folder, names)
+        subprocess.run(["rm", "-rf", "--", path], check=False, stderr=subprocess.DEVNULL)
 
 
-def unpack_folder(incoming: Incoming, into: Path, name: str) -> Unpacking:
+def _unprotect(folder: int, names: Iterable[str]) -> None:
+    """Makes a read-only btrfs subvolume writable, and clears the flags of chattr(1) that forbid a removal."""
+    with suppress(OSError):
+        fcntl.ioctl(folder, _SET_SUBVOLUME_FLAGS, bytes(8))
+    for name in (".", *names):
+        with suppress(OSError):
+            if stat.S_IFMT(os.stat(name, dir_fd=folder, follow_symlinks=False).st_mode) in (stat.S_IFDIR, stat.S_IFREG):
+                file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=folder)
+                try:
+                    (flags,) = struct.unpack("I", fcntl.ioctl(file, _GET_FLAGS, bytes(4)))
+                    fcntl.ioctl(file, _SET_FLAGS, struct.pack("I", flags & ~_IMMUTABLE_OR_APPEND))
+                finally:
+                    os.close(file)
+
+
+def unpack_folder(incoming: Incoming, into: Path, name: str, needs_attributes: bool = True) -> Unpacking:
     """Makes `name` in the folder `into` from an archive of a folder. Links in the archive are not followed. Raises
     OSError, CopyRefused."""
     with opened_top(into) as root:
         unpacking = Unpacking(
-            lambda parts: open_folder(root, [*map(os.fsencode, parts)]), as_it_is, keep_special_bits=True, exact=True
+            lambda parts: open_folder(root, [*map(os.fsencode, parts)]),
+            as_it_is,
+            keep_special_bits=True,
+            exact=True,
+            needs_attributes=needs_attributes,
         )
         unpacking.unpack(incoming, ".", name)
     return unpacking

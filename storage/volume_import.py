@@ -43,9 +43,9 @@ def unpack_beside(path: Path, incoming: Incoming) -> Unpacking:
         if isinstance(error, CopyRefused):
             raise InvalidMount(str(error)) from error
         if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise NoSpace(f"no space is left for {error.filename}") from error
+            raise NoSpace(f"no space is left for {error.filename or 'the archive'}") from error
         if isinstance(error, OSError):
-            raise StorageFailure(f"{error.filename}: {error.strerror or error}") from error
+            raise StorageFailure(f"{error.filename or 'the archive'}: {error.strerror or error}") from error
         raise
     return unpacking
 

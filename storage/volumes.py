@@ -8,7 +8,6 @@ import json
 import logging
 import os
 import re
-import shutil
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
@@ -28,7 +27,7 @@ from storage.errors import InvalidMount, NoSpace, NotAllowed, NotFound, StorageF
 from storage.mount_plan import BindNeed, Need, RemoteNeed, ShippedNeed, TmpfsNeed
 from storage.mount_sources import checked_folder, checked_source
 from storage.remote_mounts import mount_remote, restrictions, unmount_remotes
-from storage.trees import is_empty
+from storage.trees import is_empty, remove_tree
 from storage.unchanged import Unchanged
 
 log = logging.getLogger(__name__)
@@ -138,7 +137,7 @@ class LocalVolumes:
         async with self._making:
             found, left = await trio.to_thread.run_sync(_list_folder, self._folder, named)
         for folder in left:  # with much data in it this takes long, and nobody waits for it to make a volume
-            await trio.to_thread.run_sync(_remove_left, folder)
+            await trio.to_thread.run_sync(remove_tree, folder)
         return found
 
     async def prepare(
@@ -282,13 +281,9 @@ def remove_folder(path: Path) -> None:
     """Of a volume; blocking."""
     removing = path.with_name(f"{_REMOVING}{path.name}")
     if path.exists():
-        _remove_left(removing)
+        remove_tree(removing)
         durable.rename(path, removing)  # from now on it is gone, whatever interrupts the rest
-    _remove_left(removing)
-
-
-def _remove_left(removing: Path) -> None:
-    shutil.rmtree(removing, ignore_errors=True)
+    remove_tree(removing)
 
 
 def _list_folder(folder: Path, named: bool) -> tuple[Sequence[LocalVolume], Sequence[Path]]:

@@ -35,12 +35,14 @@ class Incoming(Protocol):
 class Unpacking:
     """`open_folder`: a descriptor of the folder with these names below the goal; FileNotFoundError, NotADirectoryError.
     `owner`: (user, group) for a file of the archive with these; None: whoever unpacks.
-    `exact`, for a goal that is new: also devices, extended attributes and ACLs, and the archive must be whole."""
+    `exact`, for a goal that is new: also devices, extended attributes and ACLs, and the archive must be whole.
+    `needs_attributes`: an attribute that the file system does not take is an error, not a warning."""
 
     open_folder: Callable[[Sequence[str]], int]
     owner: Callable[[int, int], tuple[int, int] | None]
     keep_special_bits: bool = False
     exact: bool = False
+    needs_attributes: bool = True
     file_count: int = 0
     byte_count: int = 0
     skipped: list[str] = field(default_factory=list)
@@ -60,9 +62,7 @@ class Unpacking:
                         self._finish_folders(parts)
                         with _naming(entry.name if self.exact else "/".join(parts)):
                             self._take(archive, entry, regions, parts, first, name)
-                    if (
-                        entry.sparse is not None
-                    ):  # tarfile looks for the next entry in the wrong place after a large one
+                    if entry.sparse is not None:  # after a large one, tarfile looks in the wrong place
                         stored = sum(length for _, length in regions)
                         archive.offset = entry.offset_data + stored + -stored % tarfile.BLOCKSIZE
                 if self.exact:
@@ -175,12 +175,12 @@ class Unpacking:
             try:
                 os.setxattr(made, name, value)
             except OSError as error:
-                if tar_attributes.is_essential(name) and not tar_attributes.is_plain_mode(name, value):
+                needed = self.needs_attributes and tar_attributes.is_essential(name)
+                if tar_attributes.is_plain_mode(name, value):
+                    continue
+                if needed or error.errno in (errno.ENOSPC, errno.EDQUOT):
                     raise OSError(error.errno, f"its attribute {name} cannot be set: {error.strerror}") from error
-                if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                    raise
-                if not tar_attributes.is_essential(name):
-                    self._warn(f"the attribute {name} was skipped: {error.strerror}")
+                self._warn(f"the attribute {name} was skipped: {error.strerror}")
 
     def _warn(self, warning: str) -> None:
         if len(self.warnings) < SKIPPED_MAX and printable(warning) not in self.warnings:

@@ -224,6 +224,7 @@ def test_attributes_that_the_target_cannot_hold_are_refused_by_name(new, without
     (without_attributes / "data").mkdir()
     with pytest.raises(StorageFailure, match=r"photo.*user.rating"):
         fill(without_attributes / "data", exported(source.driver.data))
+    assert populate(without_attributes / "data", source.driver.folder, "/data")  # the image still has them
 
 
 def with_records(**records):
@@ -310,3 +311,19 @@ def test_an_image_keeps_its_reserved_space(new, kind):
     )
     trio.run(driver.mount)
     assert reserved_bytes(driver) >= SIZE_BYTES
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "btrfs -q subvolume create inner; touch inner/row; btrfs -q property set inner ro true",
+        "mkdir -p $(printf 'd/%.0s' $(seq 1500))",
+        "mkdir sub; touch sub/row; chattr +i sub/row sub",
+    ],
+    ids=["a read-only subvolume", "deep folders", "immutable files"],
+)
+def test_replaced_data_are_deleted_even_if_they_resist(new, script):
+    data = trio.run(new, "btrfs").driver.data
+    subprocess.run(["sh", "-ec", script], cwd=data, check=True)
+    fill(data, archive(("new", b"", 0o644)), replace=True)
+    assert [each.name for each in data.parent.iterdir()] == ["data"]

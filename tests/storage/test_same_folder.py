@@ -95,3 +95,22 @@ def test_a_half_rewritten_file_is_repaired(start, monkeypatch, version):
 def test_a_mounted_folder_outlives_its_removal_from_the_project(start, later):
     first = start(project={"spool/": "", "spool/in/": ""}, subpath="spool/in")
     assert first.samefile(start(project=later, version=1, subpath="spool/in", make_subpath=True))
+
+
+def test_tasks_that_start_at_once_all_get_all_first_files(tmp_path):
+    image, volumes = image_with(tmp_path, *map(str, range(200))), LocalVolumes(tmp_path / "volumes")
+    needs, seen = mount_plan.plan([Mount(kind=Mount.KIND_VOLUME, source="data", target="/data")]), []
+
+    async def one():
+        (found,) = await volumes.prepare("task", "shop", needs, {"data": "v1"})
+        if found.wants_image_content:
+            await trio.to_thread.run_sync(population.populate, found.source, image, "/data")
+        seen.append((found.identity[1], found.source.stat().st_ino, len([*found.source.iterdir()])))
+
+    async def many():
+        async with trio.open_nursery() as nursery:
+            for _ in range(8):
+                nursery.start_soon(one)
+
+    trio.run(many)
+    assert seen == [(seen[0][0], seen[0][0], 200)] * 8
