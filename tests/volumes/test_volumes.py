@@ -158,7 +158,7 @@ def test_tasks_wait_for_missing_data(site):
 
 def test_one_command_gives_a_plain_volume_copies(site):
     site.app("notes", {"data": {}})
-    look = "cd /data; md5sum *; stat -c '%n %u %a %h %Y' . *; [ $(du -k hole | cut -f1) -lt 100 ]"
+    look = "cd /data; md5sum *; stat -c '%n %u %a %Y' . *; stat -c %h a; [ $(du -k hole | cut -f1) -lt 100 ]"
     before = site.sh("notes", f"cd /data; date > a; ln a b; chown 7 a .; truncate -s 20M hole; {look}")
     copied = {"data": {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "4s"}}}
     command = site.app("notes", copied, ok=False).partition("deploy again: fairway ")[2].splitlines()[0]

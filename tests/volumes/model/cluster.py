@@ -1,0 +1,309 @@
+"""The real store and planners as the leader of three machines. Its clock skips whatever it only has to wait for."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import tarfile
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from daemon.backup.disaster_plan import as_restored
+from daemon.clock import now_unix_ms
+from daemon.commands.volume_import import plan_import
+from daemon.commands.volumes import explain, plan_change, plan_export
+from daemon.errors import Refused
+from daemon.ids import new_id
+from daemon.leader.host_state_plan import HostStates
+from daemon.leader.report_plan import plan_reports
+from daemon.leader.volume_leases import VolumeLeases
+from daemon.orchestration.state import claims
+from daemon.orchestration.state.services import slots_of, volume_of
+from daemon.orchestration.state.tasks import alive, gone, named_volumes, serving
+from daemon.volumes import keeper, presence, primary, role, sending
+from proto import objects_pb2 as objects
+from proto.host_pb2 import HostState
+from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest
+from proto.volume_data_pb2 import VolumeTarget
+from raft.features import FEATURE_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.volumes.storage import full_name
+from tests.daemon.cluster_model import ClusterModel
+from tests.volumes.model.machine import Machine
+
+ROUND_S = 0.004
+SETTLE_S_MAX = 60.0
+LEASE_MS = 3_600_000
+_QUICK = {role: "RETRY_S", keeper: "RETRY_S", presence: "RETRY_S SEARCH_S", primary: "LOOK_S", sending: "BACK_OFF_S"}
+Files = dict[str, str]  # name -> content
+
+
+class VolumeCluster(ClusterModel):
+    def __init__(self, machines: list[Machine], nursery: trio.Nursery) -> None:
+        super().__init__(len(machines))
+        self.machines = {each.node_id: each for each in machines}
+        self._nursery = nursery
+        self._last_heard_s: dict[str, float] = {}
+        self._heard: dict[str, dict[str, object]] = {}  # by node id: the items that it has
+        self._told_revision = 0
+        self.now_unix_ms = now_unix_ms()
+        cluster = objects.Cluster()
+        cluster.CopyFrom(self.store.get(objects.Cluster, "cluster"))
+        cluster.feature_level = FEATURE_LEVEL
+        self.apply(TransactionBuilder().update(cluster))
+        self._elect()
+
+    def new_id(self) -> str:
+        return new_id()
+
+    def _elect(self) -> None:
+        self._leases = VolumeLeases(self, lambda: self.now_unix_ms / 1000, self._last_heard_s)
+
+    async def carry_out(self, plan) -> None:
+        self.apply(plan(self.store, self.now_unix_ms))
+
+    @property
+    def up(self) -> list[Machine]:
+        return [each for each in self.machines.values() if each.on]
+
+    @property
+    def volumes(self) -> dict[str, objects.Volume]:
+        return {full_name(each): each for each in sorted(self.store.table(objects.Volume), key=full_name)}
+
+    def volume_of(self, task: objects.Task) -> objects.Volume | None:
+        return volume_of(self.store, task.meta.tenant, task.app, task.spec, named_volumes(task.spec)[0])
+
+    def data_of(self, task: objects.Task) -> Path | None:
+        """None unless it runs."""
+        return self.machines[task.node_id].open.get(task.meta.id) if task.node_id else None
+
+    # Hosts.
+
+    async def boot(self, machine: Machine) -> None:
+        await self._nursery.start(machine.run)
+        self._heard.pop(machine.node_id, None)
+        self.change_node(machine.name, state=objects.NODE_STATE_READY, state_since_unix_ms=self.now_unix_ms)
+
+    async def cut(self, machine: Machine, commit_journal: bool = False) -> None:
+        await machine.cut(commit_journal)
+        self.change_node(machine.name, state=objects.NODE_STATE_DOWN, state_since_unix_ms=self.now_unix_ms)
+
+    async def relay(self, channel, method, asked, **_options):
+        """What a primary asks of the host of a copy. The call runs on that host, and ends with it."""
+        (caller, callee), result, done = channel, [], trio.Event()
+        machine, scope = self.machines[callee], trio.CancelScope()
+        if not machine.on:
+            raise Refused("the other host is off")
+
+        async def serve() -> None:
+            handler = machine.serving.write_copy if callable(asked) else machine.serving.list_points
+            try:
+                with scope:
+                    result.append(await handler(asked, caller))
+            except Refused as error:
+                result.append(error)
+            finally:
+                done.set()
+
+        machine.nursery.start_soon(serve)
+        try:
+            await done.wait()
+        finally:
+            scope.cancel()
+        if not result or isinstance(result[0], Refused):
+            raise result[0] if result else Refused("the other host no longer answers")
+        return result[0]
+
+    def backup(self) -> tuple[list, int]:
+        return list(self.store.objects()), self.store.revision
+
+    async def restore(self, backup: tuple[list, int]) -> None:
+        """All hosts are off afterwards."""
+        for machine in self.up:
+            await machine.cut()
+        self.store = Store()
+        self.store.restore(backup[0], (), backup[1])
+        for volume in self.volumes.values():
+            self.apply(TransactionBuilder().update(as_restored(volume, self.now_unix_ms, volume.node_id)))
+        for machine in self.machines.values():
+            self.change_node(machine.name, state=objects.NODE_STATE_DOWN)
+        self._elect()
+
+    # The leader.
+
+    async def round(self) -> bool:
+        """Hears the hosts, plans, and tells them. Whether the leader has nothing to do or to wait for."""
+        revision = self.store.revision
+        for machine in self.up:
+            first = machine.node_id not in self._heard
+            report = machine.reports.first("") if first else machine.reports.next()
+            if len(builder := plan_reports(self.store, [(machine.node_id, report)], self.now_unix_ms)):
+                self.apply(builder)
+            machine.renewer.renew(partial(self._leases.renew, machine.node_id))
+            self._last_heard_s[machine.node_id] = self.now_unix_ms / 1000
+        await self._leases.work()
+        wake_at_unix_ms = self.plan().wake_at_unix_ms
+        self.now_unix_ms = max(self.now_unix_ms + 1, min(wake_at_unix_ms or 0, self.now_unix_ms + 5_000))
+        self.batches.clear()
+        if self._told_revision != self.store.revision or any(each.node_id not in self._heard for each in self.up):
+            self._tell()
+        await trio.sleep(ROUND_S)
+        return revision == self.store.revision
+
+    def _tell(self) -> None:
+        states, self._told_revision = HostStates(self.store), self.store.revision
+        for machine in self.up:
+            state, before = states.complete(machine.node_id), self._heard.get(machine.node_id)
+            items = self._heard[machine.node_id] = {item.key: item for item in state.put}
+            if before is not None:
+                put = [item for key, item in items.items() if item != before.get(key)]
+                state = HostState(revision=state.revision, put=put, removed_keys=before.keys() - items.keys())
+            if state.put or state.removed_keys:
+                machine.hear(state)
+
+    async def until(self, busy: Callable[[], object]) -> None:
+        """Until `busy` names nothing."""
+        with trio.move_on_after(SETTLE_S_MAX):
+            while not await self.round() or busy():
+                pass
+            return
+        tasks = [(each.app, each.meta.name, each.node_id, each.status.message) for each in self.tasks()]
+        why = [[*explain(self.store, name, self.now_unix_ms)] for name in self.volumes]
+        pytest.fail(f"the cluster does not come to rest: {busy()}\n{tasks}\n{why}")
+
+    async def settle(self) -> None:
+        await self.until(lambda: next(self._busy(), ""))
+
+    async def outlast_leases(self) -> None:
+        """Of the hosts that are off."""
+        await self.round()
+        self.now_unix_ms += 2 * LEASE_MS
+        await self.settle()
+
+    def _busy(self):
+        nodes, up = {node.meta.id: node for node in self.store.table(objects.Node)}, {each.node_id for each in self.up}
+        yield from (f"{each} has not described its pools" for each in up if not nodes[each].description.storage.pools)
+        for name, volume in self.volumes.items():
+            if why := self._why_busy(volume, up):
+                yield f"{name} {why}"
+        for service in self.store.table(objects.Service):
+            tasks = self.store.table(objects.Task).by("service", service.meta.id)
+            if any(not alive(task) and not gone(task) and task.node_id in up for task in tasks):
+                yield f"a task of {service.app} is stopping"
+            if service.removing:
+                yield f"{service.app} is being removed"
+            for slot in slots_of(service, nodes, tasks):
+                own = [task for task in tasks if task.slot == slot and alive(task)]
+                newest = all(task.generation == service.generation for task in own)
+                if not (own and (all(map(self._may_wait, own)) or (newest and all(map(self._runs, own))))):
+                    if len(up) == len(nodes) or any(task.node_id in up and not self._runs(task) for task in own):
+                        yield f"{service.app}/{service.meta.name}.{slot} does not run"
+
+    def _runs(self, task: objects.Task) -> bool:
+        return serving(task) and self.data_of(task) is not None
+
+    def _may_wait(self, task: objects.Task) -> bool:
+        """It says why, and only an operator can help."""
+        volume, said = self.volume_of(task), task.status.message
+        missing = volume is not None and volume.HasField("search") and f"volume why {full_name(volume)}" in said
+        return missing or "no device with room left" in said
+
+    def _why_busy(self, volume: objects.Volume, up: set[str]) -> str:
+        everyone = len(up) == len(self.machines)
+        if volume.HasField("search"):
+            return "is searched for" if not up <= {*volume.search.finds} else ""
+        if volume.removing:
+            return "is being removed" if everyone else ""
+        if volume.node_id not in up:
+            return ""
+        if volume.HasField("claim") and volume.claim.state != Claim.STATE_ACTIVE:
+            return "is not active"
+        if any(volume.HasField(each) for each in ("move", "restore", "conversion")):
+            return "changes"
+        if any(each.discard or not each.handle for each in volume.snapshots):
+            return "has a snapshot under way"
+        if everyone and not len(claims.whole_copies(volume)) == len(volume.copies) == volume.storage.copies:
+            return "lacks copies, or has too many"
+        return ""
+
+    # Commands.
+
+    def change(self, name: str, **change) -> None:
+        request = ChangeVolumeRequest(volume=name, **change)
+        self.apply(plan_change(self.store, request, self.now_unix_ms, self.new_id)[0])
+
+    def why(self, name: str) -> str:
+        return "\n".join(explain(self.store, name, self.now_unix_ms))
+
+    async def on_host(self, node_id: str, call):
+        """Makes a call of a host while the leader goes on. Raises Refused, also if the host is cut meanwhile."""
+        machine, result, done = self.machines[node_id], [Refused("its host no longer answers")], trio.Event()
+
+        async def serve() -> None:
+            try:
+                result[0] = await call(machine)
+            except Refused as error:
+                result[0] = error
+            finally:
+                done.set()
+
+        if machine.on:
+            machine.nursery.start_soon(serve)
+            await self.until(lambda: not done.is_set())
+        if isinstance(result[0], Refused):
+            raise result[0]
+        return result[0]
+
+    async def export(self, name: str, **options) -> Files:
+        node_id, asked = plan_export(self.store, ExportVolumeRequest(volume=name, **options))
+        archive = io.BytesIO()
+
+        async def send(reply) -> None:
+            archive.write(reply.data)
+
+        await self.on_host(node_id, lambda machine: machine.serving.export(asked, send))
+        archive.seek(0)
+        with tarfile.open(fileobj=archive) as opened:
+            return {Path(each.name).name: opened.extractfile(each).read().decode() for each in opened if each.isfile()}
+
+    async def fill(self, name: str, files: Files) -> None:
+        """`volume import --replace`."""
+        app, _, own = name.partition("/")
+        target, archive = VolumeTarget(app=app, volume=own, replace=True), io.BytesIO()
+        volume, builder = plan_import(self.store, target, self.now_unix_ms, self.new_id)
+        if len(builder):
+            self.apply(builder)
+        with tarfile.open(fileobj=archive, mode="w") as opened:
+            for file, content in files.items():
+                info = tarfile.TarInfo(file)
+                info.size = len(content)
+                opened.addfile(info, io.BytesIO(content.encode()))
+        archive.seek(0)
+
+        async def receive() -> bytes:
+            return archive.read()
+
+        target.volume_id = volume.meta.id
+        await self.on_host(volume.node_id, lambda machine: machine.imports.run(target, receive))
+
+
+@contextlib.asynccontextmanager
+async def volume_cluster(folder: Path) -> AsyncIterator[VolumeCluster]:
+    with contextlib.ExitStack() as stack, pytest.MonkeyPatch.context() as patch:
+        for module, names in _QUICK.items():
+            for name in names.split():
+                patch.setattr(module, name, 0.05)
+        machines = [Machine(f"host-{number}", folder / f"host-{number}", stack) for number in (1, 2, 3)]
+        async with trio.open_nursery() as nursery:
+            cluster = VolumeCluster(machines, nursery)
+            patch.setattr(sending, "relay", cluster.relay)
+            for machine in machines:
+                await cluster.boot(machine)
+            await cluster.settle()
+            yield cluster
+            nursery.cancel_scope.cancel()

@@ -1,0 +1,480 @@
+"""A user who runs random commands, and knows which files each volume must have.
+
+After every step, each running task must see exactly the files that were acknowledged for its volume, and then writes
+one more. Files may go only where the user asked for it or was told: by a removal, an import, a restored snapshot, a
+failover, or the reboot of a volume in memory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import random
+import re
+from collections import Counter, defaultdict
+from pathlib import Path
+
+import trio
+
+from daemon import lookup
+from daemon.commands.services import plan_remove_app, plan_remove_service, plan_scale
+from daemon.errors import Refused
+from daemon.orchestration.state.claims import has_held_data, is_lost
+from daemon.orchestration.state.data_changes import service_data_warnings
+from daemon.orchestration.state.tasks import alive
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.process import durable
+from proto.storage_pb2 import Storage
+from spec.volumes.storage import BLOCK, MEMORY, full_name, settled
+from tests.daemon.cluster_model import app_spec, service_spec
+from tests.volumes.model.cluster import LEASE_MS, Files, VolumeCluster, volume_cluster
+
+_IMAGE = {"driver": "image", "size_bytes": 300 << 20}
+_COPIES = {"copies": 1, "interval_ms": 86_400_000, "lease_ms": LEASE_MS}  # copied whenever a task stops
+STORAGES = {
+    "plain": Storage(),
+    "owned": Storage(driver="local", owner="7:7"),
+    "ext4": Storage(driver="image", size_bytes=32 << 20),
+    "xfs": Storage(**_IMAGE, file_system="xfs"),
+    "btrfs": Storage(**_IMAGE, file_system="btrfs"),
+    "btrfs with a copy": Storage(**_IMAGE, **_COPIES),
+    "xfs with a copy": Storage(**_IMAGE, **_COPIES, file_system="xfs"),
+    "memory": Storage(driver=MEMORY, size_bytes=8 << 20),
+    "block": Storage(driver=BLOCK),
+}
+APPS = ("a", "b", "c")
+WEIGHTS = {
+    "deploy": 8,
+    "rename": 5,
+    "toggle_stateful": 5,
+    "scale": 10,
+    "remove_service": 1,
+    "remove_volume": 3,
+    "down": 4,
+    "import_volume": 6,
+    "export": 6,
+    "move": 8,
+    "snapshot": 8,
+    "restore_snapshot": 5,
+    "convert": 4,
+    "prune": 3,
+    "back_up": 2,
+    "restore_cluster": 2,
+    "lose_disk": 2,
+    "lose_folder": 3,
+    "power_cut": 5,
+}
+DEVICE_TEXT_BYTES = 1 << 18
+
+
+def _read(data: Path) -> Files:
+    if data.is_block_device():
+        with data.open("rb") as device:
+            return json.loads(device.read(DEVICE_TEXT_BYTES).partition(b"\0")[0] or "{}")
+    return {each.name: each.read_text() for each in data.iterdir()}
+
+
+def _write(data: Path, files: Files, name: str) -> None:
+    """Returns when `files[name]` is on the disk."""
+    if data.is_block_device():
+        with data.open("r+b", 0) as device:
+            device.write(json.dumps(files).encode() + b"\0")
+            os.fsync(device.fileno())
+    else:
+        (data / name).write_text(files[name])
+        durable.sync(data / name)
+        durable.sync(data)
+
+
+class User:
+    def __init__(self, cluster: VolumeCluster, seed: int) -> None:
+        self.cluster, self.random = cluster, random.Random(seed)
+        self.log: list[str] = []
+        self.done: Counter[str] = Counter()
+        self.files: dict[str, Files] = defaultdict(dict)  # by volume id
+        self.snapshots: dict[str, dict[str, Files]] = defaultdict(dict)
+        self._earlier: dict[str, list[Files]] = defaultdict(list)  # what a copy may have
+        self._ids: dict[str, str] = {}  # by name
+        self._failovers: set[tuple[str, int]] = set()
+        self._removed: set[str] = set()  # ids
+        self._declared: dict[str, dict] = {}  # by app: its Compose file
+        self._backup = cluster.backup(), {}
+        self._numbers = itertools.count()
+
+    async def step(self) -> None:
+        (kind,) = self.random.choices([*WEIGHTS], [*WEIGHTS.values()])
+        self.log.append(kind)
+        try:
+            if await getattr(self, kind)() is False:
+                self.log.pop()
+                return
+            self.done[kind] += 1
+        except Refused as refused:
+            self._note(f"refused: {refused}")
+            self.done["refused"] += 1
+        await self.check()
+
+    def _note(self, *words: object) -> None:
+        self.log[-1] += "".join(f" {each}" for each in words)
+
+    def expect(self, volume_id: str, files: Files) -> None:
+        self._earlier[volume_id].append(self.files[volume_id])
+        self.files[volume_id] = files
+
+    def _new_file(self) -> Files:
+        return {f"file-{next(self._numbers)}": f"{self.random.getrandbits(64):x}"}
+
+    # Checks.
+
+    async def check(self, write: bool = True) -> None:
+        cluster = self.cluster
+        await cluster.settle()
+        for name, volume in cluster.volumes.items():
+            known = self._ids.setdefault(name, volume.meta.id)
+            assert known == volume.meta.id or known in self._removed, f"{name} is another volume now"
+            self._ids[name] = volume.meta.id
+            await self._follow_failover(name, volume)
+        present = {each.meta.id for each in cluster.volumes.values()} | self._removed
+        assert not [name for name, each in self._ids.items() if each not in present and self.files[each]]
+        for task in filter(alive, cluster.tasks()):
+            if (data := cluster.data_of(task)) is None:
+                continue
+            volume = cluster.volume_of(task)
+            volume_id = volume.meta.id
+            if volume.storage.driver != BLOCK or self.files[volume_id]:  # a new one has what was on the device
+                assert _read(data) == self.files[volume_id], f"{task.app}/{task.meta.name} on {full_name(volume)}"
+            if write:
+                self.expect(volume_id, self.files[volume_id] | (new := self._new_file()))
+                _write(data, self.files[volume_id], *new)
+                self.done["files"] += 1
+
+    async def _follow_failover(self, name: str, volume: objects.Volume) -> None:
+        """It has said that changes may be lost. The old host keeps them."""
+        key = volume.meta.id, volume.failover.unix_ms
+        if not volume.HasField("failover") or key in self._failovers or volume.HasField("search"):
+            return
+        with contextlib.suppress(Refused):  # its new host is off by now
+            found, wanted = await self.cluster.export(name, live=True), self.files[volume.meta.id]
+            self._failovers.add(key)
+            self.done["failovers"] += 1
+            assert found == wanted or found in self._earlier[volume.meta.id], f"{name} after its failover"
+            assert found == wanted or "changes are lost" in self.cluster.why(name), f"{name} lost files in silence"
+            if kept := self.cluster.volumes.get(f"{volume.app}/{volume.failover.kept_as}"):
+                self.files[kept.meta.id] = wanted
+                self.snapshots[kept.meta.id] = {**self.snapshots[volume.meta.id]}
+            self.expect(volume.meta.id, found)
+            for lost in self.snapshots[volume.meta.id].keys() - {each.name for each in volume.snapshots}:
+                del self.snapshots[volume.meta.id][lost]
+
+    async def check_volume(self, name: str) -> None:
+        volume = self.cluster.volumes[name]
+        assert await self.cluster.export(name, live=True) == self.files[volume.meta.id], name
+        for snapshot, files in self.snapshots[volume.meta.id].items():
+            assert snapshot in [each.name for each in volume.snapshots], f"{name} has lost its snapshot {snapshot}"
+            assert await self.cluster.export(name, snapshot=snapshot) == files, f"snapshot {snapshot} of {name}"
+
+    async def check_all(self) -> None:
+        for name, volume in self.cluster.volumes.items():
+            if has_held_data(volume) and volume.storage.driver != BLOCK:
+                await self.check_volume(name)
+
+    def _mounted(self, app: str) -> dict[int, objects.Volume]:
+        """By slot."""
+        tasks = (task for task in self.cluster.tasks() if task.app == app and alive(task))
+        return {task.slot: volume for task in tasks if (volume := self.cluster.volume_of(task)) is not None}
+
+    async def _check_told(self, app: str, before: dict[int, objects.Volume], warnings: list[str]) -> None:
+        """A volume with files that the app no longer mounts was named, and so was the one in its place."""
+        await self.cluster.settle()
+        after, said = self._mounted(app), {*re.findall(r"\w+/[\w.]*\w", " ".join(warnings))}
+        for slot, old in before.items():
+            if after and self.files[old.meta.id] and all(each.meta.id != old.meta.id for each in after.values()):
+                assert {full_name(old), full_name(after.get(slot, old))} <= said, warnings
+
+    # Apps.
+
+    def _volume(self, suits=lambda volume: True) -> str | None:
+        names = [name for name, each in self.cluster.volumes.items() if each.node_id and suits(each)]
+        self._note(name := self.random.choice(names) if names else None)
+        return name
+
+    def _service(self) -> objects.Service | None:
+        services = sorted(self.cluster.store.table(objects.Service), key=lambda each: each.app)
+        return self.random.choice(services) if services else None
+
+    async def deploy(self, app: str = "", **changes) -> None:
+        app = app or self.random.choice(APPS)
+        if not any(each.app == app for each in self.cluster.volumes.values()):
+            storage = self.random.choice([*STORAGES, "plain", "btrfs"])
+            self._declared[app] = {"service": "db", "key": "data", "stateful": False, "replicas": 1, "storage": storage}
+        file = self._declared[app] = self._declared[app] | changes
+        self._note(app, file)
+        spec = service_spec(file["replicas"], **({"stateful": {"unordered": True}} if file["stateful"] else {}))
+        target = "/dev/data" if file["storage"] == "block" else "/data"
+        spec.container.mounts.add(kind=objects.Mount.KIND_VOLUME, source=file["key"], target=target)
+        made = app_spec(app, [file["key"]], **{file["service"]: spec})
+        if file["storage"] != "plain":
+            made.volumes[file["key"]].storage.CopyFrom(STORAGES[file["storage"]])
+        before = self._mounted(app)
+        try:
+            reply = self.cluster.deploy(made)
+        except Refused as refused:
+            if "fairway volume convert" not in refused.message:
+                raise
+            self.cluster.change(f"{app}/{file['key']}", convert=STORAGES[file["storage"]])
+            await self.cluster.settle()
+            reply = self.cluster.deploy(made)
+        await self._check_told(app, before, [*reply.warnings])
+
+    async def rename(self) -> None:
+        key, names = self.random.choice([("key", ("data", "files")), ("service", ("db", "store"))])
+        await self.deploy(**{key: self.random.choice(names)})
+
+    async def toggle_stateful(self) -> None:
+        app = self.random.choice(APPS)
+        await self.deploy(app, stateful=not self._declared.get(app, {}).get("stateful"), replicas=self.random.randint(1, 2))
+
+    async def convert(self) -> bool | None:
+        """Changes the driver in the file, and does what the refusal says."""
+        app, kinds = self.random.choice(APPS), [each for each in STORAGES if each not in (MEMORY, BLOCK)]
+        before = self._declared.get(app)
+        if before is None or before["storage"] not in kinds:
+            return False
+        try:
+            return await self.deploy(app, storage=self.random.choice(kinds))
+        except Refused:
+            self._declared[app] = before
+            raise
+
+    async def scale(self, service: objects.Service | None = None, replicas: int | None = None) -> bool | None:
+        if (service := service or self._service()) is None:
+            return False
+        replicas = self.random.randint(0, 2) if replicas is None else replicas
+        self._note(service.app, replicas)
+        after, builder = plan_scale(self.cluster.store, service, replicas)
+        before, warnings = self._mounted(service.app), service_data_warnings(self.cluster.store, after)
+        if len(builder):
+            self.cluster.apply(builder)
+        return await self._check_told(service.app, before, warnings)
+
+    @contextlib.asynccontextmanager
+    async def _stopped(self, name: str):
+        """Scales the app of a volume to 0 for a while."""
+        app = self.cluster.volumes[name].app
+        services = [each for each in self.cluster.store.table(objects.Service) if each.app == app]
+        for service in services:
+            await self.scale(service, 0)
+        yield
+        for service in services:
+            await self.scale(lookup.find_service(self.cluster.store, service.meta.id), service.spec.replicas)
+
+    async def remove_service(self) -> bool | None:
+        if (service := self._service()) is None:
+            return False
+        self._note(service.app)
+        self.cluster.apply(plan_remove_service(self.cluster.store, service))
+        return None
+
+    async def down(self) -> None:
+        request = control.RemoveAppRequest(app=self.random.choice(APPS), volumes=self.random.random() < 0.6)
+        self._note(request.app, "--volumes" * request.volumes)
+        if len(builder := plan_remove_app(self.cluster.store, request, self.cluster.now_unix_ms)[1]):
+            self.cluster.apply(builder)
+        own = (each for each in self.cluster.volumes.values() if each.app == request.app and not is_lost(each))
+        self._removed |= {each.meta.id for each in own if request.volumes}
+
+    # Volumes.
+
+    async def remove_volume(self) -> bool | None:
+        if (name := self._volume(is_lost) or self._volume()) is None:
+            return False
+        self.cluster.change(name, remove=True, force=True)
+        self._removed.add(self.cluster.volumes[name].meta.id)
+        return None
+
+    async def import_volume(self) -> bool | None:
+        if (name := self._volume(lambda volume: volume.storage.driver != BLOCK)) is None:
+            return False
+        async with self._stopped(name):
+            await self.cluster.fill(name, files := self._new_file() | self._new_file())
+            self.expect(self.cluster.volumes[name].meta.id, files)
+            if self.random.random() < 0.3:
+                await self._reboot(self.cluster.machines[self.cluster.volumes[name].node_id])
+        return None
+
+    async def export(self) -> bool | None:
+        if (name := self._volume(lambda volume: volume.storage.driver != BLOCK)) is None:
+            return False
+        return await self.check_volume(name)
+
+    async def move(self) -> bool | None:
+        if (name := self._volume(lambda volume: volume.storage.driver not in (MEMORY, BLOCK))) is None:
+            return False
+        others = [each for each in self.cluster.up if each.node_id != self.cluster.volumes[name].node_id]
+        self._note(target := self.random.choice(others).name)
+        self.cluster.change(name, move=target)
+        return None
+
+    async def snapshot(self) -> bool | None:
+        if (name := self._volume(lambda volume: volume.storage.file_system == "btrfs")) is None:
+            return False
+        volume_id = self.cluster.volumes[name].meta.id
+        if len(known := self.snapshots[volume_id]) > 2:
+            self.cluster.change(name, remove_snapshot=(oldest := next(iter(known))))
+            del known[oldest]
+        else:
+            self.cluster.change(name, snapshot=(snapshot := f"snapshot-{next(self._numbers)}"))
+            known[snapshot] = self.files[volume_id]
+        return None
+
+    async def restore_snapshot(self) -> bool | None:
+        if (name := self._volume(lambda volume: self.snapshots[volume.meta.id])) is None:
+            return False
+        volume_id = self.cluster.volumes[name].meta.id
+        async with self._stopped(name):
+            self.cluster.change(name, restore=(snapshot := self.random.choice([*self.snapshots[volume_id]])))
+            self.expect(volume_id, self.snapshots[volume_id][snapshot])
+            await self.cluster.settle()
+        return None
+
+    async def prune(self) -> None:
+        for machine in self.cluster.up:
+            self._note(await self.cluster.on_host(machine.node_id, lambda machine: machine.prune()))
+
+    # Faults.
+
+    async def _cut(self, machine) -> None:
+        self._note("cut", machine.name)
+        await self.cluster.cut(machine, commit_journal=self.random.random() < 0.5)
+        for volume in self.cluster.volumes.values():
+            if volume.storage.driver == MEMORY and volume.node_id == machine.node_id:
+                self.expect(volume.meta.id, {})
+
+    async def _reboot(self, machine) -> None:
+        await self._cut(machine)
+        await self.cluster.boot(machine)
+        await self.check()
+
+    async def power_cut(self) -> None:
+        """Often in the middle of a move or a conversion, and sometimes for longer than the leases."""
+        cluster, machine = self.cluster, self.random.choice(self.cluster.up)
+        if name := self._volume(lambda volume: volume.storage.driver not in (MEMORY, BLOCK)):
+            storage = settled(STORAGES[self.random.choice(["ext4", "btrfs", "plain"])])
+            change = self.random.choice([{}, {"move": machine.name}, {"convert": storage}])
+            self._note(*change)
+            machine = self.random.choice([machine, cluster.machines[cluster.volumes[name].node_id]])
+            with contextlib.suppress(Refused):
+                cluster.change(name, **change)
+            for _ in range(self.random.randrange(40)):
+                await cluster.round()
+        await self._cut(machine)
+        if self.random.random() < 0.5:
+            self._note("for long")
+            await cluster.outlast_leases()
+            await self.check()
+        await cluster.boot(machine)
+
+    async def lose_disk(self) -> None:
+        cluster, machine = self.cluster, self.random.choice(self.cluster.up)
+        await self._cut(machine)
+        machine.lose_disk()
+        await cluster.boot(machine)
+        await self.check()
+        for name, volume in cluster.volumes.items():
+            if volume.node_id == machine.node_id and has_held_data(volume) and volume.storage.driver not in (MEMORY, BLOCK):
+                await self._check_missing(name)
+        await self.prune()
+        await self._cut(machine)
+        await cluster.boot(machine)
+        await self._until_found()
+
+    async def lose_folder(self) -> bool | None:
+        """While the daemon runs. It comes back, or the user starts empty."""
+        cluster = self.cluster
+        if (name := self._volume(lambda each: each.storage.driver not in (MEMORY, BLOCK) and has_held_data(each))) is None:
+            return False
+        volume = cluster.volumes[name]
+        if volume.storage.copies:
+            return False
+        folder = cluster.machines[volume.node_id].pool / volume.meta.id
+        async with self._stopped(name):
+            durable.rename(folder, away := folder.parent.with_name(f"away-{next(self._numbers)}"))
+        await self.check()
+        await self._check_missing(name)
+        await self.prune()
+        if self.random.random() < 0.7:
+            durable.rename(away, folder)
+        else:
+            await cluster.until(lambda: not cluster.volumes[name].HasField("search"))
+            self._reset(name)
+        return await self._until_found()
+
+    async def _check_missing(self, name: str) -> None:
+        try:
+            files = await self.cluster.export(name, live=True)
+        except Refused as refused:
+            assert "missing" in refused.message, refused
+        else:
+            raise AssertionError(f"the export of {name} has {files}, although its data are missing")
+
+    def _reset(self, name: str) -> None:
+        self._note("reset", name)
+        self.cluster.change(name, reset=True)
+        self.expect(volume_id := self.cluster.volumes[name].meta.id, {})
+        self.snapshots[volume_id].clear()
+
+    async def _until_found(self) -> None:
+        await self.cluster.until(lambda: [name for name, each in self.cluster.volumes.items() if each.HasField("search")])
+
+    async def back_up(self) -> None:
+        self._backup = self.cluster.backup(), {**self._declared}
+
+    async def restore_cluster(self) -> bool | None:
+        """Hosts join one by one, and the user prunes after each. The data are those from before the restore."""
+        cluster = self.cluster
+        if not self._backup[1]:
+            return False
+        await cluster.restore(self._backup[0])
+        self._declared, self._ids = {**self._backup[1]}, {}
+        for volume in cluster.volumes.values():
+            self._failovers.add((volume.meta.id, volume.failover.unix_ms))
+            removed = volume.meta.id in self._removed
+            if volume.storage.driver == MEMORY or removed or (volume.storage.driver == BLOCK and not volume.node_id):
+                self.expect(volume.meta.id, {})
+                self.snapshots[volume.meta.id].clear()
+        for machine in self.random.sample([*cluster.machines.values()], len(cluster.machines)):
+            await cluster.boot(machine)
+            await self.check(write=False)
+            await self.prune()
+        for name, volume in cluster.volumes.items():
+            if volume.HasField("search"):
+                if volume.meta.id not in self._removed and (way := re.search(r"(host-\d) --force", cluster.why(name))):
+                    cluster.change(name, move=way[1], force=True)
+                else:
+                    assert not self.files[volume.meta.id], f"the data of {name} were not found"
+                    self._reset(name)
+            self._removed.discard(volume.meta.id)
+        await self.check()
+        await self.check_all()
+        return await self.back_up()
+
+
+def run_steps(folder: Path, seed: int, steps: int) -> Counter[str]:
+    """How often each kind of step was done. A seed fixes the user's choices, but not the timing of the hosts."""
+
+    async def main() -> Counter[str]:
+        async with volume_cluster(folder) as cluster:
+            user = User(cluster, seed)
+            try:
+                while len(user.log) < steps:
+                    await user.step()
+                await user.check_all()
+            except BaseException:
+                print(f"seed {seed}, step {len(user.log)}:", *user.log[-25:], sep="\n")  # noqa: T201
+                raise
+            return user.done
+
+    return trio.run(main)

@@ -1,0 +1,17 @@
+"""2,000 random commands and faults on volumes of all local drivers. FAIRWAY_SEED=N runs other ones."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from tests.volumes.model.user import run_steps
+
+FIRST_SEED = int(os.environ.get("FAIRWAY_SEED", "100"))
+RUNS, STEPS = 8, 250
+
+
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + RUNS))
+def test_acknowledged_files_survive(tmp_path, seed):
+    print(f"seed {seed}: {dict(sorted(run_steps(tmp_path, seed, STEPS).items()))}")
