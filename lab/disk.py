@@ -30,11 +30,16 @@ def stop(folder: Path, commit_journal: bool) -> None:
     """From now on nothing reaches the disk. With `commit_journal`, new names and renames survive without the content
     of their files, as some seconds after a write; else they are lost too. Does nothing where there is no such disk."""
     if _image(folder).exists() and os.path.ismount(folder):
-        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            fcntl.ioctl(descriptor, _SHUTDOWN, struct.pack("I", _COMMIT_JOURNAL if commit_journal else _DROP_JOURNAL))
-        finally:
-            os.close(descriptor)
+        shut_down(folder, commit_journal)
+
+
+def shut_down(mount_point: Path, commit_journal: bool) -> None:
+    """As `stop`, for any xfs or ext4."""
+    descriptor = os.open(mount_point, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        fcntl.ioctl(descriptor, _SHUTDOWN, struct.pack("I", _COMMIT_JOURNAL if commit_journal else _DROP_JOURNAL))
+    finally:
+        os.close(descriptor)
 
 
 def restart(folder: Path) -> None:

@@ -34,6 +34,7 @@ RECORD = "claim.json"
 STORAGE = "storage.pb"  # its driver and options, which a restored backup may not know
 COPY_PREFIX = "copy-"  # of points that are no snapshots
 FULL_BYTES = 4 << 20  # left in a file system that counts as full
+_COPY_POINT = re.compile(rf"{COPY_PREFIX}\d+-(?P<taken>\d+)-")
 _POINT = re.compile(r"[a-z0-9][a-z0-9-]{9,63}")
 
 
@@ -43,6 +44,12 @@ class Record:
     primary: bool = False  # else `point` is its content
     released: bool = False  # the next host has all of it
     point: str = ""
+
+    @property
+    def taken_unix_ms(self) -> int:
+        """Of a copy's content; 0 if it has none."""
+        found = _COPY_POINT.match(self.point) if self.released or not self.primary else None
+        return int(found["taken"]) if found else 0
 
 
 class Missing(NotFound):

@@ -174,6 +174,7 @@ class TaskRunner:
                 logger.warning("task %s: %s: %s", self.task.meta.name, step.value, _innermost(error))
                 if step is Step.START:
                     self.status.exit_code = error.exit_code if isinstance(error, TaskFailure) else 0
+                    self.status.keeps_data = self._host.keeps_data(self.task)
                     self._end(objects.TASK_STATE_FAILED, f"{error}")
                     continue
                 with trio.move_on_after(back_off_s):

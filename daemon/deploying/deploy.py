@@ -35,7 +35,7 @@ from daemon.deploying.settling import settle_external_links, settle_init_images,
 from daemon.deploying.warnings import warnings_of
 from daemon.errors import Kind, Refused
 from daemon.orchestration.services.revisions import start_rollout
-from daemon.orchestration.state.data_changes import data_warnings, renamed_volumes
+from daemon.orchestration.state.data_changes import data_warnings, renamed_app, renamed_volumes
 from daemon.orchestration.state.draft import Draft
 from daemon.orchestration.state.host_listeners import check_listeners
 from daemon.orchestration.state.images import find_image
@@ -105,6 +105,7 @@ def plan_deploy(
     deploy.say_whose()
     deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services))
     deploy.reply.warnings.extend(renamed_volumes(store, deploy.tenant, app))
+    deploy.reply.warnings.extend(renamed_app(store, deploy.tenant, app, origin))
     deploy.reply.warnings.extend([*of_networks, *chosen_ports(asked, app)])
     note_images(store, app, images_to_build, deploy.reply)
     deploy.reply.warnings.extend(warnings_of(store, app))

@@ -14,7 +14,7 @@ from daemon.orchestration.state.claims import (
 )
 from daemon.orchestration.state.volume_group import LOST_KEPT_MS
 from proto.objects_pb2 import Meta, Node, Volume
-from proto.storage_pb2 import Claim, VolumeFind, VolumeReport
+from proto.storage_pb2 import Claim, VolumeCopy, VolumeFind, VolumeReport
 from spec.volumes.storage import SNAPSHOT_ID_CHARACTERS_MAX, SNAPSHOTS_MAX, snapshot_name
 
 CSI_BYTES_MAX = 16 << 10
@@ -26,6 +26,8 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
     copy, claim = copy_on(volume, node_id), volume.claim
     if copy is not None and copy.discard and report.discarded == copy.id:
         volume.copies.remove(copy)
+    elif copy is not None and report.claim == claim.number:
+        _merge_own_age(copy, report)
     if (volume.node_id, claim.number) != (node_id, report.claim) or volume.search.restored:
         return False
     if not claim.number:
@@ -69,6 +71,13 @@ def merge_find(volume: Volume, node_id: str, find: VolumeFind) -> None:
         noted = volume.search.finds[node_id]
         noted.CopyFrom(find)
         noted.volume_id, noted.since_unix_ms = "", 0
+
+
+def _merge_own_age(copy: VolumeCopy, report: VolumeReport) -> None:
+    """The host of a copy speaks up if it has less than the cluster thinks, or if a lost copy is back."""
+    for each in report.copies:
+        if each.id == copy.id and (each.taken_unix_ms < copy.taken_unix_ms or not copy.taken_unix_ms):
+            copy.taken_unix_ms, copy.current = each.taken_unix_ms, False
 
 
 def _merge_problem(volume: Volume, report: VolumeReport, now_unix_ms: int) -> None:

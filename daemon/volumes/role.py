@@ -32,6 +32,7 @@ from storage.replica import COPY_PREFIX, Missing, Replica
 logger = logging.getLogger(__name__)
 
 RETRY_S = 2.0
+ABSENT_S = 10.0  # between two looks for a copy that is not there
 STEPS_AT_ONCE_MAX = 16
 TRANSFERS_AT_ONCE_MAX = 32  # each is a process; enough that a few large ones hold up no other
 EXPECTED = (StorageFailure, OSError, Refused, grpc.aio.AioRpcError)
@@ -193,7 +194,18 @@ class Copy(Role):
                 await self.replica.become_copy()
             await self.replica.delete()
             self.report.discarded = self._entry.id
+        elif self.volume.storage.copies and not self._entry.discard:
+            return await self._check_age()
         return math.inf
+
+    async def _check_age(self) -> float:
+        """Corrects the cluster if this copy is older than it thinks, or gone, or is back with its disk."""
+        entry, taken = self._entry, (await self.replica.record()).taken_unix_ms
+        del self.report.copies[:]
+        if taken < entry.taken_unix_ms or (taken and not entry.taken_unix_ms):
+            self.report.copies.add(id=entry.id, taken_unix_ms=taken)
+            self.host.reports.forget_volume(self.id)  # it may have said the same before
+        return math.inf if taken else ABSENT_S
 
     async def points(self) -> ListPointsReply:
         await self.end_operations()  # the sender has given up on them

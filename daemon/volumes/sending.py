@@ -40,6 +40,7 @@ class _Sender:
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     has: Point | None = None
     needs: set[str] | None = None  # points that it builds on or sends; None: not known yet
+    stored_unix_ms: int = 0  # the copy's age, as the cluster had it last
     busy: bool = False
     failures: int = 0  # in a row
     cramped: bool = False  # the copy had no room for the changes beside its last point
@@ -64,6 +65,12 @@ class Sending:
         for copy_id in wanted.keys() - self._senders.keys():
             self._senders[copy_id] = _Sender(VolumeCopy(id=copy_id, node_id=wanted[copy_id].node_id))
             self._nursery.start_soon(self._run, self._senders[copy_id])
+        for copy_id, copy in wanted.items():
+            sender = self._senders[copy_id]
+            if copy.taken_unix_ms < sender.stored_unix_ms:  # its host has lost it
+                sender.has, sender.told.taken_unix_ms = None, 0
+                self._role.changed.set()
+            sender.stored_unix_ms = copy.taken_unix_ms
 
     def try_again(self) -> None:
         """Forgets failures: the target of a move may just have come back from a reboot."""

@@ -126,6 +126,15 @@ def test_state_of_the_release_before_opens_whole(released: Cluster, build: Path,
     assert "kept" in by_released_client(cluster, build, "exec", "site/web", "--", "cat", "/data/file")
     assert containers(cluster) > running
 
+    cluster.fairway("scale", "web=0")
+    cluster.wait(lambda: not containers(cluster), "its tasks have stopped")
+    (folder,) = cluster.lab.paths.host_state("host-1").glob("fairway/volumes/*/data")
+    folder.parent.rename(folder.parents[2] / "elsewhere")
+    cluster.fairway("scale", "web=1")
+    cluster.wait(
+        lambda: "its data are missing" in cluster.fairway("ps", "web").stdout, "the old volume is not made anew"
+    )
+
 
 @pytest.mark.parametrize("released", [3], indirect=True)
 def test_hosts_of_the_release_and_of_this_version_work_together_whoever_leads(released: Cluster) -> None:

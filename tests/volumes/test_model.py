@@ -1,9 +1,9 @@
-"""A short run of the model of volumes. trial_model.py has the long one."""
+"""The model of volumes: its single cases and a short random run. trial_model.py has the long one."""
 
 from __future__ import annotations
 
-from tests.volumes.model.user import run_steps
+from tests.volumes.model.apart import run_apart
 
 
-def test_acknowledged_files_survive_random_commands_and_faults(tmp_path):
-    assert run_steps(tmp_path, seed=1, steps=60)["files"]
+def test_acknowledged_files_survive(tmp_path):
+    run_apart(tmp_path, "", steps=50)

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from tests.volumes.model.user import run_steps
+from tests.volumes.model.apart import run_apart
 
 FIRST_SEED = int(os.environ.get("FAIRWAY_SEED", "100"))
 RUNS, STEPS = 8, 250
@@ -14,4 +14,4 @@ RUNS, STEPS = 8, 250
 
 @pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + RUNS))
 def test_acknowledged_files_survive(tmp_path, seed):
-    print(f"seed {seed}: {dict(sorted(run_steps(tmp_path, seed, STEPS).items()))}")
+    run_apart(tmp_path, "random", seed, STEPS)

@@ -111,5 +111,9 @@ def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:
         f"{host} has data that may be out of date. To use them: fairway volume move {name} {host} --force"
         for host in sorted(nodes[each].meta.name for each in finds if each in nodes and finds[each].kind)
     ]
+    if volume.failover.kept_as:
+        lines.append(
+            f"{volume.app}/{volume.failover.kept_as} may have its data from before the last failover.".lstrip("/")
+        )
     lines.append(f"If a disk is not mounted, mount it. To start without the data: fairway volume reset {name}")
     return lines

@@ -106,7 +106,9 @@ class VolumePlacement:
             if volume.node_id not in self._nodes:
                 draft.delete(volume)
             elif volume.created and draft.now_unix_ms >= volume.kept_until_unix_ms and not volume.removing:
-                draft.edit(volume).removing = True
+                source = draft.get(Volume, volume.source.volume_id) or Volume()
+                if not source.HasField("search"):  # else these may be its only data
+                    draft.edit(volume).removing = True
 
     def _change_host(self, volume: Volume, seen: set[str]) -> None:
         if not volume.node_id or volume.meta.id in seen:

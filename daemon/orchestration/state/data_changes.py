@@ -14,7 +14,7 @@ from daemon.orchestration.state.claims import is_lost
 from daemon.orchestration.state.services import called, follows_hosts, has_own_volumes, is_job, slots_of, volume_of
 from daemon.orchestration.state.tasks import data_mounts, wanted
 from proto import control_pb2 as control
-from proto.objects_pb2 import Mount, Node, Service, ServiceSpec, Task, Volume
+from proto.objects_pb2 import App, Mount, Node, Origin, Service, ServiceSpec, Task, Volume
 from raft.store import Store
 from spec.volumes.storage import full_name
 from spec.words import names_text
@@ -57,6 +57,26 @@ def renamed_volumes(store: Store, tenant: str, app: control.AppSpec) -> Iterator
             yield (
                 f"volume {full_name(before)} is renamed from {called(before)} to {name} and keeps its data; "
                 "for a separate volume, use another key under `volumes`"
+            )
+
+
+def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin | None) -> Iterator[str]:
+    """Volumes belong to the name of an app, which changes with `name` in the file or with the name of its folder."""
+    table, keys = store.table(Volume), {key for key, spec in app.volumes.items() if not spec.external}
+    if not keys or table.by("app", (tenant, app.name)):
+        return
+    for other in sorted({each.app for each in table if each.meta.tenant == tenant and each.meta.name in keys} - {""}):
+        volumes = [each for each in table.by("app", (tenant, other)) if not is_lost(each)]
+        running = store.table(App).unique("name", (tenant, other))
+        if running is not None:
+            same = origin is not None and not {*origin.folders}.isdisjoint(running.origin.folders)
+        else:  # nothing says where it came from
+            same = {_stem(each.meta.name) or each.meta.name for each in volumes} == keys
+        if same and (filled := sorted(full_name(each) for each in volumes if _filled(each))):
+            new = _volume_words([f"{app.name}/{key}" for key in sorted(keys)])
+            yield (
+                f"app {app.name} starts with the empty {new}; if it was called {other} before, its data are in "
+                f"{_volume_words(filled)}"
             )
 
 

@@ -129,12 +129,19 @@ def release_task(draft: Draft, task: objects.Task) -> None:
 
 
 def forget_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[int]) -> None:
-    """Deletes records of tasks that are over and gone, but for the last of each slot in `slots_kept`."""
+    """Deletes records of tasks that are over and gone, but for the last of each slot in `slots_kept`.
+
+    Anonymous volumes go with the records of the tasks that had them last, so failed starts must not push those out.
+    """
+    keepers: dict[int, list[str]] = {}  # by slot: the last that ran, and the last that failed with them since
+    for task in sorted((each for each in tasks if each.status.keeps_data and each.slot in slots_kept), key=age_key):
+        keepers[task.slot] = [*([] if task.status.started_unix_ms else keepers.get(task.slot, [])[:1]), task.meta.id]
     over = [task for task in tasks if ended(task) and gone(task) and not wanted(task)]
     kept: dict[int, int] = {}
     for task in sorted(over, key=age_key, reverse=True):
         count = kept.get(task.slot, 0)
         if task.slot not in slots_kept or count >= HISTORY_PER_SLOT_MAX:
-            draft.delete(task)
+            if task.meta.id not in keepers.get(task.slot, ()):
+                draft.delete(task)
         else:
             kept[task.slot] = count + 1

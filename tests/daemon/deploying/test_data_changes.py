@@ -64,6 +64,11 @@ CHANGES = {
     "from bind": (app(mount=BIND), app(), "from /srv/db of the host to volume shop/data, which starts empty"),
     "to network": (app(), app(volume={"driver_options": NFS}), "from volume shop/data to network volume :/films"),
     "from network": (app(volume={"driver_options": NFS}), app(), "(addr=192.0.2.9) to volume shop/data,"),
+    "other share": (
+        app(volume={"driver_options": NFS}),
+        app(volume={"driver_options": NFS | {"device": ":/films/new"}}),
+        "from network volume :/films (addr=192.0.2.9) to network volume :/films/new",
+    ),
     "to external": (app(), app(volume={"external": True, "shared_name": "photos"}), "shop/data to volume photos"),
     "to tmpfs": (app(), app(mount={"kind": "KIND_TMPFS", "source": ""}), "from volume shop/data to a tmpfs"),
     "mount removed": (app(), app(target=""), "/data changes from volume shop/data to no volume"),
@@ -112,6 +117,32 @@ def test_a_file_that_changed_while_the_app_was_down(before, after, names):
     model.settle()
     words = "service db: /data gets volume {}, which starts empty; no service mounts the data in volume {}"
     assert said(model.deploy(after)) == words.format(*names)
+
+
+@pytest.mark.parametrize(("down", "folder", "told"), [(False, "here", True), (False, "there", False), (True, "", True)])
+def test_an_app_under_another_name(down, folder, told):
+    model, renamed = running(app()), app()
+    model.deploy(app(), objects.Origin(folders=["here"]))
+    if down:
+        model.apply(plan_remove_app(model.store, control.RemoveAppRequest(app="shop"), 0)[1])
+        model.settle()
+    renamed.name = "store"
+    words = "app store starts with the empty volume store/data; if it was called shop before, "
+    words += "its data are in volume shop/data"
+    assert said(model.deploy(renamed, objects.Origin(folders=[folder]))) == words * told
+
+
+def test_anonymous_data_outlast_tasks_that_fail_to_start():
+    model = running(app(""))
+    (first,) = model.alive()
+    model.fails = lambda task: True
+    for _ in range(40):
+        model.now_unix_ms += 60_000
+        model.plan()
+        model.host_step()
+    model.fails = lambda task: False
+    model.settle(rounds_max=400)
+    assert [task.inherits for task in model.serving()] == [first.meta.id]
 
 
 def test_a_rollback_names_both_volumes():

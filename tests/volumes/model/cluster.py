@@ -200,9 +200,10 @@ class VolumeCluster(ClusterModel):
             for slot in slots_of(service, nodes, tasks):
                 own = [task for task in tasks if task.slot == slot and alive(task)]
                 newest = all(task.generation == service.generation for task in own)
-                if not (own and (all(map(self._may_wait, own)) or (newest and all(map(self._runs, own))))):
-                    if len(up) == len(nodes) or any(task.node_id in up and not self._runs(task) for task in own):
-                        yield f"{service.app}/{service.meta.name}.{slot} does not run"
+                settled = own and (all(map(self._may_wait, own)) or (newest and all(map(self._runs, own))))
+                starting = any(task.node_id in up and not self._runs(task) for task in own)
+                if not settled and (starting or len(up) == len(nodes)):
+                    yield f"{service.app}/{service.meta.name}.{slot} does not run"
 
     def _runs(self, task: objects.Task) -> bool:
         return serving(task) and self.data_of(task) is not None

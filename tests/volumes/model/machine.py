@@ -110,7 +110,10 @@ class Machine:
         host.promises = Promises(-math.inf)
         keeper = VolumeKeeper(host, lambda: None)
         self.renewer = keeper.renewer = _Renewer(holds)
-        self._presence, remover = Presence(host, self._plain, keeper.open), VolumeAgent(self._plain, self.view, self.reports)
+        self._presence, remover = (
+            Presence(host, self._plain, keeper.open),
+            VolumeAgent(self._plain, self.view, self.reports),
+        )
         self.serving = VolumeServing(host, self._presence)
         self.imports = VolumeImports(self._plain, self.view, self.serving)
         self._followers = keeper.changed, self._presence.changed, remover.changed, self._changed.set
@@ -176,6 +179,9 @@ class Machine:
         """A power cut: what was not synced is lost. The disk is back afterwards if it was missing."""
         self.on, self.open = False, {}
         disk.stop(self._disk, commit_journal)
+        for mounted in self._mounts("xfs"):  # it would retry its writes for ever, and a freeze would wait for them
+            with contextlib.suppress(OSError):
+                disk.shut_down(Path(mounted), commit_journal=False)
         self.nursery.cancel_scope.cancel()
         await self._stopped.wait()
         self._unmount_volumes()
@@ -187,9 +193,12 @@ class Machine:
         """While it is off: it boots with a bare mount point."""
         disk.unmount(self._disk)
 
+    def _mounts(self, file_system: str = "") -> list[str]:
+        rows = (line.split() for line in Path("/proc/self/mounts").read_text().splitlines())
+        return [row[1] for row in rows if row[1].startswith(f"{self._run}/") and file_system in ("", row[2])]
+
     def _unmount_volumes(self) -> None:
-        mounted = [line.split()[1] for line in Path("/proc/self/mounts").read_text().splitlines()]
-        if own := [each for each in mounted if each.startswith(f"{self._run}/")]:
+        if own := self._mounts():
             _run("umount", "--lazy", *own)
         shutil.rmtree(self._run, ignore_errors=True)
 

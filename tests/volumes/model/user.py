@@ -92,7 +92,7 @@ def _write(data: Path, files: Files, name: str) -> None:
 class User:
     def __init__(self, cluster: VolumeCluster, seed: int) -> None:
         self.cluster, self.random = cluster, random.Random(seed)
-        self.log: list[str] = []
+        self.log = ["start"]
         self.done: Counter[str] = Counter()
         self.files: dict[str, Files] = defaultdict(dict)  # by volume id
         self.snapshots: dict[str, dict[str, Files]] = defaultdict(dict)
@@ -123,6 +123,10 @@ class User:
     def expect(self, volume_id: str, files: Files) -> None:
         self._earlier[volume_id].append(self.files[volume_id])
         self.files[volume_id] = files
+
+    def forget(self, volume_id: str) -> None:
+        """Of a volume that a restored cluster does not know."""
+        self._removed.add(volume_id)
 
     def _new_file(self) -> Files:
         return {f"file-{next(self._numbers)}": f"{self.random.getrandbits(64):x}"}
@@ -235,7 +239,9 @@ class User:
 
     async def toggle_stateful(self) -> None:
         app = self.random.choice(APPS)
-        await self.deploy(app, stateful=not self._declared.get(app, {}).get("stateful"), replicas=self.random.randint(1, 2))
+        await self.deploy(
+            app, stateful=not self._declared.get(app, {}).get("stateful"), replicas=self.random.randint(1, 2)
+        )
 
     async def convert(self) -> bool | None:
         """Changes the driver in the file, and does what the refusal says."""
@@ -278,8 +284,9 @@ class User:
         self.cluster.apply(plan_remove_service(self.cluster.store, service))
         return None
 
-    async def down(self) -> None:
-        request = control.RemoveAppRequest(app=self.random.choice(APPS), volumes=self.random.random() < 0.6)
+    async def down(self, app: str = "", volumes: bool = False) -> None:
+        volumes = volumes or self.random.random() < 0.6
+        request = control.RemoveAppRequest(app=app or self.random.choice(APPS), volumes=volumes)
         self._note(request.app, "--volumes" * request.volumes)
         if len(builder := plan_remove_app(self.cluster.store, request, self.cluster.now_unix_ms)[1]):
             self.cluster.apply(builder)
@@ -384,7 +391,11 @@ class User:
         await cluster.boot(machine)
         await self.check()
         for name, volume in cluster.volumes.items():
-            if volume.node_id == machine.node_id and has_held_data(volume) and volume.storage.driver not in (MEMORY, BLOCK):
+            if (
+                volume.node_id == machine.node_id
+                and has_held_data(volume)
+                and volume.storage.driver not in (MEMORY, BLOCK)
+            ):
                 await self._check_missing(name)
         await self.prune()
         await self._cut(machine)
@@ -394,7 +405,9 @@ class User:
     async def lose_folder(self) -> bool | None:
         """While the daemon runs. It comes back, or the user starts empty."""
         cluster = self.cluster
-        if (name := self._volume(lambda each: each.storage.driver not in (MEMORY, BLOCK) and has_held_data(each))) is None:
+        if (
+            name := self._volume(lambda each: each.storage.driver not in (MEMORY, BLOCK) and has_held_data(each))
+        ) is None:
             return False
         volume = cluster.volumes[name]
         if volume.storage.copies:
@@ -409,7 +422,7 @@ class User:
             durable.rename(away, folder)
         else:
             await cluster.until(lambda: not cluster.volumes[name].HasField("search"))
-            self._reset(name)
+            self.reset(name)
         return await self._until_found()
 
     async def _check_missing(self, name: str) -> None:
@@ -420,14 +433,16 @@ class User:
         else:
             raise AssertionError(f"the export of {name} has {files}, although its data are missing")
 
-    def _reset(self, name: str) -> None:
+    def reset(self, name: str) -> None:
         self._note("reset", name)
         self.cluster.change(name, reset=True)
         self.expect(volume_id := self.cluster.volumes[name].meta.id, {})
         self.snapshots[volume_id].clear()
 
     async def _until_found(self) -> None:
-        await self.cluster.until(lambda: [name for name, each in self.cluster.volumes.items() if each.HasField("search")])
+        await self.cluster.until(
+            lambda: [name for name, each in self.cluster.volumes.items() if each.HasField("search")]
+        )
 
     async def back_up(self) -> None:
         self._backup = self.cluster.backup(), {**self._declared}
@@ -455,7 +470,7 @@ class User:
                     cluster.change(name, move=way[1], force=True)
                 else:
                     assert not self.files[volume.meta.id], f"the data of {name} were not found"
-                    self._reset(name)
+                    self.reset(name)
             self._removed.discard(volume.meta.id)
         await self.check()
         await self.check_all()
@@ -469,7 +484,7 @@ def run_steps(folder: Path, seed: int, steps: int) -> Counter[str]:
         async with volume_cluster(folder) as cluster:
             user = User(cluster, seed)
             try:
-                while len(user.log) < steps:
+                while len(user.log) <= steps:
                     await user.step()
                 await user.check_all()
             except BaseException:

@@ -1,0 +1,133 @@
+"""Missing disks, restored backups and conversions, one case at a time; and the random run. See apart.py."""
+
+from __future__ import annotations
+
+import functools
+import os
+
+import pytest
+import trio
+
+from daemon.commands.nodes import plan_remove_node
+from daemon.errors import Refused
+from proto import control_pb2 as control
+from proto.storage_pb2 import Storage
+from tests.volumes.model.cluster import volume_cluster
+from tests.volumes.model.user import STORAGES, User, run_steps
+
+
+def with_user(test):
+    """Runs the test with the user of a new cluster, and then checks all volumes."""
+
+    def run(tmp_path):
+        async def main():
+            async with volume_cluster(tmp_path) as cluster:
+                await test(user := User(cluster, 0), cluster)
+                await user.check()
+                await user.check_all()
+
+        trio.run(main)
+
+    functools.update_wrapper(run, test)
+    del run.__wrapped__  # pytest would take its arguments for fixtures
+    return run
+
+
+async def deployed(user, app, storage, **more):
+    await user.deploy(app, storage=storage, **more)
+    await user.check()
+    return user.cluster.volumes[f"{app}/data"]
+
+
+def other_host(cluster, *node_ids):
+    return next(each for each in cluster.machines.values() if each.node_id not in node_ids)
+
+
+def test_random_commands_and_faults(tmp_path):
+    seed = int(os.environ["MODEL_SEED"])
+    done = run_steps(tmp_path, seed, int(os.environ["MODEL_STEPS"]))
+    print(f"seed {seed}: {dict(sorted(done.items()))}")  # noqa: T201
+    assert done["files"]
+
+
+@with_user
+async def test_a_restored_cluster_finds_what_has_moved_and_keeps_later_snapshots(user, cluster):
+    plain, copied = await deployed(user, "a", "plain"), await deployed(user, "b", "btrfs with a copy")
+    await deployed(user, "c", "plain")
+    await user.back_up()
+    cluster.change("a/data", move=(target := other_host(cluster, plain.node_id)).name)
+    cluster.change("b/data", snapshot="tuesday")
+    user.snapshots[copied.meta.id]["tuesday"] = user.files[copied.meta.id]
+    await deployed(user, "c", "btrfs")
+    cluster.change("b/data", move=cluster.machines[copied.copies[0].node_id].name)
+    await user.check()
+    await user.restore_cluster()
+    assert cluster.volumes["a/data"].node_id == target.node_id
+    assert cluster.volumes["b/data"].node_id == copied.copies[0].node_id
+    assert cluster.volumes["c/data"].storage.file_system == "btrfs"
+    assert len(cluster.serving()) == 3
+
+
+@with_user
+async def test_prune_keeps_a_later_volume_of_the_same_name(user, cluster):
+    first = await deployed(user, "a", "plain")
+    backup = cluster.backup()
+    await user.down("a", volumes=True)
+    await user.check()
+    second = await deployed(user, "a", "plain")
+    await cluster.restore(backup)
+    for machine in cluster.machines.values():
+        await cluster.boot(machine)
+    await cluster.settle()
+    await user.prune()
+    assert cluster.volumes["a/data"].meta.id == first.meta.id
+    assert not cluster.serving()
+    assert [*(cluster.machines[second.node_id].pool / second.meta.id / "data").iterdir()]
+    user.forget(second.meta.id)
+    user.reset("a/data")
+
+
+@with_user
+async def test_a_copy_whose_disk_is_missing_does_not_take_over(user, cluster):
+    volume = await deployed(user, "a", "btrfs with a copy")
+    home, spare = (cluster.machines[each] for each in (volume.node_id, volume.copies[0].node_id))
+    for machine in (home, spare):
+        await cluster.cut(machine)
+    spare.lose_disk()
+    await cluster.boot(spare)
+    await cluster.until(lambda: cluster.volumes["a/data"].copies[0].taken_unix_ms)
+    await cluster.outlast_leases()
+    assert f"{spare.name} has no complete copy" in cluster.why("a/data")
+    await cluster.boot(home)
+    await cluster.settle()
+    assert not cluster.volumes["a/data"].HasField("failover")
+
+
+@with_user
+async def test_a_conversion_that_cannot_keep_everything_changes_nothing(user, cluster):
+    volume = await deployed(user, "a", "btrfs")
+    cluster.change("a/data", snapshot="monday")
+    await cluster.settle()
+    with pytest.raises(Refused, match=r"snapshots would be lost \(monday\)"):
+        cluster.change("a/data", convert=Storage())
+    cluster.change("a/data", remove_snapshot="monday")
+    await cluster.settle()
+    with pytest.raises(Refused, match="only the drivers local and image"):
+        cluster.change("a/data", convert=STORAGES["memory"])
+
+    (cluster.data_of(*cluster.serving()) / "large").write_bytes(b"x" * (40 << 20))
+    cluster.change("a/data", convert=STORAGES["ext4"])
+    await cluster.settle()
+    assert "No space left" in cluster.volumes["a/data"].failure.message
+    assert cluster.volumes["a/data"].storage == volume.storage
+    assert [each.name for each in cluster.machines[volume.node_id].pool.iterdir()] == [volume.meta.id]
+    (cluster.data_of(*cluster.serving()) / "large").unlink()
+
+
+@with_user
+async def test_removing_a_host_names_every_volume_that_starts_empty(user, cluster):
+    home = (await deployed(user, "a", "plain")).node_id
+    for name in "bcde":
+        await cluster.fill(f"a/{name}", {})
+    message, _ = plan_remove_node(cluster.store, control.RemoveNodeRequest(node=home, force=True))
+    assert "volumes a/b, a/c, a/d, a/data and a/e is no longer in the cluster; they start empty" in message
