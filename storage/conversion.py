@@ -7,6 +7,7 @@ Every step may be interrupted and repeated.
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import trio
@@ -27,6 +28,17 @@ def _converted(folder: Path, conversion_id: str) -> Path:
     return folder.with_name(f".converted-{folder.name}-{conversion_id}")
 
 
+def _check_one_file_system(data: Path) -> None:
+    """A btrfs subvolume has a device number of its own. Blocking."""
+    device = data.stat().st_dev
+    for parent, folders, _ in os.walk(data):
+        for path in (Path(parent, name) for name in folders):
+            if path.lstat().st_dev != device:
+                raise StorageFailure(
+                    f"the subvolume {path.relative_to(data)} would become a plain folder; replace it with one first"
+                )
+
+
 async def copy_into(source: Driver, target: Driver, conversion_id: str) -> None:
     """`source` is mounted and unused. `target` is a driver for the new storage, and is used up.
 
@@ -34,6 +46,7 @@ async def copy_into(source: Driver, target: Driver, conversion_id: str) -> None:
     converted = _converted(target.folder, conversion_id)
     if await trio.Path(converted).exists():  # the cluster may already count on it
         return
+    await trio.to_thread.run_sync(_check_one_file_system, source.data)
     await discard(target)
     try:
         await Replica(target).activate()

@@ -108,6 +108,8 @@ def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest
         output.print_json(output.plain(service))
     else:
         print(reply.message)
+    for warning in reply.warnings:
+        output.warn(warning)
     if not done or options.detach:
         return EXIT_OK
     tasks = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name, all=True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from daemon.errors import Kind, Refused
 from daemon.orchestration.services.revisions import find_revision, plan_revert
-from daemon.orchestration.state.data_changes import service_data_warnings
 from daemon.orchestration.state.leases import LeasePool
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -34,8 +33,7 @@ def plan_steer(
         why = "aborted" if request.action == Request.ABORT else ""
         after, changes = plan_revert(store, LeasePool(store), service, revision, now_unix_ms, why)
         changes.into(builder)
-        warnings = (f"\nWarning: {each}" for each in service_data_warnings(store, after))
-        return (after, f"{name} goes back to revision {revision.generation}{''.join(warnings)}"), builder
+        return (after, f"{name} goes back to revision {revision.generation}"), builder
     after = objects.Service()
     after.CopyFrom(service)
     if not _under_way(service):

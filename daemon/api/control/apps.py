@@ -16,7 +16,6 @@ from daemon.deploying.repeated import as_first
 from daemon.deploying.shipped_files import check_held
 from daemon.ids import new_id
 from daemon.ingress.validating import validate_app
-from daemon.leader.writer import swapped
 from daemon.orchestration.services.job_runs import last_run_succeeded
 from daemon.orchestration.state.data_changes import service_data_warnings
 from daemon.orchestration.state.services import is_job
@@ -102,14 +101,16 @@ class ControlApps(ControlPart):
         return control.ScaleServiceReply(service=stored, warnings=warnings)
 
     async def steer_rollout(self, request: control.SteerRolloutRequest, caller: Caller) -> control.SteerRolloutReply:
-        (service, message), revision = await self._context.leading().writer.commit(
-            lambda store, now, _id: swapped(
-                plan_steer(store, lookup.find_service(store, request.service), request, now)
-            ),
-            caller.actor,
+        def plan(store: Store, now: int) -> tuple[TransactionBuilder, tuple[objects.Service, str, list[str]]]:
+            (after, message), builder = plan_steer(store, lookup.find_service(store, request.service), request, now)
+            return builder, (after, message, service_data_warnings(store, after))
+
+        writer = self._context.leading().writer
+        (service, message, warnings), revision = await writer.commit(
+            lambda store, now, _: plan(store, now), caller.actor
         )
         stored = self._context.store.get(objects.Service, service.meta.id) or service
-        return control.SteerRolloutReply(service=stored, message=message, revision=revision)
+        return control.SteerRolloutReply(service=stored, message=message, revision=revision, warnings=warnings)
 
     async def remove_service(self, request: control.RemoveServiceRequest, caller: Caller) -> control.RemoveServiceReply:
         await self._change(

@@ -149,8 +149,8 @@ def test_a_rollback_names_both_volumes():
     model = running(app())
     model.deploy(app("db"))
     model.settle()
-    (_, message), _ = plan_steer(model.store, model.service("db"), control.SteerRolloutRequest(action="ROLL_BACK"), 0)
-    assert "/data changes from volume shop/db to volume shop/data;" in message
+    (after, _), _ = plan_steer(model.store, model.service("db"), control.SteerRolloutRequest(action="ROLL_BACK"), 0)
+    assert "/data changes from volume shop/db to volume shop/data;" in service_data_warnings(model.store, after)[0]
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ from daemon.commands.nodes import plan_remove_node
 from daemon.errors import Refused
 from proto import control_pb2 as control
 from proto.storage_pb2 import Storage
+from storage.mounting import run
 from tests.volumes.model.cluster import volume_cluster
 from tests.volumes.model.user import STORAGES, User, run_steps
 
@@ -19,7 +20,7 @@ from tests.volumes.model.user import STORAGES, User, run_steps
 def with_user(test):
     """Runs the test with the user of a new cluster, and then checks all volumes."""
 
-    def run(tmp_path):
+    def wrapped(tmp_path):
         async def main():
             async with volume_cluster(tmp_path) as cluster:
                 await test(user := User(cluster, 0), cluster)
@@ -28,9 +29,9 @@ def with_user(test):
 
         trio.run(main)
 
-    functools.update_wrapper(run, test)
-    del run.__wrapped__  # pytest would take its arguments for fixtures
-    return run
+    functools.update_wrapper(wrapped, test)
+    del wrapped.__wrapped__  # pytest would take its arguments for fixtures
+    return wrapped
 
 
 async def deployed(user, app, storage, **more):
@@ -114,6 +115,12 @@ async def test_a_conversion_that_cannot_keep_everything_changes_nothing(user, cl
     await cluster.settle()
     with pytest.raises(Refused, match="only the drivers local and image"):
         cluster.change("a/data", convert=STORAGES["memory"])
+
+    await run(["btrfs", "subvolume", "create", cluster.data_of(*cluster.serving()) / "inner"])
+    cluster.change("a/data", convert=STORAGES["ext4"])
+    await cluster.settle()
+    assert "subvolume inner" in cluster.volumes["a/data"].failure.message
+    (cluster.data_of(*cluster.serving()) / "inner").rmdir()
 
     (cluster.data_of(*cluster.serving()) / "large").write_bytes(b"x" * (40 << 20))
     cluster.change("a/data", convert=STORAGES["ext4"])
