@@ -51,7 +51,7 @@ class BindMount:
 @dataclass(frozen=True)
 class TmpfsMount:
     target: str
-    size_bytes: int = 0  # 0: 64 MiB
+    size_bytes: int = 0  # 0: half of the host's memory
     mode: int = 0  # 0: 01777
     read_only: bool = False
     options: tuple[str, ...] = ()  # further ones of mount(8); of two that contradict each other the last counts

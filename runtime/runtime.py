@@ -63,6 +63,9 @@ CHECK_OUTPUT_BYTES_MAX = 4096
 KILL_WAIT_MS_MAX = 10_000
 START_TIMES_MAX = 4096
 IMAGE_LABEL = "fairway/image-digest"
+# What also holds for a further process with another user.
+GROUPS_LABEL = "fairway/group-add"
+HOME_LABEL = "fairway/home-set"
 
 
 class Runtime:
@@ -166,6 +169,12 @@ class Runtime:
             )
         image = await self.images.config(request.image_digest)
         user = await self.user_of(request.image_digest, spec)
+        labels = dict(request.labels)
+        if gids := await self._accounts.added_gids(request.image_digest, spec.group_add):
+            labels[GROUPS_LABEL] = " ".join(map(str, gids))
+        if "HOME" in spec.environment or any(line.startswith("HOME=") for line in image.environment):
+            labels[HOME_LABEL] = "true"
+        request = dataclasses.replace(request, labels=labels)
         if spec.privileged:
             request = dataclasses.replace(request, devices=await trio.to_thread.run_sync(devices.of_host))
         elif spec.devices:
@@ -296,8 +305,11 @@ class Runtime:
         spec, labels = await self._containers.spec(container_id)
         resolved = None
         if user:
-            resolved = await self._accounts.resolve(labels.get(IMAGE_LABEL, ""), user)
-        process = process_spec.for_exec(spec["process"], command, environment or {}, resolved, working_dir, tty)
+            image, groups = labels.get(IMAGE_LABEL, ""), labels.get(GROUPS_LABEL, "").split()
+            resolved = await self._accounts.resolve_within(await self.first_process(container_id), image, user, groups)
+        process = process_spec.for_exec(
+            spec["process"], command, environment or {}, resolved, working_dir, tty, keeps_home=HOME_LABEL in labels
+        )
         return await self._exec(ProcessRequest(container_id, process, tty, stdin))
 
     def attach(self, container_id: str, *, visiting: bool = False) -> AttachSession:

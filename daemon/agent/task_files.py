@@ -10,6 +10,14 @@ from pathlib import Path
 from runtime.model import BindMount
 
 NAMES = ("resolv.conf", "hosts", "hostname")
+_FIXED_HOSTS = (
+    "127.0.0.1\tlocalhost",
+    "::1\tlocalhost ip6-localhost ip6-loopback",
+    "fe00::0\tip6-localnet",
+    "ff00::0\tip6-mcastprefix",
+    "ff02::1\tip6-allnodes",
+    "ff02::2\tip6-allrouters",
+)
 
 
 @dataclass(frozen=True)
@@ -31,9 +39,8 @@ class TaskFolders:
 
 
 def hosts_file(names: str, address: str, extra: Sequence[tuple[str, str]] = ()) -> str:
-    """Content of /etc/hosts: loopback, the task itself by its `names`, and (name, address) of `extra`."""
-    lines = ["127.0.0.1\tlocalhost", "::1\tlocalhost ip6-localhost ip6-loopback", f"{address}\t{names}"]
-    lines += [f"{target}\t{name}" for name, target in extra]
+    """Content of /etc/hosts, in Docker's order: fixed names, (name, address) of `extra`, the task by its `names`."""
+    lines = [*_FIXED_HOSTS, *(f"{target}\t{name}" for name, target in extra), f"{address}\t{names}"]
     return "\n".join(lines) + "\n"
 
 
@@ -46,7 +53,8 @@ def write(
     domainname: str = "",
 ) -> tuple[BindMount, ...]:
     """Writes the files below `folder` and gives the mounts for them. Raises OSError."""
-    names = f"{hostname}.{domainname} {hostname}" if domainname else hostname
+    full_name = f"{hostname}.{domainname}" if domainname else hostname
+    names = " ".join(dict.fromkeys([full_name, full_name.partition(".")[0], hostname]))
     folder.mkdir(parents=True, exist_ok=True)
     contents = (resolv_conf, hosts_file(names, address, extra_hosts), hostname + "\n")
     mounts = []

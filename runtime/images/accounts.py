@@ -1,7 +1,10 @@
-"""Users and groups as images name them; an image's files are read once."""
+"""Users and groups as images name them, whose files are read once, and as running containers do."""
 
 from __future__ import annotations
 
+import contextlib
+import os
+import stat
 from collections import OrderedDict
 from collections.abc import Sequence
 from pathlib import Path
@@ -12,6 +15,7 @@ from runtime.images import files as image_files
 from runtime.images import users
 from runtime.images.store import ImageStore
 from runtime.images.users import ProcessUser
+from runtime.in_root import open_in_root
 
 IMAGES_MAX = 256
 
@@ -23,8 +27,19 @@ class Accounts:
         self._known: OrderedDict[str, tuple[str, str]] = OrderedDict()
         self._reading = trio.Lock()
 
+    async def added_gids(self, image_digest: str, groups: Sequence[str]) -> tuple[int, ...]:
+        """The numbers of `group_add`; raises InvalidRequest."""
+        if not groups:
+            return ()
+        accounts = await self._of_image(image_digest)
+        return users.with_groups(ProcessUser(0, 0), groups, accounts[1]).additional_gids
+
     async def resolve(self, image_digest: str, text: str, groups: Sequence[str] = ()) -> ProcessUser:
         """`text` and `groups` as in ContainerSpec; raises InvalidRequest where the image has no such user or group."""
+        accounts = await self._of_image(image_digest)
+        return users.with_groups(users.resolve(text, *accounts), groups, accounts[1])
+
+    async def _of_image(self, image_digest: str) -> tuple[str, str]:
         async with self._reading:  # tasks of one image often come together
             accounts = self._known.get(image_digest)
             if accounts is None:
@@ -32,7 +47,34 @@ class Accounts:
                 self._known[image_digest] = accounts
                 if len(self._known) > IMAGES_MAX:
                     self._known.popitem(last=False)
-        return users.with_groups(users.resolve(text, *accounts), groups, accounts[1])
+        return accounts
+
+    async def resolve_within(self, process_id: int, image_digest: str, text: str, groups: Sequence[str]) -> ProcessUser:
+        """As `resolve`, by the files of a running container: entrypoints often add or renumber users."""
+        passwd, group = await trio.to_thread.run_sync(_read_within, process_id, abandon_on_cancel=True)
+        if not passwd:
+            return await self.resolve(image_digest, text, groups)
+        return users.with_groups(users.resolve(text, passwd, group), groups, group)
+
+
+def _read_within(process_id: int) -> tuple[str, str]:
+    """Empty where the host cannot see the container's files, as in a virtual machine."""
+    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+        stack.callback(os.close, root := os.open(f"/proc/{process_id}/root", os.O_PATH))
+        if not os.path.samestat(os.fstat(root), Path("/").stat()):
+            return read_plain_file(root, "/etc/passwd"), read_plain_file(root, "/etc/group")
+    return "", ""
+
+
+def read_plain_file(root: int, path: str) -> str:
+    """Opens only a plain file with content: a FIFO, a device or a file of /proc could block."""
+    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+        stack.callback(os.close, found := open_in_root(root, path, os.O_PATH))
+        info = os.fstat(found)
+        if stat.S_ISREG(info.st_mode) and info.st_size:
+            stack.callback(os.close, file := os.open(f"/proc/self/fd/{found}", os.O_RDONLY | os.O_NONBLOCK))
+            return os.read(file, image_files.FILE_BYTES_MAX).decode(errors="replace")
+    return ""
 
 
 def _read(root: Path) -> tuple[str, str]:

@@ -20,13 +20,14 @@ class ProcessUser:
 
 
 def resolve(text: str, passwd: str, group: str) -> ProcessUser:
-    """`text` is "", "name", "uid", "name:group" or "uid:gid"; "" is root.
+    """`text` is "", "name", "uid", "name:group" or "uid:gid"; an empty user is root, an empty group none.
 
     `passwd` and `group` are the contents of the image's files, "" where it has none (passwd(5), group(5)).
     A number need not be listed; a name must. Without a group the user's own one and all groups that list
     the user apply; with one only that applies. Raises InvalidRequest.
     """
-    user_text, colon, group_text = (text or "0").partition(":")
+    user_text, _, group_text = text.partition(":")
+    user_text = user_text or "0"
     rows = [row for row in _rows(passwd, 6) if row[2].isdigit() and row[3].isdigit()]
     users = [(row[0], int(row[2]), int(row[3]), row[5]) for row in rows]
     groups = [(row[0], int(row[2]), row[3].split(",")) for row in _rows(group, 4) if row[2].isdigit()]
@@ -39,7 +40,7 @@ def resolve(text: str, passwd: str, group: str) -> ProcessUser:
     else:
         uid = entry[1]
     home = (entry[3] or "/") if entry else "/"
-    if colon:
+    if group_text:
         found = next((row[1] for row in groups if row[0] == group_text), None)
         if found is None:
             if not group_text.isdigit():

@@ -6,7 +6,7 @@ Format: https://github.com/opencontainers/runtime-spec, version 1.0.2.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -81,13 +81,22 @@ def build(request: ContainerRequest, image: ImageConfig, user: ProcessUser, host
         "process": _process(request, image, user, kept, hostname, host),
         "root": {"path": "rootfs", "readonly": spec.read_only},
         "hostname": hostname,
-        "mounts": oci_mounts.base_mounts(
-            host.cgroup.version, spec.shm_size_bytes, privileged=spec.privileged, host_ipc=spec.host_ipc
-        )
-        + oci_mounts.task_mounts(request.mounts, request.files, init, host.recursive_read_only),
+        "mounts": _mounts(request, host, init),
         "annotations": annotations,
         "linux": linux,
     }
+
+
+def _mounts(request: ContainerRequest, host: HostFacts, init: Path | None) -> list[dict[str, Any]]:
+    spec = request.spec
+    files = tuple(replace(file, read_only=True) for file in request.files) if spec.read_only else request.files
+    own = oci_mounts.task_mounts(request.mounts, files, init, host.recursive_read_only)
+    base = oci_mounts.base_mounts(
+        host.cgroup.version, spec.shm_size_bytes, privileged=spec.privileged, host_ipc=spec.host_ipc
+    )
+    if any(each["destination"] == oci_mounts.SHM for each in own):
+        base = [each for each in base if each["destination"] != oci_mounts.SHM]
+    return base + own
 
 
 def _seccomp(spec: objects_pb2.ContainerSpec, host: HostFacts, kept: Iterable[str]) -> dict[str, Any] | None:
@@ -105,6 +114,8 @@ def arguments(spec: objects_pb2.ContainerSpec, image: ImageConfig) -> list[str]:
     """Entrypoint and command: one given in the spec replaces the image's, and an entrypoint given drops
     the image's command, which goes with the image's entrypoint. Raises InvalidRequest if both are empty."""
     entrypoint = list(spec.entrypoint.values) if spec.HasField("entrypoint") else list(image.entrypoint)
+    if entrypoint == [""]:  # Docker's way to clear it
+        entrypoint = []
     if spec.HasField("command"):
         command = list(spec.command.values)
     else:

@@ -12,7 +12,6 @@ from runtime.model import BindMount, TmpfsMount
 
 SHM = "/dev/shm"  # noqa: S108 the container's, or the host's
 SHM_SIZE_BYTES = 64 * 1024 * 1024
-TMPFS_SIZE_BYTES = 64 * 1024 * 1024
 TMPFS_MODE = 0o1777
 INIT_TARGET = "/sbin/docker-init"
 
@@ -149,7 +148,7 @@ def _tmpfs(mount: TmpfsMount, target: str) -> dict[str, Any]:
         "nosuid",
         "noexec",
         "nodev",
-        f"size={mount.size_bytes or TMPFS_SIZE_BYTES}",
+        *([f"size={mount.size_bytes}"] if mount.size_bytes else []),  # else the kernel's default, as in Docker
         f"mode={mount.mode or TMPFS_MODE:o}",
         *mount.options,
     ]

@@ -17,8 +17,11 @@ def for_exec(
     user: ProcessUser | None,
     working_dir: str,
     tty: bool,
+    *,
+    keeps_home: bool = False,
 ) -> dict[str, Any]:
-    """Same capabilities, environment, user and folder as the container's, less what is given."""
+    """Same capabilities, environment, user and folder as the container's, less what is given. `keeps_home`: the
+    image or the service has set HOME, which then holds for every user."""
     if not command:
         raise InvalidRequest("no command was given")
     process = dict(first)  # its values are replaced, never changed
@@ -31,7 +34,8 @@ def for_exec(
     if user is not None:
         process["user"] = oci_spec.user_entry(user)
         process["capabilities"] = oci_spec.capability_sets(process["capabilities"]["bounding"], user.uid)
-        merged["HOME"] = user.home
+        if not keeps_home:
+            merged["HOME"] = user.home
     merged |= environment
     if any(not name or "=" in name or "\0" in name + value for name, value in merged.items()):
         raise InvalidRequest("environment: a variable's name is not empty and has no = or NUL")
