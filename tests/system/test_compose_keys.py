@@ -54,6 +54,46 @@ volumes:
   photos: {{external: true, name: keys-photos}}
   host: {{driver_opts: {{type: none, o: bind, device: '{folder}/host'}}}}
 """
+STACK = """
+name: stack
+services:
+  web:
+    image: static-web:1
+    network_mode: bridge
+    ports: ["18101:8000"]
+    hostname: "{{.Node.Hostname}}-{{.Task.Slot}}"
+    environment: {WHO: '{{.Task.Name}} {{.Node.ID}} {{index .Service.Labels "tier"}}', OTHER: "{{.Name}}"}
+    volumes: ["data:/data"]
+    stop_grace_period: 0s
+    deploy: {replicas: 2, labels: {tier: front}}
+volumes:
+  data: {name: "data-{{.Task.Slot}}"}
+"""
+AGENT = """
+name: stack
+services: {agent: {image: "static-web:1", networks: [machine]}}
+networks: {machine: {external: true, name: host}}
+"""
+
+
+def test_a_stack_file_gets_its_templates_and_dockers_networks(cluster: Cluster) -> None:
+    assert "fairway allow host-network stack/agent" in cluster.deploy(AGENT, ok=False).stderr
+    try:
+        cluster.deploy(STACK)
+        tasks, hosts = cluster.tasks("stack/web"), cluster.node_names()
+        assert len(tasks) == 2
+        for task in tasks:
+            task_id, slot, node = task["meta"]["id"], task["slot"], task["node_id"]
+            said = run_in_task(
+                cluster, task_id, "sh", "-c", f"touch /data/{slot}; echo $(hostname) $WHO $OTHER /data/*"
+            )
+            assert (
+                said.strip()
+                == f"{hosts[node]}-{slot} stack_web.{slot}.{task_id} {node} front {{{{.Name}}}} /data/{slot}"
+            )
+        cluster.wait_reached(cluster.lab.address("host-2"), 18101, ["client"])
+    finally:
+        cluster.remove("stack")
 
 
 def test_a_file_with_many_keys_runs_once_its_mounts_are_allowed(cluster: Cluster, tmp_path: Path) -> None:
