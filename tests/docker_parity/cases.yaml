@@ -77,7 +77,9 @@ cases:
   working-dir: {service: {working_dir: /srv}}
   working-dir-missing: {service: {working_dir: /new/folder, user: app}}
   working-dir-read-only: {service: {working_dir: /new, read_only: true}}
-  hostname-and-domain-dots: {service: {hostname: a.b, domainname: example.test}, run: hostname -f}
+  hostname-and-domain-dots:
+    service: {hostname: a.b, domainname: example.test}
+    differs: [{lines: ". hosts-file: ADDRESS a.b.example.test a( a.b)?$", docs: "also has a host name with dots"}]
   hostname: {service: {hostname: box}}
   hostname-dots: {service: {hostname: box.example.test}, run: hostname -f; hostname -s}
   domainname: {service: {hostname: box2, domainname: example.test}, run: hostname -f; hostname -d}
