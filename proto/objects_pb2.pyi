@@ -831,7 +831,7 @@ class Mount(_message.Message):
     """absolute path in the container"""
     read_only: _builtins.bool
     tmpfs_size_bytes: _builtins.int
-    """0: 64 MiB"""
+    """0: half of the host's memory"""
     tmpfs_mode: _builtins.int
     """0: 01777"""
     no_copy: _builtins.bool

@@ -7,6 +7,8 @@ from spec.placement import FOLLOWING
 from spec.template_keys import filled_container, texts_with_braces
 from spec.templates import LABELS, Subject
 
+_MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # Swarm names them as `uname -m` does
+
 
 def keep_labels(task: objects.Task, service: objects.Service) -> None:
     """Gives a new task the labels of its service where its templates read them: hosts do not know services."""
@@ -15,7 +17,7 @@ def keep_labels(task: objects.Task, service: objects.Service) -> None:
 
 
 def filled_task(task: objects.Task, node_name: str, architecture: str) -> objects.Task:
-    """Itself where it has no template. `architecture`: as `uname -m` prints it on its host. Raises TemplateError."""
+    """Itself where it has no template. `architecture`: of its host, in either spelling. Raises TemplateError."""
     if not texts_with_braces(task.spec.container):
         return task
     subject = Subject(
@@ -28,7 +30,7 @@ def filled_task(task: objects.Task, node_name: str, architecture: str) -> object
         slot=task.node_id if task.spec.kind in FOLLOWING else str(task.slot),
         node_id=task.node_id,
         node_name=node_name,
-        architecture=architecture,
+        architecture=_MACHINES.get(architecture, architecture),
     )
     filled = objects.Task()
     filled.CopyFrom(task)

@@ -69,7 +69,8 @@ def test_a_network_that_was_created_with_such_a_name_is_still_used() -> None:
 def test_each_task_gets_its_own_values_and_the_service_keeps_the_template() -> None:
     model = ClusterModel()
     asked = app(
-        "hostname: 'web{{.Task.Slot}}', environment: {A: '{{.Service.Labels.tier}} {{.Node.ID}}', B: '{{.Name}}'}, "
+        "hostname: '{{.Node.Platform.Architecture}}-{{.Task.Slot}}', "
+        "environment: {A: '{{.Service.Labels.tier}} {{.Node.ID}}', B: '{{.Name}}'}, "
         "volumes: ['data:/data'], deploy: {replicas: 2, labels: {tier: front}}",
         "volumes: {data: {name: 'data-{{.Task.Slot}}'}}",
     )
@@ -77,8 +78,8 @@ def test_each_task_gets_its_own_values_and_the_service_keeps_the_template() -> N
     model.settle()
     assert len(model.serving()) == 2
     for task in model.serving():
-        container = filled_task(task, "host", "x86_64").spec.container
-        assert (container.hostname, container.mounts[0].source) == (f"web{task.slot}", f"data.{task.slot}")
+        container = filled_task(task, "host", "amd64").spec.container
+        assert (container.hostname, container.mounts[0].source) == (f"x86_64-{task.slot}", f"data.{task.slot}")
         assert dict(container.environment) == {"A": f"front {task.node_id}", "B": "{{.Name}}"}
     assert [each.action for each in model.deploy(asked).changes] == [Change.UNCHANGED]
 
