@@ -125,15 +125,17 @@ class TaskRunner:
         desired = objects.DESIRED_STATE_STOPPED if task is None else task.desired
         if task is not None:
             self.task = task
-            self._report_if_lost()
+            self._report_if_misjudged()
         if desired != self._desired:
             self._desired = desired
             self._wake.set()
 
-    def _report_if_lost(self) -> None:
-        """The cluster has given the task up with this host, and waits to hear that it still runs."""
-        absence = self.task.absence
-        if absence.resumable and not absence.reported.state and self._container is Container.RUNNING:
+    def _report_if_misjudged(self) -> None:
+        """While this host was away, the cluster may have given the task up, or marked it as not ready."""
+        absence, judged = self.task.absence, self.task.status
+        lost = absence.resumable and not absence.reported.state
+        doubted = judged.state == objects.TASK_STATE_RUNNING and not judged.ready and self.status.ready
+        if (lost or doubted) and self._container is Container.RUNNING:
             self._reported(self)
 
     def end_for_operator(self, grace_ms: int) -> bool:
@@ -255,7 +257,7 @@ class TaskRunner:
         """Runs the readiness watch until the container ends, is to end, or fails its health check."""
         if self.status.state != objects.TASK_STATE_RUNNING:
             self._set(objects.TASK_STATE_RUNNING)
-        self._report_if_lost()
+        self._report_if_misjudged()
         pid = self._observed.pid if self._observed else self.status.pid
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_readiness, pid, nursery.cancel_scope)

@@ -270,3 +270,20 @@ def test_only_the_steps_of_a_slow_start_are_reported(step_s: float, reports: int
     story.runner = TaskRunner(story.task, story.host, lambda it: messages.append(it.status.message), lambda: 1, 5_000)
     run(story, script)
     assert sum(each.startswith("step") for each in messages) == reports
+
+
+@pytest.mark.parametrize("judged", [{"absence": {"resumable": True}}, {"status": {"ready": False}}, {}])
+def test_an_adopted_task_is_reported_when_the_cluster_has_misjudged_it(judged: dict[str, dict[str, bool]]) -> None:
+    """While the host was away, the leader has given the task up, or marked it as not ready."""
+
+    async def script(story: Story) -> None:
+        await trio.testing.wait_all_tasks_blocked()
+        assert not story.states, "nothing is new to the cluster"
+        story.runner.update(objects.Task(**{"desired": RUN, "status": story.task.status} | judged))
+        assert story.states == (["RUNNING+"] if judged else [])
+        story.ask_to_stop()
+
+    story = Story(objects.TASK_STATE_RUNNING)
+    story.task.status.ready = story.runner.status.ready = True
+    story.runner.observe(ObservedContainer("web.1", {}, "running"))
+    run(story, script)
