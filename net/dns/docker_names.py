@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import string
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection
 from typing import NamedTuple
 
 from net.model import Endpoint, Frontend
@@ -21,48 +22,69 @@ class Named(NamedTuple):
 
 
 class DockerNames:
-    """Follows the services one by one."""
+    """Follows the services one by one. Names with a slot are parsed and not stored: there are several for each task."""
 
     def __init__(self) -> None:
-        self._named: dict[str, set[Named]] = defaultdict(set)
-        self._of_service: dict[str, list[tuple[str, Named]]] = {}
+        self._named: dict[str, list[Named]] = defaultdict(list)
+        self._before_slot: dict[str, list[Named]] = defaultdict(list)
+        self._by_short_id: dict[str, Endpoint] = {}
+        self._learned: dict[str, tuple[list[str], list[str], list[str]]] = {}  # by service id: keys of these three
 
     def __contains__(self, name: str) -> bool:
         return name in self._named
 
     def find(self, name: str, networks: frozenset[str]) -> list[Named]:
         """What a lower-case name stands for in any of these networks."""
-        found = (each for each in self._named.get(name, ()) if not networks.isdisjoint(each.networks))
-        return sorted(found, key=lambda each: (each.service_id, each.slot, each.task_id))
+        found = (*self._named.get(name, ()), *self._of_slot(name), *self._of_task(name))
+        return sorted(
+            (each for each in found if not networks.isdisjoint(each.networks)), key=lambda each: each.service_id
+        )
 
-    def learn(self, frontend: Frontend, endpoints: Iterable[Endpoint]) -> None:
-        names = [(name.rstrip(".").lower(), named) for name, named in _names(frontend, endpoints)]
-        self._of_service[frontend.service_id] = names
+    def _of_slot(self, name: str) -> list[Named]:
+        """APP-SERVICE-SLOT, and APP_SERVICE_SLOT of Compose 1."""
+        head = name.rstrip(string.digits)
+        return [each._replace(slot=name[len(head) :]) for each in self._before_slot.get(head, ()) if head != name]
+
+    def _of_task(self, name: str) -> list[Named]:
+        """The short id; APP_SERVICE.SLOT.TASKID, which in a global service has the node's id for the slot."""
+        head, _, task_id = name.rpartition(".")
+        task = self._by_short_id.get(task_id[:SHORT_ID_CHARACTERS])
+        if task is None:
+            return []
+        service, _, slot = head.rpartition(".")
+        is_complete = (
+            task_id == task.task_id
+            and slot in (task.task_name.rpartition(".")[2], task.node_id)
+            and any(each.service_id == task.service_id for each in self._before_slot.get(f"{service}_", ()))
+        )
+        return [_task(task)] if is_complete or name == task.task_id[:SHORT_ID_CHARACTERS] else []
+
+    def learn(self, frontend: Frontend, endpoints: Collection[Endpoint]) -> None:
+        app, service = frontend.app.lower(), frontend.service.lower()
+        whole = Named(frontend.service_id, frozenset(frontend.networks))
+        names = [(service, whole), (f"{app}_{service}", whole)]
+        names += [(alias, whole._replace(networks=frozenset({network}))) for network, alias in frontend.aliases]
+        names += [(each.hostname, _task(each)) for each in endpoints if each.hostname]
+        names = [(name.rstrip(".").lower(), named) for name, named in names]
+        heads = [f"{app}-{service}-", f"{app}_{service}_"]
+        tasks = {each.task_id[:SHORT_ID_CHARACTERS]: each for each in endpoints}
         for name, named in names:
-            self._named[name].add(named)
+            self._named[name].append(named)
+        for head in heads:
+            self._before_slot[head].append(whole)
+        self._by_short_id.update(tasks)
+        self._learned[frontend.service_id] = (list({name for name, _ in names}), heads, list(tasks))
 
     def forget(self, service_id: str) -> None:
-        for name, named in self._of_service.pop(service_id, ()):
-            self._named[name].discard(named)
-            if not self._named[name]:
-                del self._named[name]
+        names, heads, short_ids = self._learned.pop(service_id, ([], [], []))
+        for index, keys in ((self._named, names), (self._before_slot, heads)):
+            for key in keys:
+                index[key] = [each for each in index[key] if each.service_id != service_id]
+                if not index[key]:
+                    del index[key]
+        for short_id in short_ids:
+            self._by_short_id.pop(short_id, None)
 
 
-def _names(frontend: Frontend, endpoints: Iterable[Endpoint]) -> Iterator[tuple[str, Named]]:
-    app, service = frontend.app, frontend.service
-    whole = Named(frontend.service_id, frozenset(frontend.networks))
-    yield service, whole
-    yield f"{app}_{service}", whole
-    for network_id, alias in frontend.aliases:
-        yield alias, whole._replace(networks=frozenset({network_id}))
-    for endpoint in endpoints:
-        slot, task_id = endpoint.task_name.rpartition(".")[2], endpoint.task_id
-        of_slot = Named(whole.service_id, whole.networks, slot=slot)
-        yield f"{app}-{service}-{slot}", of_slot
-        yield f"{app}_{service}_{slot}", of_slot  # Compose 1
-        task = Named(whole.service_id, whole.networks, task_id=task_id)
-        yield f"{app}_{service}.{slot}.{task_id}", task
-        yield f"{app}_{service}.{endpoint.node_id}.{task_id}", task  # Swarm's name of a global service's task
-        yield task_id[:SHORT_ID_CHARACTERS], task
-        if endpoint.hostname:
-            yield endpoint.hostname, task
+def _task(endpoint: Endpoint) -> Named:
+    return Named(endpoint.service_id, frozenset(endpoint.networks), task_id=endpoint.task_id)

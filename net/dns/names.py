@@ -211,7 +211,8 @@ class NameIndex:
                 places += self._of_task(frontend, named.slot, asker)
             else:
                 places += self._of_service(frontend, asker) if direct else self._ready(frontend, asker)
-        return list(dict.fromkeys(places)) if found else None
+        exists = bool(places) or any(not each.slot for each in found)
+        return list(dict.fromkeys(places)) if exists else None
 
     def _find_in_app(self, name: str, app: str, asker: Asker, zone: str) -> Resolution | None:
         """`app`: also APP.TENANT."""
