@@ -24,8 +24,8 @@ logger = logging.getLogger(__name__)
 
 LOOK_INTERVAL_S = 0.25  # while an address is held
 ANNOUNCE_AFTER_S = (0.0, 0.3, 1.0, 3.0)  # an announcement may be lost
-OVERDUE_SHARE = 0.45  # of the lease: an acknowledgement is overdue, and there is still time to ask others
-ASKING_SHARE = 0.125  # of the lease: for their answers
+OVERDUE_SHARE = 0.42  # of the lease: an acknowledgement is overdue, and there is still time to ask others
+ASKING_SHARE = 0.11  # of the lease: for their answers
 # In a row, before an address that has lapsed is taken again: one probe can miss its new holder, as a partition ends.
 RETAKE_ROUNDS_MIN = 3
 # On the only voter. No other host can become leader, so its addresses can outlast a stall or a restart of fairwayd.
@@ -74,8 +74,15 @@ class FloatingAgent:
                     nursery.start_soon(self._announce, address)
                 if self._failsafe is not None and await self._renew_without_leader(self._failsafe):
                     continue
-                with trio.move_on_after(LOOK_INTERVAL_S if self._renewed_s else float("inf")):
+                with trio.move_on_after(self._rest_s()):
                     await self._wake.wait()
+
+    def _rest_s(self) -> float:
+        """The kernel counts whole seconds, which leaves little time once an acknowledgement is overdue."""
+        if not self._renewed_s:
+            return float("inf")
+        overdue_in_s = max(self._renewed_s.values()) + self._lease_s * OVERDUE_SHARE - trio.current_time()
+        return overdue_in_s if 0 < overdue_in_s < LOOK_INTERVAL_S else LOOK_INTERVAL_S
 
     async def _adopt(self) -> None:
         """What the last process held: it is renewed or taken away like any other."""

@@ -185,8 +185,8 @@ def with_voters(monkeypatch: pytest.MonkeyPatch, story: Story, names: tuple[str,
     trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
-async def stays(kernel: Kernel, there: bool, seconds: int) -> None:
-    for _ in range(20 * seconds):
+async def stays(kernel: Kernel, there: bool, seconds: float) -> None:
+    for _ in range(int(20 * seconds)):
         await trio.sleep(0.05)
         assert kernel.has() == there
 
@@ -200,8 +200,8 @@ def test_it_stays_while_only_the_leader_is_silent(kernel: Kernel, monkeypatch: p
         await trio.sleep(LEASE_S)
         await stays(kernel, False, 10)
         voters.reached = {"a", "b"}
-        await stays(kernel, False, 1)
-        await trio.sleep(1.0)
+        await stays(kernel, False, 0.6)  # one probe is not enough
+        await trio.sleep(1.5)
         await stays(kernel, True, 10)
         voters.leader = "c"
         await trio.sleep(LEASE_S)
