@@ -54,6 +54,19 @@ def test_a_rotated_secret_reaches_all_hosts_and_cuts_nothing(edge):
     assert not edge.lab.run_in("host-1", on_disk, check=False).stdout
 
 
+def test_a_host_that_is_left_out_keeps_no_key_that_is_in_use(edge):
+    name = new_name(edge)
+    edge.serve({"hosts": name, "tls": "cluster"})
+    edge.wait_for_tls(name)
+    before = edge.certificate(name)
+    edge.cluster.fairway("node", "label", "host-3", "ingress=false")
+    try:
+        edge.until(lambda: edge.certificate(name) != before, "the certificate is replaced")
+    finally:
+        edge.cluster.fairway("node", "label", "host-3", "ingress-")
+        edge.wait_for_tls(name)
+
+
 def test_each_kind_of_challenge_gets_a_certificate_for_all_hosts(edge, pebble):
     for host in HOSTS:
         hook = edge.lab.paths.host_state(host) / "etc/dns-hook"

@@ -184,6 +184,8 @@ services:
     deploy: {{replicas: 3}}
     x-fairway: {{floating_addresses: [{FLOATING}]}}
 """)
+    assert "10.99.0.200/29" in whole.fairway("allow", "address", "10.99.0.200/29", "--app", app).stdout
+    whole.fairway("allow", "rm", "address", "10.99.0.200/29")
     client = whole.lab.address("client")
     whole.wait(lambda: (ask(whole, FLOATING, 8095) or ("", ""))[0] == client, "it answers, and sees the client")
     first = only_holder(whole)
