@@ -66,7 +66,13 @@ def test_a_disk_follows_its_task_within_its_zone(site: Site) -> None:
     site.wait(lambda: runs_on("host-3"), "the task has followed")
     site.sh("app", "echo three >> /data/file && sync /data/file")
 
+    with state_of(site.folder) as state:
+        state["faults"]["ControllerUnpublishVolume"] = ["NOT_FOUND"] * 1000
     site.lab.kill("host-3")
+    site.wait(lambda: "attached to host-3" in site.fairway("volume", "why", "app/data").stdout, "the failover waits")
+    site.fairway("volume", "move", "app/data", "host-2", "--force")
+    with state_of(site.folder) as state:
+        state["faults"].clear()
     site.wait(lambda: runs_on("host-2"), "the other host of the zone has taken over")
     assert site.sh("app", "cat /data/file").split() == ["one", "two", "three"]
 
