@@ -176,8 +176,9 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     nodes, name = _nodes(draft.store), target.meta.name
     if force and volume.claim.csi_node_ids:
         claims.note_detached(volume, own_too=volume.node_id != target.meta.id)
-        if volume.node_id == target.meta.id:
-            volume.problem = ""  # its host tries again
+        waits = volume.claim.state == Claim.STATE_GRANTED and volume.problem and not volume.HasField("search")
+        if waits and volume.node_id == target.meta.id:
+            claims.grant(volume, target, volume.pool)  # its host reports anew, also if the problem stays the same
     if force and volume.search.finds.get(target.meta.id, VolumeFind()).kind:
         take_found(draft, volume, target)
         return

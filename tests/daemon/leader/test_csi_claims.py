@@ -26,8 +26,11 @@ def test_hosts_count_as_detached_once_a_later_one_is_active_or_an_operator_says_
     grant(volume, a, "")
     assert not volume.claim.csi_detached_ids
 
+    volume.problem = "it may still be attached to b"
     model.apply(TransactionBuilder().create(volume))
     for force, detached in ((False, []), (True, ["b"])):
         request = ChangeVolumeRequest(volume="data", move="a", force=force)
         model.apply(plan_change(model.store, request, 0, model.new_id)[0])
         assert model.store.get(objects.Volume, volume.meta.id).claim.csi_detached_ids == detached
+    after = model.store.get(objects.Volume, volume.meta.id)
+    assert (after.problem, after.claim.number) == ("", volume.claim.number + 1)
