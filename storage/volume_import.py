@@ -55,7 +55,9 @@ def put_in_place(path: Path, replace: bool) -> None:
     where there is data that must not be replaced."""
     if replace:
         with opened_top(_beside(path)) as beside, opened_top(path.parent.resolve()) as folder:
+            info = os.stat(_ROOT, dir_fd=beside, follow_symlinks=False)
             if rename_with(RENAME_EXCHANGE, beside, _ROOT.encode(), folder, os.fsencode(path.name)):
+                os.utime(path, ns=(info.st_atime_ns, info.st_mtime_ns), follow_symlinks=False)  # xfs has changed it
                 return
         path.rename(_beside(path) / _OLD)
     try:
@@ -68,8 +70,8 @@ def put_in_place(path: Path, replace: bool) -> None:
 
 def commit(path: Path) -> None:
     """Makes `put_in_place` durable, before the old data are deleted; blocking."""
-    durable.sync(path.parent)
-    durable.sync(_beside(path))
+    for folder in (path.parent, _beside(path), path):
+        durable.sync(folder)
 
 
 def recover(path: Path) -> None:

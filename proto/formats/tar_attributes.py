@@ -11,7 +11,8 @@ import struct
 import urllib.parse
 from collections.abc import Mapping
 
-HOST_LABEL = "security.selinux"  # the policy of each host sets it
+# The policy of each host sets the first; xfs shows each ACL a second time under the others.
+_LEFT_OUT = ("security.selinux", "trusted.SGI_ACL_FILE", "trusted.SGI_ACL_DEFAULT")
 _PREFIX = "SCHILY.xattr."
 _ACLS = {"SCHILY.acl.access": "system.posix_acl_access", "SCHILY.acl.default": "system.posix_acl_default"}
 _ESSENTIAL = ("user.", "trusted.", "security.capability", *_ACLS.values())
@@ -33,7 +34,7 @@ def records_of(attributes: Mapping[str, bytes]) -> dict[str, str]:
     return {
         _PREFIX + _escaped(name): value.decode("utf-8", "surrogateescape")
         for name, value in attributes.items()
-        if name != HOST_LABEL
+        if name not in _LEFT_OUT
     }
 
 
@@ -49,8 +50,7 @@ def attributes_of(records: Mapping[str, str]) -> dict[str, bytes]:
     for key, name in _ACLS.items():
         if name not in found and records.get(key, "").strip():
             found[name] = _acl(records[key])
-    found.pop(HOST_LABEL, None)
-    return found
+    return {name: value for name, value in found.items() if name not in _LEFT_OUT}
 
 
 def time_text(unix_ns: int) -> str:

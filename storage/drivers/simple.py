@@ -19,7 +19,13 @@ from storage.trees import remove_tree
 
 _TAR = ("tar", "--numeric-owner", "--xattrs", "--xattrs-include=*", "--file=-", "--directory")
 # ACLs come as extended attributes: with --acls, tar would look up the names of their users on this host.
-_EXTRACT = ("--extract", "--ignore-zeros", "--xattrs-exclude=btrfs.*", "--warning=no-timestamp")
+_EXTRACT = (
+    "--extract",
+    "--ignore-zeros",
+    "--xattrs-exclude=btrfs.*",
+    "--xattrs-exclude=trusted.SGI_ACL_*",
+    "--warning=no-timestamp",
+)
 # tar only warns of an attribute that the file system does not take.
 _WARNINGS_FAIL = ("sh", "-c", 'said=$("$@" 2>&1) && test -z "$said" || { echo "$said" >&2; exit 1; }', "sh")
 _INCOMING, _RECEIVED = ".incoming", ".received"

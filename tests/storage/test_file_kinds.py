@@ -74,7 +74,7 @@ def exported(folder, packing=None):
 
 async def export_and_import(source, new):
     target = await new()
-    fill(target.driver.data, exported(source.driver.data))
+    fill(target.driver.data, exported(source.driver.data), replace=True)
     return target.driver.data
 
 
