@@ -272,8 +272,10 @@ def test_only_the_steps_of_a_slow_start_are_reported(step_s: float, reports: int
     assert sum(each.startswith("step") for each in messages) == reports
 
 
-@pytest.mark.parametrize("judged", [{"absence": {"resumable": True}}, {"status": {"ready": False}}, {}])
-def test_an_adopted_task_is_reported_when_the_cluster_has_misjudged_it(judged: dict[str, dict[str, bool]]) -> None:
+@pytest.mark.parametrize(
+    "judged", [{"absence": {"resumable": True}}, {"status": {"state": objects.TASK_STATE_RUNNING}}, {}]
+)
+def test_an_adopted_task_is_reported_when_the_cluster_has_misjudged_it(judged: dict[str, dict[str, int]]) -> None:
     """While the host was away, the leader has given the task up, or marked it as not ready."""
 
     async def script(story: Story) -> None:
