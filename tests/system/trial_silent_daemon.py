@@ -52,3 +52,22 @@ def test_tasks_and_last_endpoints_outlast_a_silent_daemon(tmp_path: Path) -> Non
             cluster.wait(lambda: running() == before, "the same processes are ready, and there is no other task")
             cluster.wait_steady()
             assert fetch() and running() == before
+
+
+def test_a_crashed_member_restarts_while_an_earlier_one_is_away(tmp_path: Path) -> None:
+    with Lab.make(unique_name(), 3) as lab:
+        cluster = Cluster(lab, tmp_path)
+        cluster.load_image("static-web")
+        cluster.deploy((APP % "host-1").replace("stateful: true", "stateful: {restart: unordered}"))
+        names = cluster.node_names()
+        first, second, _ = sorted(cluster.tasks("pinned/db"), key=lambda task: task["slot"])
+        host = names[second["node_id"]]
+        lab.kill(names[first["node_id"]])
+
+        def members() -> dict[int, str]:
+            ready = (task for task in cluster.tasks("pinned/db", host) if task["status"]["ready"])
+            return {task["slot"]: task["meta"]["id"] for task in ready}
+
+        cluster.wait(lambda: 1 not in members(), "db.1 is lost")
+        lab.run_in(host, ["sh", "-c", f"kill -KILL {second['status']['pid']}"])
+        cluster.wait(lambda: members()[2] != second["meta"]["id"], "db.2 has restarted")
