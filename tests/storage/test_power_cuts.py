@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import itertools
 import os
-import shutil
 from types import SimpleNamespace
 
 import pytest
@@ -107,8 +106,12 @@ def test_old_data_come_back_where_an_import_stopped_between_two_renames(tmp_path
     data = trio.run(volumes.ensure, "v1", "shop", "data")
     (data / "row").write_text("old")
     volume_import.unpack_beside(data, io.BytesIO(archive()))
-    monkeypatch.setattr(volume_import, "rename_with", lambda *_: False)
-    shutil.rmtree(data.with_name(volume_import.BESIDE) / "data")
+
+    def unsupported(*_):
+        data.with_name(volume_import.BESIDE).joinpath("data").rmdir()  # so that the second rename fails
+        return False
+
+    monkeypatch.setattr(volume_import, "rename_with", unsupported)
     with pytest.raises(FileNotFoundError):
         volume_import.put_in_place(data, replace=True)
     assert not os.path.lexists(data)
