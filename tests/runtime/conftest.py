@@ -10,7 +10,7 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import TypeVar
 
@@ -228,6 +228,17 @@ def request_for(
         resources=resources or objects_pb2.Resources(),
         **more,  # type: ignore[arg-type]
     )
+
+
+@contextlib.asynccontextmanager
+async def running(runtime: Runtime, request: ContainerRequest) -> AsyncIterator[int]:
+    """Yields the id of the container's first process, and removes the container afterwards."""
+    await runtime.create(request)
+    try:
+        yield await runtime.start(request.id)
+    finally:
+        with trio.CancelScope(shield=True):
+            await runtime.delete(request.id)
 
 
 async def output_of(runtime: Runtime, request: ContainerRequest) -> tuple[int, str]:

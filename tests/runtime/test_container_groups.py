@@ -18,9 +18,9 @@ from proto.chaos_pb2 import HoldFaultRequest, TaskFault
 from proto.host_pb2 import HostItem, HostState
 from proto.objects_pb2 import ContainerSpec, KernelShares, Resources
 from runtime import cgroups
-from runtime.model import ContainerRequest, LoadedImage, RuntimeSettings
+from runtime.model import LoadedImage, RuntimeSettings
 from runtime.runtime import Runtime
-from tests.runtime.conftest import drive, request_for, until
+from tests.runtime.conftest import drive, request_for, running, until
 
 MIB = 1 << 20
 V2 = cgroups.detect().version == "v2"
@@ -34,17 +34,6 @@ if [ $tops = . ] 2>/dev/null; then echo '+cpu +memory +pids' >cgroup.subtree_con
 (move work; dd if=/dev/zero of=/dev/shm/held bs=1M count=24; touch /tmp/nested; while :; do :; done) &
 wait
 """
-
-
-@contextlib.asynccontextmanager
-async def running(runtime: Runtime, request: ContainerRequest) -> AsyncIterator[int]:
-    """Yields the id of its first process."""
-    await runtime.create(request)
-    try:
-        yield await runtime.start(request.id)
-    finally:
-        with trio.CancelScope(shield=True):
-            await runtime.delete(request.id)
 
 
 @contextlib.asynccontextmanager

@@ -20,23 +20,13 @@ from runtime.model import ContainerRequest, Joins, LoadedImage, RuntimeSettings
 from runtime.oci import joined_namespaces as joining
 from runtime.oci import mount_trees as trees
 from runtime.runtime import Runtime
-from tests.runtime.conftest import Containerd, drive, mounts, request_for, until
+from tests.runtime.conftest import Containerd, drive, mounts, request_for, running, until
 
 # Passes a signal on to what shows that it came, and ends by none that it is not sent.
 OWNER = "trap 'echo signalled > /dev/shm/told' USR1; echo of the owner > /dev/shm/first; while :; do sleep 0.05; done"
 BESIDE = "sleep 1000 & sleep 1001 & wait"
 BESIDE_ALL = [f"sh -c {BESIDE}", "sleep 1000", "sleep 1001"]
 BOTH = (joining.PROCESSES, joining.IPC)
-
-
-@contextlib.asynccontextmanager
-async def running(runtime: Runtime, request: ContainerRequest) -> AsyncIterator[int]:
-    await runtime.create(request)
-    try:
-        yield await runtime.start(request.id)
-    finally:
-        with trio.CancelScope(shield=True):
-            await runtime.delete(request.id)
 
 
 @contextlib.asynccontextmanager
