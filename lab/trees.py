@@ -113,11 +113,11 @@ def _make(release: str, folder: Path) -> None:
     log = folder.with_name(f"{release}.log")
     log.unlink(missing_ok=True)
     if not (fresh / "opt/lab").exists():
-        _run(log, _INSTALL, RELEASES[release], str(fresh), _mirror(), *_PACKAGES)
+        run_script(log, _INSTALL, RELEASES[release], str(fresh), debian_mirror(), *_PACKAGES)
     minor = int(next(fresh.glob("usr/lib/python3.*")).name.partition(".")[2])
     for lock in _locks():
         (fresh / "opt/lab" / lock.name).write_text(for_python(lock.read_text(), minor))
-    _run(log, _ADD_PYTHON_PACKAGES, str(fresh), sys.executable, f"3.{minor}")
+    run_script(log, _ADD_PYTHON_PACKAGES, str(fresh), sys.executable, f"3.{minor}")
     for name, module in (("fairway", "cli"), ("fairwayd", "daemon"), ("fairway-upgrade-host", "daemon.upgrade")):
         program = fresh / PROGRAMS.lstrip("/") / name
         program.write_text(_PROGRAM.format(module=module))
@@ -141,8 +141,8 @@ def for_python(lock: str, minor: int) -> str:
     return "\n".join(kept)
 
 
-def _run(log: Path, script: str, *arguments: str) -> None:
-    """In a mount namespace of its own."""
+def run_script(log: Path, script: str, *arguments: str) -> None:
+    """Runs a bash script in a mount namespace of its own, and appends its output to `log`. Raises LabError."""
     with log.open("ab") as output:
         try:
             done = subprocess.run(
@@ -160,8 +160,8 @@ def _run(log: Path, script: str, *arguments: str) -> None:
         raise LabError(f"the hosts' packages could not be installed; {log} ends with: {last}")
 
 
-def _mirror() -> str:
-    """Of Debian, as this machine's apt has it."""
+def debian_mirror() -> str:
+    """The one that this machine's apt uses."""
     listing = subprocess.run(
         ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Created-By: Packages"],
         capture_output=True,

@@ -1,6 +1,7 @@
 """`./run matrix [--only ROW]`: the life of a cluster on each supported containerd, runtime and Python.
 
-A row is a release of Debian with its own programs, in lab hosts. Exit status 0: all rows passed. 1: one failed.
+A row is a release of Debian with its own programs, in lab hosts or in a guest with a kernel of its own.
+Exit status 0: all rows passed. 1: one failed.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.matrix import booted, neighbours, short, walk
+from tests.matrix import booted, emulated, neighbours, short, user_mode, walk
 
 
 @dataclass(frozen=True)
@@ -44,7 +45,12 @@ ROWS |= {
     )
     for release, firewall in (("12", "ufw"), ("13", "firewalld"))
 }
-_COLUMNS = ("row", "containerd", "runtime", "python", "result", "seconds", "what")
+ROWS |= {
+    "12-uml-runtime": Row("containers with cgroup v2 and AppArmor", partial(user_mode.run, user_mode.RUNTIME)),
+    "12-uml-volumes": Row("network volumes on NFS and SMB servers", partial(user_mode.run, user_mode.VOLUMES)),
+    "13-qemu": Row("the .deb on Debian's kernel: init, deploy, exec, restart", emulated.run),
+}
+_COLUMNS = ("row", "kernel", "containerd", "runtime", "python", "result", "seconds", "what")
 
 
 def main() -> int:
@@ -64,7 +70,7 @@ def main() -> int:
             traceback.print_exc()
             result = "FAILED"
             failed = True
-        found = [versions.get(key, "-") for key in ("containerd", "runtime", "python")]
+        found = [versions.get(key, "-") for key in ("kernel", "containerd", "runtime", "python")]
         lines.append((name, *found, result, f"{time.monotonic() - began:.0f}", ROWS[name].text))
     widths = [max(len(line[column]) for line in lines) for column in range(len(_COLUMNS))]
     for line in lines:

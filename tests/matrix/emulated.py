@@ -1,0 +1,114 @@
+"""A smoke test of the Debian package on Debian 13's own kernel, in a machine that QEMU emulates.
+
+One host boots with systemd, makes a cluster with WireGuard and runs a task. Emulation needs no KVM, but it is slow.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from lab import images
+from lab.trees import SOURCE
+from tests.matrix import builds, guests
+
+SECONDS_MAX = 3600
+_PACKAGES = (
+    *("apparmor", "ca-certificates", "containerd", "curl", "dbus", "iproute2", "kmod", "linux-image-cloud-amd64"),
+    *("linux-sysctl-defaults", "nftables", "procps", "python3", "runc", "systemd-sysv", "tini", "udev"),
+)
+_FILES = {
+    "compose.yaml": """
+name: site
+services:
+  web:
+    image: static-web:1
+    ports: ["8080:8000"]
+    deploy:
+      resources:
+        limits: {cpus: "1", memory: 64M}
+        reservations: {cpus: "0.5", memory: 32M}
+""",
+    "fairwayd.toml": """
+[timing]
+heartbeat_ms = 5000
+host_down_ms = 50000
+host_restart_ms = 55000
+withdraw_wait_ms_max = 60000
+""",
+    "smoke.service": """
+[Unit]
+After=basic.target
+[Service]
+ExecStart=/script
+StandardOutput=tty
+TTYPath=/dev/ttyS0
+""",
+}
+_PREPARATION = """
+cp "$folder"/files/* "$tree/root"
+in_tree sh -ec 'cd /root; dpkg -i fairway_*.deb; cp fairwayd.toml /etc/fairway; cp smoke.service /etc/systemd/system'
+"""
+_SCRIPT = r"""
+trap '[ $? = 0 ] || journalctl --no-pager -u fairwayd -n 60' EXIT
+failed=0
+step() { echo "[$SECONDS s] $*"; "$@"; }
+expect() { # what, wanted, found
+    if [ "$2" = "$3" ]; then echo "ok: $1"; else echo "FAILED: $1 is '$3', not '$2'"; failed=1; fi
+}
+answer() { curl -sS --max-time 60 --retry 6 --retry-all-errors http://192.0.2.2:8080/ | grep -o hello; }
+check_task() {
+    group=$(dirname /sys/fs/cgroup/fairway/*/cgroup.procs)
+    expect "the answer of the port" hello "$(answer)"
+    expect memory.max $((64 << 20)) "$(cat "$group/memory.max")"
+    expect cpu.max "100000 100000" "$(cat "$group/cpu.max")"
+    expect cpu.weight 150 "$(cat "$group/cpu.weight")"
+    expect "memory.low of the parent" $((32 << 20)) "$(cat /sys/fs/cgroup/fairway/memory.low)"
+}
+cd /root
+ip link add eth0 type dummy
+ip link set eth0 up
+ip address add 192.0.2.2/24 dev eth0
+ip route add default via 192.0.2.254
+step systemctl start fairwayd
+step fairway init --encryption wireguard >init.log
+step fairway image load image.tar
+step fairway deploy compose.yaml --timeout 10m | cat
+expect "the number of WireGuard devices" 1 "$(ip -o link show type wireguard | wc -l)"
+check_task
+process=$(sort -n "$group/cgroup.procs" | sed -n 1p)
+expect "the task's profile" "fairway-default (enforce)" "$(cat "/proc/$process/attr/current")"
+expect "the task's open files" "1048576 1048576" "$(awk '/open files/ { print $4, $5 }' "/proc/$process/limits")"
+step systemctl daemon-reload
+step systemctl restart fairwayd
+expect "the output of exec" 1048576 "$(fairway exec web -- sh -c 'ulimit -Hn')"
+check_task
+expect "the task's process" "$process" "$(sort -n "$group/cgroup.procs" | sed -n 1p)"
+expect "the number of crashes" 0 "$(systemctl show --value -p NRestarts fairwayd)"
+expect "what AppArmor denied" "" "$(dmesg | grep 'apparmor="DENIED"')"
+expect "the module of SCTP" "" "$(grep -o '^sctp ' /proc/modules)"
+expect "repairs of devices, as after udev" "" "$(journalctl --no-pager -u fairwayd | grep 'repaired: .*device')"
+[ $failed = 0 ]
+"""
+
+
+def run(folder: Path) -> dict[str, str]:
+    tree = guests.tree("qemu", "13", _PACKAGES)
+    files = folder / "files"
+    build = [sys.executable, "-P", SOURCE / "packaging/deb.py", "--output", files]
+    subprocess.run(build, check=True, timeout=builds.BUILD_SECONDS_MAX)
+    shutil.copy(images.build("static-web"), files / "image.tar")
+    for name, text in _FILES.items():
+        (files / name).write_text(text)
+    disk = guests.disk(tree, folder, guests.VERSIONS + _SCRIPT, _PREPARATION)
+    # The kernel has NVMe built in, so it boots without an initrd, which would take a minute.
+    machine = "-accel tcg -cpu Nehalem -smp 2 -m 2048 -nodefaults -display none -nic none -no-reboot -serial stdio"
+    drive = ["-drive", f"file={disk},format=raw,if=none,id=root,cache=unsafe", "-device", "nvme,drive=root,serial=1"]
+    options = (
+        "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet panic=-1 mitigations=off systemd.firstboot=off "
+        "systemd.default_timeout_start_sec=900 systemd.mask=serial-getty@ttyS0.service systemd.wants=smoke.service"
+    )
+    kernel = ["-kernel", str(next(tree.glob("boot/vmlinuz-*"))), "-append", options]
+    return guests.boot(["qemu-system-x86_64", *machine.split(), *drive, *kernel], SECONDS_MAX)
