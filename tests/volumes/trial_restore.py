@@ -42,4 +42,4 @@ def test_the_data_are_found_where_they_are_now(tmp_path):
             site.wait(lambda app=app: site.ready(f"{app}/s", 1, fresh), f"{app} runs again")
             assert said("exec", f"{app}/s", "--", "cat", "/data/file") == "kept\n"
         assert site.home("plain/data", fresh) == second
-        site.fairway("volume", "export", "copied/data", "--snapshot", "tuesday", "/dev/null", host=fresh)
+        site.fairway("volume", "export", "copied/data", "/dev/null", "--snapshot", "tuesday", host=fresh)
