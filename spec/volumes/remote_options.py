@@ -27,7 +27,7 @@ FLAGS = {
     "strictatime": 0x1000000,
     "lazytime": 0x2000000,
 }
-SHARE_OPTIONS, FOLDER_OPTION = ("unc", "path", "target"), "prefixpath"  # of SMB; Linux has ignored them since 3.11
+SHARE_OPTIONS, FOLDER_OPTION = ("unc", "path", "target"), "prefixpath"  # of SMB; Linux ignores or refuses them
 # Each clears an earlier flag.
 _OPPOSITES = {
     "exec": "noexec",
