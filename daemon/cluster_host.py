@@ -181,6 +181,7 @@ class ClusterHost:
                 HostGuard(view, own_permissions(config)),
                 parts.proxy.routes_ready,
                 parts.presence.open,
+                parts.keeper.fence_kill,
             )
             nursery.start_soon(parts.agent.run, host)
             nursery.start_soon(parts.proxy.run)

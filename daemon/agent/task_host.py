@@ -24,7 +24,7 @@ from daemon.agent.task_hooks import TaskHooks
 from daemon.agent.task_notes import TaskNotes
 from daemon.agent.task_probes import TaskProbes
 from daemon.agent.task_runner import Readiness, TaskFailure
-from daemon.agent.task_volumes import OpenVolume, TaskVolume, runtime_mount, with_volumes
+from daemon.agent.task_volumes import FenceKill, OpenVolume, TaskVolume, runtime_mount, with_volumes
 from daemon.agent.templates import filled
 from daemon.host.view import HostView
 from daemon.orchestration.state.tasks import gone, named_volumes
@@ -84,6 +84,7 @@ class ContainerHost:
         guard: HostGuard,
         routes_ready: Callable[[objects.Task, Callable[[str], None]], Awaitable[None]],
         open_volume: OpenVolume,
+        fence_kill: Callable[[str], FenceKill | None],
     ) -> None:
         self._runtime = runtime
         self._network = network
@@ -98,6 +99,7 @@ class ContainerHost:
         self._guard = guard
         self._routes_ready = routes_ready
         self._open_volume = open_volume
+        self.fence_kill = fence_kill
         self._hooks = TaskHooks(runtime, folders.notes)
         self._init_tasks = InitTasks(runtime, images, view)
         self._keep_data: set[str] = set()  # ids of tasks with anonymous volumes

@@ -15,6 +15,7 @@ import trio
 
 from daemon.agent.start_progress import StartProgress
 from daemon.agent.step_plan import ENDED, Container, Observation, Step, next_step
+from daemon.agent.task_volumes import FenceKill
 from proto import objects_pb2 as objects
 from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
 
@@ -25,6 +26,7 @@ BACK_OFF_S_MIN = 0.2
 BACK_OFF_S_MAX = 10.0
 LINGER_S_MAX = 3.0  # for clients that are connected still
 MESSAGE_CHARACTERS_MAX = 500
+KILLED = 137  # exit code after SIGKILL
 STOPPED_BY_OPERATOR = "stopped by an operator"
 # Not ready any more by their status, and perhaps not withdrawn yet, when a daemon comes back to them.
 MAY_HAVE_CLIENTS = (objects.TASK_STATE_STOPPING, objects.TASK_STATE_LOST)
@@ -70,6 +72,9 @@ class TaskHost(Protocol):
 
     async def losses(self, task: objects.Task) -> str:
         """What a task that has ended leaves and nobody keeps, in words; empty where that is nothing of note."""
+
+    def fence_kill(self, task_id: str, /) -> FenceKill | None:
+        """Why the fence has acted against a task, if it has."""
 
     async def clean_up(self, task: objects.Task) -> None:
         """Removes container, network and files; what is not there is fine."""
@@ -214,6 +219,8 @@ class TaskRunner:
             case Step.RECORD_EXIT:
                 self._record_exit(await self._host.losses(self.task))
             case Step.CLEAN_UP:
+                if self.status.state == objects.TASK_STATE_LOST:
+                    self._note_fence_kill()
                 await self._host.clean_up(self.task)
                 self._container, self._observed, self._cleaned = Container.ABSENT, None, True
 
@@ -344,8 +351,14 @@ class TaskRunner:
         self.status.ready = False
         self.status.message = message[:MESSAGE_CHARACTERS_MAX]
         self.status.finished_unix_ms = self._now_unix_ms()
+        if self._observed is None or self._observed.exit_code in (KILLED, EXIT_CODE_UNKNOWN):
+            self._note_fence_kill()
         self._set(state, keep_message=True)
         self.over.set()
+
+    def _note_fence_kill(self) -> None:
+        if (kill := self._host.fence_kill(self.task.meta.id)) is not None:
+            self.status.fenced_volume_id, self.status.message = kill.volume_id, kill.message[:MESSAGE_CHARACTERS_MAX]
 
     def _set(self, state: objects.TaskState.ValueType, keep_message: bool = False) -> None:
         self.status.state = state

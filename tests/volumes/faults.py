@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import signal
 import subprocess
 from collections.abc import Iterator, Sequence
 
 from daemon.config import Config
+from lab import cgroups
 from tests.system.cluster import Cluster
 
 _TABLE = "inet fault"
@@ -83,11 +85,12 @@ def cut_from_leader(site: Cluster, host: str) -> contextlib.AbstractContextManag
 
 
 @contextlib.contextmanager
-def busy_machine(count: int) -> Iterator[None]:
-    """Each busy loop has a session of its own, so the kernel gives it as much time as a whole host."""
+def busy_hosts(site: Cluster, count: int) -> Iterator[None]:
+    """Busy loops, spread over the hosts. Each gets as much CPU time as a thread of the daemon beside it."""
     loop = ["setpriv", "--pdeathsig", "KILL", "sh", "-c", "while :; do :; done"]
     with contextlib.ExitStack() as stack:
-        for _ in range(count):
-            process = stack.enter_context(subprocess.Popen(loop, start_new_session=True))
+        for host in itertools.islice(itertools.cycle(site.lab.hosts()), count):
+            process = stack.enter_context(subprocess.Popen(loop))
             stack.callback(process.kill)
+            cgroups.join(cgroups.cgroup_parent(site.lab.name, host), process.pid)
         yield

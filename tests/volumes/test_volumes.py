@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import os
-import signal
 import tarfile
+import time
 
 import pytest
 
+from spec.volumes.storage import LEASE_MS_DEFAULT
+from tests.volumes import faults
 from tests.volumes.site import records, site_with_pools
 
 KIB_OF = "stat -f -c '%b %S' {} | awk '{{print $1 * $2 / 1024}}'"
@@ -194,16 +195,13 @@ def test_a_drain_loses_nothing_and_a_stopped_daemon_is_fenced(site):
     assert "fairway_volume_copy_lag_seconds{" in site.fairway("metrics", second).stdout
 
     fences = {app: site.volumes()[f"{app}/data.1"]["claim"]["number"] for app in apps}
-    daemon = site.lab.process_ids(second)["fairwayd"]
-    os.kill(daemon, signal.SIGSTOP)
-    try:
+    with faults.stopped_daemon(site, second):
         site.wait(lambda: all(site.witnessed(app)[-1].fence > fences[app] for app in apps), "another host writes")
         mounts = site.lab.run_in(second, ["cat", "/proc/mounts"]).stdout
         assert not any(site.volumes(first)[f"{app}/data.1"]["meta"]["id"] in mounts for app in apps)
-    finally:
-        os.kill(daemon, signal.SIGCONT)
     site.wait_steady()
     for app in apps:
+        site.wait(lambda app=app: "killed by the fence" in site.fairway("ps", "-a", app).stdout, "ps says why")
         lost = f"{app}/{site.volumes()[f'{app}/data.1']['failover']['kept_as']}"
         assert lost.startswith(f"{app}/data.1@lost-")
         assert f"volume {lost}: set aside" in site.fairway("doctor", "--all", ok=False).stdout
@@ -212,6 +210,35 @@ def test_a_drain_loses_nothing_and_a_stopped_daemon_is_fenced(site):
         assert "s of changes are lost" in site.fairway("volume", "why", f"{app}/data.1").stdout
         assert "--force" in site.refused("volume", "rm", lost)
         site.fairway("volume", "rm", "--force", lost)
+
+
+def test_a_task_outlasts_a_slow_control_plane_and_is_told_why_it_does_not(site):
+    site.writer("slow")
+    host = site.home("slow/data.1")
+
+    def writes_beyond_its_lease():
+        until_unix_ms = time.time() * 1000 + LEASE_MS_DEFAULT + 2_000
+        site.wait(lambda: site.witnessed("slow")[-1].unix_ms > until_unix_ms, "it keeps writing")
+
+    with faults.slow_restart(site, host):
+        writes_beyond_its_lease()
+    site.wait_steady()
+    site.wait(lambda: site.ready("slow/s", 1, host), "it is ready")
+    copy = site.node_names(host)[site.volumes()["slow/data.1"]["copies"][0]["node_id"]]
+    with faults.no_leader(site):
+        writes_beyond_its_lease()
+        assert len({each.writer for each in site.witnessed("slow")}) == 1
+        with faults.stopped_daemon(site, copy):
+            look = ["sh", "-c", "ps -eo args | grep -c '^python3 -c'"]
+            site.wait(lambda: site.lab.run_in(host, look, check=False).stdout.strip() == "0", "the fence kills it")
+    site.wait_steady()
+    why = (
+        f"killed by the fence, because the lease of volume data.1 ran out: no leader answered for 10 s, nor did {copy}"
+    )
+    for command in (("ps", "-a", "slow"), ("volume", "why", "slow/data.1"), ("doctor",)):
+        site.wait(lambda command=command: why in site.fairway(*command, ok=False).stdout, f"{command} says why")
+    site.wait(lambda: len({each.writer for each in site.witnessed("slow")}) == 2, "another task writes")
+    assert "failed" not in site.fairway("volume", "why", "slow/data.1").stdout
 
 
 def test_a_pool_that_fails_is_a_condition(site):

@@ -161,19 +161,20 @@ def test_a_slow_control_plane_does_not_restart_it(database: Database, tmp_path: 
     cluster, (host, _) = database.cluster, database.hosts()
     build = next_build.make(tmp_path / "next")
     with database.under_load() as ledger:
+        seen = 0
 
         def survived(what: str) -> None:
+            nonlocal seen
             cluster.wait_steady()
             count = len(ledger.commits)
             cluster.wait(lambda: len(ledger.commits) > count, f"it commits after {what}")
             assert len({each.server for each in ledger.commits}) == 1, cluster.fairway("ps", "-a").stdout
-            times = [each.confirmed_seconds for each in ledger.commits[survived.seen :]]
+            times = [each.confirmed_seconds for each in ledger.commits[seen:]]
             pause = max(after - before for before, after in itertools.pairwise(times))
             print(f"{what}: {len(times)} commits, at most {pause:.1f} s apart", flush=True)
-            survived.seen = len(ledger.commits) - 1
+            seen = len(ledger.commits) - 1
 
-        survived.seen = 0
-        with faults.busy_machine(LOAD):
+        with faults.busy_hosts(cluster, LOAD):
             time.sleep(LOAD_SECONDS)
             load = os.getloadavg()[0]
         survived(f"{LOAD_SECONDS} s at a load of {load:.0f}")

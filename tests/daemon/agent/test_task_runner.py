@@ -9,6 +9,7 @@ import trio
 import trio.testing
 
 from daemon.agent.task_runner import Readiness, TaskFailure, TaskRunner
+from daemon.agent.task_volumes import FenceKill
 from proto import objects_pb2 as objects
 from runtime.model import ObservedContainer
 
@@ -25,6 +26,7 @@ class ScriptedHost:
         self.withdrawn_now = True
         self.clean_up_failures = 0
         self.grace_ms = 0
+        self.kill: FenceKill | None = None
         self.withdrawn_s = self.lingered_s = 0.0
         self.unhealthy = trio.Event()
         self._changed = trio.Event()
@@ -53,6 +55,9 @@ class ScriptedHost:
 
     async def losses(self, task: objects.Task) -> str:
         return self.lost
+
+    def fence_kill(self, task_id: str) -> FenceKill | None:
+        return self.kill
 
     async def clean_up(self, task: objects.Task) -> None:
         if self.clean_up_failures:
@@ -289,3 +294,22 @@ def test_an_adopted_task_is_reported_when_the_cluster_has_misjudged_it(judged: d
     story.task.status.ready = story.runner.status.ready = True
     story.runner.observe(ObservedContainer("web.1", {}, "running"))
     run(story, script)
+
+
+@pytest.mark.parametrize(("exit_code", "message"), [(137, "killed by the fence"), (3, "exit code 3")])
+def test_the_fence_is_named_unless_the_task_had_ended_by_itself(exit_code: int, message: str) -> None:
+    async def script(story: Story) -> None:
+        await story.until("RUNNING+")
+        story.host.kill = FenceKill("data", "killed by the fence")
+        story.runner.observe(ObservedContainer("web.1", {}, "stopped", exit_code=exit_code))
+
+    run(story := Story(), script)
+    assert (story.runner.status.message, bool(story.runner.status.fenced_volume_id)) == (message, exit_code == 137)
+
+
+@pytest.mark.parametrize("state", [objects.TASK_STATE_ASSIGNED, objects.TASK_STATE_LOST])
+def test_the_fence_is_named_when_a_start_fails_or_the_task_was_lost(state: objects.TaskState.ValueType) -> None:
+    story = Story(state)
+    story.host.failure, story.host.kill = "error getting pipe fds", FenceKill("data", "killed by the fence")
+    run(story, lambda _: trio.sleep(0))
+    assert story.runner.status.message == "killed by the fence"

@@ -9,12 +9,14 @@ import pytest
 from daemon.api.events_plan import events_of
 from daemon.commands.volumes import explain
 from daemon.doctor.cluster_findings_plan import ClusterFacts, cluster_findings
+from daemon.leader.status_plan import StatusMerge
 from daemon.leader.volume_problems import VolumeProblems
-from daemon.orchestration.placement.volume_problems import EXAMINED_MAX
+from daemon.orchestration.placement.volume_problems import EXAMINED_MAX, FENCED_MS
 from daemon.volumes.space import is_full
 from daemon.webhooks import wants
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
+from proto.host_pb2 import TaskReport
 from proto.storage_pb2 import Storage
 from proto.webhooks_pb2 import Webhook
 from raft.transaction import TransactionBuilder
@@ -166,3 +168,24 @@ def test_with_one_voter_deploy_and_why_say_that_nothing_fails_over_from_it(voter
 def test_when_a_file_system_is_full(blocks, free, inodes, free_inodes, was_full, full):
     status = os.statvfs_result((4096, 4096, blocks, free, free, inodes, free_inodes, free_inodes, 0, 255))
     assert is_full(status, was_full) == full
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_a_kill_by_the_fence_is_a_problem_for_an_hour(lost):
+    model = Watched(data=COPIED)
+    task = model.alive()[0]
+    if lost:
+        model.change_node("host-1", state=DOWN)
+        model.run(5)
+        model.change_node("host-1", state=READY)
+    status = objects.TaskStatus(state="TASK_STATE_FAILED", fenced_volume_id=model.volume().meta.id, message="killed")
+    merge = StatusMerge(model.store, model.now_unix_ms)
+    merge.add(task.node_id, [TaskReport(task_id=task.meta.id, status=status, gone=True)])
+    model.apply(merge.builder())
+    model.run(3)
+    assert [each.message for each in model.volume().problems] == [f"task {task.meta.name} was killed"]
+    assert [each.attempt for each in model.alive()] == [task.attempt]
+    model.now_unix_ms += FENCED_MS
+    model.elect()
+    model.run(3)
+    assert not model.volume().problems
