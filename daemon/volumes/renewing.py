@@ -44,7 +44,7 @@ class Renewer:
         self._leader: Leader | None = None
         self._looked_s = fence.now_s()  # by the main thread
         self._failed = False  # the last call to the leader
-        self._stopped = False
+        self._asks_successors = self._stopped = False
         self._due = threading.Event()
         self._followed, self._answered, self._extended = trio.Event(), trio.Event(), trio.Event()
         self._token = trio.lowlevel.current_trio_token()
@@ -118,6 +118,12 @@ class Renewer:
         with self._changing():
             sent_s = fence.now_s()
             request, successors = self._plan.request(), self._plan.to_ask(sent_s)
+        if successors and not self._asks_successors:
+            names = ", ".join(sorted({each.name for each in successors}))
+            self._tell(partial(logger.warning, "the leader does not renew leases; asking %s for promises", names))
+        elif self._asks_successors and not successors:
+            self._tell(partial(logger.info, "no longer asking for promises"))
+        self._asks_successors = bool(successors)
         if request.claims and (leader := self._leader) is not None:
             self._failed = False
             call = self._stub(leader).RenewClaims.future(request, timeout=ANSWER_S_MAX)

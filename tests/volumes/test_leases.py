@@ -60,6 +60,21 @@ def test_the_holder_writes_without_a_leader_while_its_successors_promise():
     assert_never_stopped(world)
 
 
+def test_promises_from_before_a_failover_do_not_hinder_the_new_holder():
+    world = World(0)
+    world.leases = None
+    world.run(20)
+    world.elect()
+    isolate_holder(world)
+    world.run(14)
+    cut(world)
+    world.change(lambda volume: volume.copies.add(id="back", node_id=FIRST))
+    world.run(2)
+    world.leases = None
+    world.run(60)
+    assert (world.writers, world.counts["starts"]) == ([SECOND], 2)
+
+
 def test_one_silent_successor_ends_the_lease_and_is_named():
     world = World(0)
     world.change(lambda volume: volume.copies.add(id="new", node_id=THIRD))
