@@ -413,6 +413,7 @@ class VolumeCopy(_message.Message):
     CURRENT_FIELD_NUMBER: _builtins.int
     DISCARD_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    SHRUNK_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     node_id: _builtins.str
     pool: _builtins.str
@@ -424,6 +425,8 @@ class VolumeCopy(_message.Message):
     """its host deletes it and says so"""
     problem: _builtins.str
     """why the last transfer failed"""
+    shrunk: _builtins.bool
+    """its host has had less than it was sent, and may find the rest again"""
     def __init__(
         self,
         *,
@@ -434,10 +437,11 @@ class VolumeCopy(_message.Message):
         current: _builtins.bool = ...,
         discard: _builtins.bool = ...,
         problem: _builtins.str = ...,
+        shrunk: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["current", b"current", "discard", b"discard", "id", b"id", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "taken_unix_ms", b"taken_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["current", b"current", "discard", b"discard", "id", b"id", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "shrunk", b"shrunk", "taken_unix_ms", b"taken_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -27,7 +27,7 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
     if copy is not None and copy.discard and report.discarded == copy.id:
         volume.copies.remove(copy)
     elif copy is not None and report.claim == claim.number:
-        _merge_own_age(copy, report)
+        _merge_own_age(volume, copy, report)
     if (volume.node_id, claim.number) != (node_id, report.claim) or volume.search.restored:
         return False
     if not claim.number:
@@ -73,10 +73,15 @@ def merge_find(volume: Volume, node_id: str, find: VolumeFind) -> None:
         noted.volume_id, noted.since_unix_ms = "", 0
 
 
-def _merge_own_age(copy: VolumeCopy, report: VolumeReport) -> None:
-    """The host of a copy speaks up if it has less than the cluster thinks, or if a lost copy is back."""
+def _merge_own_age(volume: Volume, copy: VolumeCopy, report: VolumeReport) -> None:
+    """The host of a copy speaks up if it has less than the cluster thinks, or if a lost copy is back.
+
+    What a new copy finds on its disk counts only if the volume's data are missing. The holder may not know of that
+    host yet, and would go on writing without its promise."""
+    may_rise = not copy.taken_unix_ms and (copy.shrunk or volume.HasField("search"))
     for each in report.copies:
-        if each.id == copy.id and (each.taken_unix_ms < copy.taken_unix_ms or not copy.taken_unix_ms):
+        if each.id == copy.id and (each.taken_unix_ms < copy.taken_unix_ms or may_rise):
+            copy.shrunk = copy.shrunk or each.taken_unix_ms < copy.taken_unix_ms
             copy.taken_unix_ms, copy.current = each.taken_unix_ms, False
 
 

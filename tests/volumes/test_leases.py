@@ -10,8 +10,10 @@ from collections import Counter
 
 import pytest
 
+from daemon.leader.volume_report_plan import merge_report
+from daemon.orchestration.state.claims import copy_on
 from daemon.volumes.lease_plan import LeasePlan
-from proto.storage_pb2 import Claim, RenewClaimsReply, RenewClaimsRequest
+from proto.storage_pb2 import Claim, RenewClaimsReply, RenewClaimsRequest, VolumeReport
 from storage import holds
 from tests.volumes.lease_simulation import ID, LEADER, Disorder, World
 
@@ -202,6 +204,14 @@ def test_a_new_copy_gets_no_data_until_it_is_a_successor():
     world.change(lambda volume: volume.copies.add(id="new", node_id=THIRD))
     world.run(1)
     assert [bool(each.taken_unix_ms) for each in world.volume.copies] == [True, False]
+
+    def tell(node_id, taken_unix_ms):
+        copy = {"id": copy_on(world.volume, node_id).id, "taken_unix_ms": taken_unix_ms}
+        world.change(lambda volume: merge_report(volume, node_id, VolumeReport(claim=1, copies=[copy]), 0))
+        return copy_on(world.volume, node_id).taken_unix_ms
+
+    assert tell(THIRD, 5) == 0  # it has found what an earlier copy left
+    assert (tell(SECOND, 0), tell(SECOND, 5)) == (0, 5)  # its disk was away
 
 
 @pytest.mark.parametrize("renewed", [False, True])
