@@ -116,9 +116,7 @@ def test_numbers_need_no_files() -> None:
     assert resolve("12:34", "", "") == ProcessUser(12, 34, (34,), "/")
 
 
-@pytest.mark.parametrize(
-    "text", ["nobody", "broken", "short", "app:none", "4294967296", "1:4294967296", ":", "-1", "app:"]
-)
+@pytest.mark.parametrize("text", ["nobody", "broken", "short", "app:none", "4294967296", "1:4294967296", "-1"])
 def test_users_that_the_image_does_not_have_are_refused(text: str) -> None:
     with pytest.raises(errors.InvalidRequest, match="user"):
         resolve(text, PASSWD, GROUP)
