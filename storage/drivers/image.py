@@ -55,6 +55,7 @@ class Image(Driver):
 
     async def create(self) -> None:
         if not self._image.exists():
+            await self.unmount()  # an image that has gone missing may still be mounted
             await self._format(self._incoming)
             await self._settle(self._incoming, self._image)
 

@@ -132,6 +132,22 @@ def test_differences_of_extents():
     assert [*differences(new, old)] == [(5, 10, True), (10, 20, True), (30, 40, False), (50, 60, True)]
 
 
+@pytest.mark.parametrize("file_system", ["xfs", "btrfs"])
+def test_a_volume_that_was_reset_does_not_get_the_mount_of_its_missing_image(replica_of, file_system):
+    async def main():
+        replica = replica_of("a", file_system)
+        driver = replica.driver
+        await replica.activate()
+        await driver.mount()
+        (driver.data / "old").touch()
+        driver.folder.rename(driver.folder.with_name("away"))
+        await replica.activate()
+        await driver.mount()
+        assert not [*driver.data.iterdir()]
+
+    trio.run(main)
+
+
 def test_the_fence_ends_only_what_has_no_lease_and_disarms_its_watchdog(tmp_path):
     parent, watchdog = f"/fairway-test-{uuid.uuid4().hex[:8]}", tmp_path / "watchdog"
     watchdog.touch()
