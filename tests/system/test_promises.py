@@ -209,7 +209,8 @@ def test_a_run_is_as_if_it_were_here(cluster: Cluster) -> None:
 
 
 def test_a_log_ends_while_more_is_written_and_has_whole_lines(app: App) -> None:
-    app.deploy(web=shell("head -c 100000 /dev/zero | tr '\\0' x; echo; while :; do echo more; done"))
+    script = "head -c 100000 /dev/zero | tr '\\0' x; echo; while :; do echo more; done"
+    app.deploy(web=shell(script, logging={"options": {"max-size": "1m", "max-file": "3"}}))  # all of it is read
     with start(app.cluster, "logs", f"{app.name}/web.1") as logs:
         assert logs.stdout is not None
         lines = iter(logs.stdout)
