@@ -22,7 +22,7 @@ from proto.process.umask import usual_umask
 from runtime.errors import CannotStart
 from runtime.model import BindMount, ContainerRequest
 from runtime.oci import mount_trees as trees
-from runtime.oci.user_namespaces import make_network_within
+from runtime.oci.user_namespaces import make_network_within, path_for_runtime
 
 log = logging.getLogger(__name__)
 
@@ -114,7 +114,7 @@ class Joined:
 
     def path(self, kind: str) -> str:
         """Of a namespace, for any process of the host."""
-        return f"/proc/{os.getpid()}/fd/{self._descriptors[kind]}"
+        return path_for_runtime(self._descriptors[kind])
 
     def release(self) -> None:
         """Blocking; safe to repeat. Who has joined keeps what it has joined."""

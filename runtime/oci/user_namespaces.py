@@ -168,7 +168,7 @@ class Stage:
         users = {"type": "user"}
         if network_namespace is not None:
             self._owner = _owner_of(network_namespace)
-            users["path"] = f"/proc/{os.getpid()}/fd/{self._owner}"
+            users["path"] = path_for_runtime(self._owner)
         if all(
             each["type"] != "user" for each in linux["namespaces"]
         ):  # else it is another container's (joined_namespaces.py)
@@ -265,6 +265,12 @@ def _made(first: int) -> int:
         return os.open(process / "ns/user", os.O_RDONLY | os.O_CLOEXEC)
 
     return _in_child(["unshare", "--user", "cat"], "user", keep)
+
+
+def path_for_runtime(descriptor: int) -> str:
+    """Of a namespace that this process holds open. Without the dot, newer versions of runc take a user namespace at
+    /proc/PID/... for that of process PID, and refuse its id mappings."""
+    return f"/proc/./{os.getpid()}/fd/{descriptor}"
 
 
 def _map(process: Path, first: int) -> None:
