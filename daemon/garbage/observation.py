@@ -147,12 +147,13 @@ def _within(folder: Path, counted: _Count) -> Iterator[os.stat_result]:
         here = waiting.pop()
         try:
             yield here.lstat()
-            for entry in os.scandir(here):
-                counted.entries += 1
-                if entry.is_dir(follow_symlinks=False):
-                    waiting.append(Path(entry.path))
-                else:
-                    yield entry.stat(follow_symlinks=False)
+            with os.scandir(here) as entries:
+                for entry in entries:
+                    counted.entries += 1
+                    if entry.is_dir(follow_symlinks=False):
+                        waiting.append(Path(entry.path))
+                    else:
+                        yield entry.stat(follow_symlinks=False)
         except OSError:
             continue  # gone meanwhile
 
