@@ -47,7 +47,7 @@ class VolumeKeeper:
     def fence_kill(self, task_id: str) -> FenceKill | None:
         """Why the fence has killed a task, if it has."""
         holds = self.host.holds
-        for volume_id in list(holds):
+        for volume_id in [name for name, (until_s, _) in holds.leases().items() if until_s is not None]:
             if (fencing := holds.last_fencing(volume_id)) is not None and task_id in fencing.tasks:
                 name = self._wanted[volume_id].meta.name if volume_id in self._wanted else volume_id
                 why = self.renewer.why_ended(volume_id)
