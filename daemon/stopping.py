@@ -8,7 +8,7 @@ import trio
 
 from daemon.cluster_host import Parts
 from daemon.life import Life
-from daemon.orchestration.state.tasks import ended
+from daemon.state.tasks import ended
 from daemon.systemd import host_shuts_down, notify
 from proto.nodes_pb2 import DaemonLife
 from raft.features import COMPOSE_LEVEL

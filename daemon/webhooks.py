@@ -24,7 +24,7 @@ from daemon.clock import now_unix_ms
 from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.identity.field_sealing import opened_field
-from daemon.orchestration.state import permissions
+from daemon.state import permissions
 from proto import objects_pb2 as objects
 from proto.process.own_addresses import reaches_this_host
 from proto.webhooks_pb2 import Webhook

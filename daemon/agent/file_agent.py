@@ -13,8 +13,8 @@ from daemon.agent.session.connection import Leader
 from daemon.agent.task_runner import TaskFailure
 from daemon.errors import Kind, Refused
 from daemon.host.view import HostView
-from daemon.orchestration.services.secrets import words_of
 from daemon.rpc.peers import Peers
+from daemon.state.files import words_of
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ReadTaskFilesReply, ReadTaskFilesRequest
 from proto.process.grpc_trio import call

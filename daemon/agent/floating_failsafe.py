@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 import grpc
 import trio
 
-from daemon.leader.host_probe import answers
 from daemon.rpc.peers import Peers
+from daemon.rpc.reachability import answers
 from proto import objects_pb2 as objects
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest
 from proto.process.grpc_trio import call

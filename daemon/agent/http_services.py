@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from daemon.host.view import HostView
-from daemon.orchestration.state.tasks import ended
+from daemon.state.tasks import ended
 from net.model import Mesh
 from net.proxy.model import mesh_port
 from proto.objects_pb2 import Endpoint, Frontend

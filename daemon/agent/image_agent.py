@@ -21,10 +21,10 @@ from daemon.agent.sources_plan import images_in_turn
 from daemon.agent.task_runner import TaskFailure
 from daemon.host.disk_space import Room
 from daemon.host.view import HostView
-from daemon.orchestration.state.images import further_digests
 from daemon.rpc.peers import Peers
 from daemon.rpc.service import Receive
 from daemon.runtime_failures import refused
+from daemon.state.images import further_digests
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.host_pb2 import OfferedLayer

@@ -13,8 +13,8 @@ from daemon.agent.http_services import HttpServices
 from daemon.host.network_values import frontend_value, network_value
 from daemon.host.policies import policy_value
 from daemon.host.view import HostView
-from daemon.orchestration.state.services import called
-from daemon.orchestration.state.tasks import ended, gone
+from daemon.state.services import called
+from daemon.state.tasks import ended, gone
 from net import model
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem

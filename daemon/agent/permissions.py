@@ -6,7 +6,7 @@ from pathlib import Path
 
 from daemon.agent.task_runner import TaskFailure
 from daemon.host.view import HostView
-from daemon.orchestration.state.permissions import (
+from daemon.state.permissions import (
     DEVICE,
     LOG_RECEIVER,
     MOUNT,

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from daemon.orchestration.state.images import packages_in_use, shipped_digests
-from daemon.orchestration.state.tasks import gone
+from daemon.state.images import packages_in_use, shipped_digests
+from daemon.state.tasks import gone
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from raft.store import Store

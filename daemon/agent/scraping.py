@@ -10,7 +10,7 @@ from dataclasses import dataclass
 import trio
 
 from daemon.agent.prometheus_text import value_of
-from daemon.orchestration.state.services import key_of
+from daemon.state.services import key_of
 from net.errors import NetworkError
 from net.tasks.dialing import connect_within
 from proto import objects_pb2 as objects

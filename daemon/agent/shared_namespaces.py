@@ -10,7 +10,7 @@ import trio
 
 from daemon.agent.task_runner import TaskFailure
 from daemon.host.view import HostView
-from daemon.orchestration.state.companions import owner_name, shared_words
+from daemon.state.companions import owner_name, shared_words
 from proto import objects_pb2 as objects
 from runtime.errors import NotFound
 from runtime.model import Joins

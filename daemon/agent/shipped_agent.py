@@ -13,7 +13,7 @@ import trio
 
 from daemon.agent.image_agent import ImageAgent
 from daemon.host.view import HostView
-from daemon.orchestration.state.images import shipped_digests
+from daemon.state.images import shipped_digests
 from proto import objects_pb2 as objects
 from runtime.runtime import Runtime
 from storage.project_files import CHANGED_TOLD_MAX, Owner, ProjectFiles, changed_names

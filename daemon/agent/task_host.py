@@ -27,7 +27,7 @@ from daemon.agent.task_runner import Readiness, TaskFailure
 from daemon.agent.task_volumes import FenceKill, OpenVolume, TaskVolume, runtime_mount, with_volumes
 from daemon.agent.templates import filled
 from daemon.host.view import HostView
-from daemon.orchestration.state.tasks import gone, named_volumes
+from daemon.state.tasks import gone, named_volumes
 from net.addresses import GATEWAY_ADDRESS
 from net.errors import NetworkError
 from net.network import Network

@@ -6,7 +6,7 @@ import platform
 
 from daemon.agent.task_runner import TaskFailure
 from daemon.host.view import HostView
-from daemon.orchestration.state.placeholders import filled_task
+from daemon.state.placeholders import filled_task
 from proto import objects_pb2 as objects
 from spec.templates import TemplateError
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import cast
 
-from daemon.orchestration.services.secrets import kind_word
-from daemon.orchestration.state.claims import failover_words
-from daemon.orchestration.state.services import follows_hosts, is_job
-from daemon.orchestration.state.tasks import ending
+from daemon.state.claims import failover_words
+from daemon.state.files import kind_word
+from daemon.state.services import follows_hosts, is_job
+from daemon.state.tasks import ending
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule

@@ -30,11 +30,11 @@ from daemon.identity.renewal_plan import sign_renewal
 from daemon.ingress.given_secrets import give_secrets
 from daemon.ingress.traffic import Traffic
 from daemon.maintenance.on_host import HostMaintenance
-from daemon.orchestration.state.tasks import ended
 from daemon.pulling.blob_sending import BlobSending
 from daemon.rpc.caller import Caller, require_node
 from daemon.rpc.service import Receive, Send
 from daemon.runtime_failures import refused
+from daemon.state.tasks import ended
 from daemon.volumes.importing import VolumeImports
 from daemon.volumes.serving import VolumeServing
 from proto import control_pb2 as control

@@ -16,9 +16,9 @@ import trio
 from daemon import lookup
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.tasks import ended
 from daemon.rpc.errors import refusal
 from daemon.rpc.service import Send
+from daemon.state.tasks import ended
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from daemon.errors import Kind, Refused
 from daemon.identity.file_sealing import content_of
-from daemon.orchestration.services.secrets import words_of
-from daemon.orchestration.state.tasks import ended
+from daemon.state.files import words_of
+from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ReadTaskFilesReply
 from raft.store import Store

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping
 from copy import deepcopy
 
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.claims import is_lost
-from daemon.orchestration.state.tasks import ended
+from daemon.state.claims import is_lost
+from daemon.state.tasks import ended
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects

@@ -13,7 +13,7 @@ import trio
 
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.task_runner import TaskFailure
-from daemon.orchestration.state.images import digests_in_use
+from daemon.state.images import digests_in_use
 from proto import objects_pb2 as objects
 from proto.formats.backup_file import read_files
 from proto.formats.shipped_files import archive_ends, is_project_files

@@ -6,10 +6,10 @@ import random
 from collections.abc import Collection
 
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.budget import Standing, budget_text, standing_of
-from daemon.orchestration.state.companions import owner_name, shares
-from daemon.orchestration.state.services import is_job
-from daemon.orchestration.state.tasks import serving
+from daemon.state.budget import Standing, budget_text, standing_of
+from daemon.state.companions import owner_name, shares
+from daemon.state.services import is_job
+from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from proto.chaos_pb2 import RunChaosRequest, TaskFault
 from raft.store import Store

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from daemon.errors import Kind, Refused
 from daemon.orchestration.placement.volumes import why_busy
-from daemon.orchestration.state import claims
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.storage_changes import change_storage, is_convertible
-from daemon.orchestration.state.volume_group import Group
+from daemon.state import claims
+from daemon.state.draft import Draft
+from daemon.state.storage_changes import change_storage, is_convertible
+from daemon.state.volume_group import Group
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Storage, VolumeConversion
 from spec.volumes.storage import IMAGE, LOCAL, full_name, kind_words, settled, standalone_problems, volume_and_slots

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 from daemon.errors import Kind, Refused
 from daemon.ids import id_of
 from daemon.orchestration.services.job_runs import begin_run, going
-from daemon.orchestration.state.services import ONCE_SUFFIX, has_own_volumes, is_job
-from daemon.orchestration.state.tasks import after_end, ended, named_volumes, succeeded, wanted
+from daemon.state.services import ONCE_SUFFIX, has_own_volumes, is_job
+from daemon.state.tasks import after_end, ended, named_volumes, succeeded, wanted
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL

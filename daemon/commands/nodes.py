@@ -9,14 +9,14 @@ from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of
 from daemon.identity.node_names import labels_error
 from daemon.lookup import find_node
-from daemon.orchestration.state.claims import outlives_host
-from daemon.orchestration.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.leases import leases_held_by
-from daemon.orchestration.state.routes import serves_ingress
-from daemon.orchestration.state.task_steps import mark_lost
-from daemon.orchestration.state.tasks import ended
-from daemon.orchestration.state.volume_group import Group
+from daemon.state.claims import outlives_host
+from daemon.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
+from daemon.state.draft import Draft
+from daemon.state.leases import leases_held_by
+from daemon.state.routes import serves_ingress
+from daemon.state.task_steps import mark_lost
+from daemon.state.tasks import ended
+from daemon.state.volume_group import Group
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate

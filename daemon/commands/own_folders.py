@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from daemon.config import DEFAULT_PATH, Config
-from daemon.orchestration.state.permissions import MOUNT, is_below
+from daemon.state.permissions import MOUNT, is_below
 from proto.objects_pb2 import Permission
 
 _CONTAINERD_ROOT = Path("/var/lib/containerd")

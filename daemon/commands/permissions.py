@@ -10,7 +10,7 @@ from copy import deepcopy
 
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_node
-from daemon.orchestration.state.permissions import (
+from daemon.state.permissions import (
     ADDRESS,
     ALL_CAPABILITIES,
     CAPABILITY,

@@ -8,7 +8,7 @@ from daemon.errors import Kind, Refused
 from daemon.host.network_values import frontend_value
 from daemon.host.policies import policy_value
 from daemon.lookup import find_policy
-from daemon.orchestration.state.endpoints import frontend_of
+from daemon.state.endpoints import frontend_of
 from net.firewall.policy import matches
 from net.firewall.policy_chains import selectors
 from net.policy import EGRESS, INGRESS

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.quota import Use, ports_of_tenant, quota_of, used_by_tasks
-from daemon.orchestration.state.services import is_job, slots_of
+from daemon.state.quota import Use, ports_of_tenant, quota_of, used_by_tasks
+from daemon.state.services import is_job, slots_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from daemon import lookup
 from daemon.errors import Kind, Refused
 from daemon.orchestration.balancing.rebalance import Move, OutOfTime, in_scope, left_alone, planned_moves
-from daemon.orchestration.state.draft import Draft
+from daemon.state.draft import Draft
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL

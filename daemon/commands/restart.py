@@ -8,10 +8,10 @@ from copy import deepcopy
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_service, find_services, find_tasks
 from daemon.orchestration.services.revisions import start_rollout
-from daemon.orchestration.state.dependencies import waits_for
-from daemon.orchestration.state.services import is_job
-from daemon.orchestration.state.task_steps import tell_to_stop
-from daemon.orchestration.state.tasks import assigned, wanted
+from daemon.state.dependencies import waits_for
+from daemon.state.services import is_job
+from daemon.state.task_steps import tell_to_stop
+from daemon.state.tasks import assigned, wanted
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL

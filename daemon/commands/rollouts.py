@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.errors import Kind, Refused
 from daemon.orchestration.services.revisions import find_revision, plan_revert
-from daemon.orchestration.state.leases import LeasePool
+from daemon.state.leases import LeasePool
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL

@@ -10,9 +10,10 @@ from dataclasses import dataclass, field
 from daemon.errors import Kind, Refused
 from daemon.identity.file_sealing import same_content
 from daemon.orchestration.services.revisions import start_rollout
-from daemon.orchestration.services.secrets import kind_word, newest_of, versions_of
-from daemon.orchestration.state.services import is_job
-from daemon.orchestration.state.tasks import gone
+from daemon.orchestration.services.secrets import newest_of, versions_of
+from daemon.state.files import kind_word
+from daemon.state.services import is_job
+from daemon.state.tasks import gone
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL

@@ -7,8 +7,8 @@ from copy import deepcopy
 
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_app
-from daemon.orchestration.state.claims import is_lost
-from daemon.orchestration.state.services import Part, called, external_ids, follows_hosts, is_job
+from daemon.state.claims import is_lost
+from daemon.state.services import Part, called, external_ids, follows_hosts, is_job
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store

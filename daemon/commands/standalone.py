@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_node
-from daemon.orchestration.state.claims import is_lost
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.leases import LeasePool, leases_held_by
-from daemon.orchestration.state.quota import check_volumes
-from daemon.orchestration.state.services import Part, called, external_ids
-from daemon.orchestration.state.volumes import bind
+from daemon.state.claims import is_lost
+from daemon.state.draft import Draft
+from daemon.state.leases import LeasePool, leases_held_by
+from daemon.state.quota import check_volumes
+from daemon.state.services import Part, called, external_ids
+from daemon.state.volumes import bind
 from proto import objects_pb2 as objects
 from proto.standalone_pb2 import StandalonePart
 from raft.features import STORAGE_LEVEL

@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 from daemon import lookup
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.claims import needs_claim, storage_of
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.quota import check_volumes
-from daemon.orchestration.state.storage_changes import require
-from daemon.orchestration.state.volumes import bind, check_found, check_unused
+from daemon.state.claims import needs_claim, storage_of
+from daemon.state.draft import Draft
+from daemon.state.quota import check_volumes
+from daemon.state.storage_changes import require
+from daemon.state.volumes import bind, check_found, check_unused
 from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
 from raft.store import Store

@@ -10,13 +10,13 @@ from daemon.errors import Kind, Refused
 from daemon.lookup import find_node, find_volume
 from daemon.orchestration.placement.volume_search import explain_search, stop_users, take_found
 from daemon.orchestration.placement.volumes import VolumePlacement, why_busy
-from daemon.orchestration.state import claims
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.services import has_own_volumes, slots_of
-from daemon.orchestration.state.storage_changes import grow, require
-from daemon.orchestration.state.volume_group import Group, users_of
-from daemon.orchestration.state.volumes import bind, check_found, check_unused, clones_of
-from daemon.orchestration.state.voters import few_voters_warning, why_no_majority_without
+from daemon.state import claims
+from daemon.state.draft import Draft
+from daemon.state.services import has_own_volumes, slots_of
+from daemon.state.storage_changes import grow, require
+from daemon.state.volume_group import Group, users_of
+from daemon.state.volumes import bind, check_found, check_unused, clones_of
+from daemon.state.voters import few_voters_warning, why_no_majority_without
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest, VolumeFind, VolumeSnapshot

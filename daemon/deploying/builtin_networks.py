@@ -6,7 +6,7 @@ A network of such a name that an operator has created comes first.
 from __future__ import annotations
 
 from daemon.errors import Refused
-from daemon.orchestration.state.services import called
+from daemon.state.services import called
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store

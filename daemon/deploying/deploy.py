@@ -35,16 +35,16 @@ from daemon.deploying.settling import settle_external_links, settle_init_images,
 from daemon.deploying.warnings import warnings_of
 from daemon.errors import Kind, Refused
 from daemon.orchestration.services.revisions import start_rollout
-from daemon.orchestration.state.data_changes import data_warnings, renamed_app, renamed_volumes
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.host_listeners import check_listeners
-from daemon.orchestration.state.images import find_image
-from daemon.orchestration.state.leases import LeasePool
-from daemon.orchestration.state.ports import PortLeases, settle_vip
-from daemon.orchestration.state.quota import check_volumes
-from daemon.orchestration.state.routes import check_routes
-from daemon.orchestration.state.services import external_ids, follows_hosts, is_job, slots_of
-from daemon.orchestration.state.storage_changes import change_storage
+from daemon.state.data_changes import data_warnings, renamed_app, renamed_volumes
+from daemon.state.draft import Draft
+from daemon.state.host_listeners import check_listeners
+from daemon.state.images import find_image
+from daemon.state.leases import LeasePool
+from daemon.state.ports import PortLeases, settle_vip
+from daemon.state.quota import check_volumes
+from daemon.state.routes import check_routes
+from daemon.state.services import external_ids, follows_hosts, is_job, slots_of
+from daemon.state.storage_changes import change_storage
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import COMPOSE_LEVEL, DATA_LEVEL, STORAGE_LEVEL, WORKLOADS_LEVEL

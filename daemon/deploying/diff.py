@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.orchestration.state.services import as_tasks_see
+from daemon.state.services import as_tasks_see
 from proto import objects_pb2 as objects
 from spec.service import SERVICE
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping
 from typing import TypeVar
 
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.services import Part, called, has_own_volumes
-from daemon.orchestration.state.tasks import named_volumes
+from daemon.state.services import Part, called, has_own_volumes
+from daemon.state.tasks import named_volumes
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store

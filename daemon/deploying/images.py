@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from daemon.orchestration.state.images import find_image
+from daemon.state.images import find_image
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store

@@ -10,8 +10,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state import constraints
-from daemon.orchestration.state.permissions import (
+from daemon.state import constraints
+from daemon.state.permissions import (
     CAPABILITY,
     HOST_IPC,
     HOST_NETWORK,

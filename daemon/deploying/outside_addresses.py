@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Iterator
 
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.permissions import ADDRESS, Ask, Asker, applies, is_strict, permissions_of, refused
+from daemon.state.permissions import ADDRESS, Ask, Asker, applies, is_strict, permissions_of, refused
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from daemon.deploying.docker_socket import socket_advice
 from daemon.deploying.implied_permissions import implied_lacking
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state import constraints
-from daemon.orchestration.state.permissions import (
+from daemon.state import constraints
+from daemon.state.permissions import (
     ALL_CAPABILITIES,
     CAPABILITY,
     LIMITED,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.host_listeners import listener_at
-from daemon.orchestration.state.leases import HostPort, clash, host_port, port_of_lease
+from daemon.state.host_listeners import listener_at
+from daemon.state.leases import HostPort, clash, host_port, port_of_lease
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from google.protobuf.message import Message
 
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.images import find_image
+from daemon.state.images import find_image
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store

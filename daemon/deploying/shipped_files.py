@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.images import image_of_digest
+from daemon.state.images import image_of_digest
 from proto import control_pb2 as control
 from raft.store import Store
 

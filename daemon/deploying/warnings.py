@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from daemon.deploying.implied_permissions import implied_warnings
 from daemon.deploying.outside_addresses import floating_warnings
 from daemon.deploying.permission_checks import permission_warnings, unlimited_warnings
-from daemon.orchestration.state import constraints
-from daemon.orchestration.state.budget import bounded, budget_text, required_slots
-from daemon.orchestration.state.permissions import Asker
-from daemon.orchestration.state.services import follows_hosts, is_job, volume_of
-from daemon.orchestration.state.tasks import named_volumes
-from daemon.orchestration.state.voters import few_voters_warning
+from daemon.state import constraints
+from daemon.state.budget import bounded, budget_text, required_slots
+from daemon.state.permissions import Asker
+from daemon.state.services import follows_hosts, is_job, volume_of
+from daemon.state.tasks import named_volumes
+from daemon.state.voters import few_voters_warning
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store

@@ -12,9 +12,9 @@ from daemon.doctor.finding_words import error, note, several, warning
 from daemon.host.conditions import BARRING, CPU, FAILING_ROUTES, PROXY, REBOOT_NEEDED, SECURITY_UPDATES
 from daemon.host.disk_space import CONDITION as DISK_USE
 from daemon.leader.conditions_plan import PATH_KINDS
-from daemon.orchestration.state.misfits import misplaced
-from daemon.orchestration.state.services import is_job, serving_wanted
-from daemon.orchestration.state.tasks import alive
+from daemon.state.misfits import misplaced
+from daemon.state.services import is_job, serving_wanted
+from daemon.state.tasks import alive
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
 from proto.doctor_pb2 import ExamineReply, Finding

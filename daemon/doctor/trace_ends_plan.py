@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 
 from daemon import lookup
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.endpoints import endpoint_of
-from daemon.orchestration.state.services import network_of
+from daemon.state.endpoints import endpoint_of
+from daemon.state.services import network_of
 from net.addresses import ipv6_of
 from proto import objects_pb2 as objects
 from raft.store import Store

@@ -16,9 +16,9 @@ from daemon.identity.file_sealing import content_of
 from daemon.identity.identity import Identity
 from daemon.ingress.held_secrets import NAMES_AT_ONCE_MAX, Source
 from daemon.ingress.issuing import workload_identity
-from daemon.orchestration.state.routes import serves_ingress
-from daemon.orchestration.state.tasks import ended
 from daemon.rpc.peers import Peers
+from daemon.state.routes import serves_ingress
+from daemon.state.tasks import ended
 from net.proxy.model import INGRESS, SecretName, spiffe_id
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate, ProxySecret, ReadProxySecretsReply, ReadProxySecretsRequest

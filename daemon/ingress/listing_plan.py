@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.orchestration.state.endpoints import endpoint_of, frontends
+from daemon.state.endpoints import endpoint_of, frontends
 from net.proxy.table import Entry, certified_as, route_table, tls_of
 from proto import http_pb2 as http
 from proto import objects_pb2 as objects

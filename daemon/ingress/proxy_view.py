@@ -9,8 +9,8 @@ from daemon.host.network_values import frontend_value, network_value
 from daemon.host.policies import policy_value
 from daemon.host.view import HostView
 from daemon.ingress.issuing import challenge_certificate
-from daemon.orchestration.state.reasons import ZONE_LABEL
-from daemon.orchestration.state.routes import serves_ingress
+from daemon.state.reasons import ZONE_LABEL
+from daemon.state.routes import serves_ingress
 from net import ipv6_support
 from net.firewall.policy import TASK, Connection, Party, Policies, World
 from net.proxy.model import DesiredProxy, SecretName, mesh_port

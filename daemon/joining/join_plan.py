@@ -26,7 +26,7 @@ from spec.http.service import INGRESS_LABEL
 
 
 class HostLeases(Protocol):
-    """What a new node leases: see daemon/orchestration/state/leases.py."""
+    """What a new node leases: see daemon/state/leases.py."""
 
     def host_block(self, node_id: str) -> tuple[objects.Lease, str]: ...
     def node_ordinal(self, node_id: str) -> tuple[objects.Lease, int]: ...

@@ -13,7 +13,7 @@ from daemon.identity.identity import Identity
 from daemon.identity.keys import PublicKey, node_id_of, requested_key
 from daemon.identity.renewal_plan import sign_renewal
 from daemon.joining.join_plan import plan_join
-from daemon.orchestration.state.leases import LeasePool
+from daemon.state.leases import LeasePool
 from proto import host_pb2
 from proto import objects_pb2 as objects
 from raft.store import Store

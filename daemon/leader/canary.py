@@ -11,8 +11,8 @@ from daemon.leader.writer import Writer
 from daemon.orchestration.services.autoscale_loads import Smoothed
 from daemon.orchestration.services.canary import Look, look_at
 from daemon.orchestration.services.revisions import find_revision, plan_revert
-from daemon.orchestration.state.leases import LeasePool
-from daemon.orchestration.state.services import is_checked
+from daemon.state.leases import LeasePool
+from daemon.state.services import is_checked
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
 from raft.store import Store

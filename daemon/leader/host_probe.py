@@ -7,13 +7,11 @@ answers neither way.
 
 from __future__ import annotations
 
-import errno
-import ipaddress
-import socket
 from collections.abc import Callable, Iterable
 
 import trio
 
+from daemon.rpc.reachability import answers
 from proto import objects_pb2 as objects
 
 ANSWER_TIMEOUT_S_MAX = 1.0
@@ -51,19 +49,3 @@ class Knocking:
             outcome[node_id] = self._clock()
         finally:
             self._under_way.discard(node_id)
-
-
-async def answers(address: str, port: int, timeout_s: float) -> bool:
-    """Whether a kernel at the IP address accepts or refuses a connection in time. The socket is asked for the outcome
-    after the wait: an answer counts even if this process got no processor until then."""
-    try:
-        family = socket.AF_INET6 if ipaddress.ip_address(address).version == 6 else socket.AF_INET
-        with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as connection:
-            code = connection.connect_ex((address, port))
-            if code == errno.EINPROGRESS:
-                with trio.move_on_after(timeout_s):
-                    await trio.lowlevel.wait_writable(connection)
-                code = connection.connect_ex((address, port))
-    except (ValueError, OSError):
-        return False
-    return code in (0, errno.ECONNREFUSED, errno.ECONNRESET)

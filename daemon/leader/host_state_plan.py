@@ -14,10 +14,10 @@ from typing import cast
 
 from google.protobuf.message import Message
 
-from daemon.orchestration.state.endpoints import endpoint_of, endpoints_on, frontend_of
-from daemon.orchestration.state.leases import FLOATING_PREFIX
-from daemon.orchestration.state.reasons import ZONE_LABEL
-from daemon.orchestration.state.tasks import gone, resumable
+from daemon.state.endpoints import endpoint_of, endpoints_on, frontend_of
+from daemon.state.leases import FLOATING_PREFIX
+from daemon.state.reasons import ZONE_LABEL
+from daemon.state.tasks import gone, resumable
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
 from raft.schema import KINDS, Kind, kind_of_table, meta_of, without_secrets

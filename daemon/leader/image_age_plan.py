@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from daemon.host.disk_space import CONDITION
-from daemon.orchestration.state.images import further_digests, unneeded
-from daemon.orchestration.state.tasks import ended
+from daemon.state.images import further_digests, unneeded
+from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from raft.store import Store

@@ -34,7 +34,7 @@ from daemon.leader.voters import Voters
 from daemon.leader.voters_plan import wanted_count
 from daemon.leader.writer import Writer
 from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, relevant
-from daemon.orchestration.state.services import is_checked
+from daemon.state.services import is_checked
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node, Service
 from raft.errors import NotServed
 from raft.member import Member

@@ -22,8 +22,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from daemon.orchestration.state.task_steps import lose_with_host, waits_for
-from daemon.orchestration.state.tasks import ended
+from daemon.state.task_steps import lose_with_host, waits_for
+from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store

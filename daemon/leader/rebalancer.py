@@ -11,7 +11,7 @@ import trio
 
 from daemon.host.conditions import left_since_unix_ms
 from daemon.leader.writer import Writer
-from daemon.orchestration.state.migration import wanted_at_all
+from daemon.state.migration import wanted_at_all
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.transaction import TransactionBuilder

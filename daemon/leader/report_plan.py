@@ -10,7 +10,7 @@ from daemon.leader.conditions_plan import merged
 from daemon.leader.reported_address_plan import address_problem
 from daemon.leader.status_plan import StatusMerge
 from daemon.leader.volume_report_plan import merge_find, merge_report
-from daemon.orchestration.state.claims import has_held_data
+from daemon.state.claims import has_held_data
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport, HostReport
 from proto.storage_pb2 import VolumeFind, VolumeReport

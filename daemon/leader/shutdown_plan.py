@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.orchestration.state.cordons import remove_cordon, set_cordon
+from daemon.state.cordons import remove_cordon, set_cordon
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.transaction import TransactionBuilder

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from daemon.orchestration.state.leases import leases_held_by
-from daemon.orchestration.state.tasks import ENDED_STATES, resumable
+from daemon.state.leases import leases_held_by
+from daemon.state.tasks import ENDED_STATES, resumable
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskReport
 from raft.store import Store

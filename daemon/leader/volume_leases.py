@@ -15,7 +15,7 @@ import math
 from collections.abc import Callable, Mapping
 
 from daemon.leader.writer import Writer
-from daemon.orchestration.state.claims import is_leased, live_copies
+from daemon.state.claims import is_leased, live_copies
 from proto.nodes_pb2 import DaemonLife
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Claim, LeaseTerms, RenewClaimsReply, RenewClaimsRequest

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import trio
 
 from daemon.leader.writer import Writer
-from daemon.orchestration.state.draft import Draft
+from daemon.state.draft import Draft
 from proto.objects_pb2 import Volume
 from raft.store import Store
 from raft.transaction import TransactionBuilder

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.orchestration.state.claims import (
+from daemon.state.claims import (
     DELETE,
     GROW,
     MESSAGE_CHARACTERS_MAX,
@@ -12,7 +12,7 @@ from daemon.orchestration.state.claims import (
     note_detached,
     note_failure,
 )
-from daemon.orchestration.state.volume_group import LOST_KEPT_MS
+from daemon.state.volume_group import LOST_KEPT_MS
 from proto.objects_pb2 import Meta, Node, Volume
 from proto.storage_pb2 import Claim, VolumeCopy, VolumeFind, VolumeReport
 from spec.volumes.storage import SNAPSHOT_ID_CHARACTERS_MAX, SNAPSHOTS_MAX, snapshot_name

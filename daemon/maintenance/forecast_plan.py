@@ -14,13 +14,13 @@ from dataclasses import dataclass, field
 from daemon.maintenance.spare_plan import Obstacle
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.orchestration.services.drain import lasting_hindrances
-from daemon.orchestration.state.budget import bounded, budget_text, missing_member, standing_of, stops_first
-from daemon.orchestration.state.claims import outlives_host
-from daemon.orchestration.state.cordons import cordons_of
-from daemon.orchestration.state.images import image_of_digest, replaced_image
-from daemon.orchestration.state.permissions import permissions_of
-from daemon.orchestration.state.services import follows_hosts, is_job, volume_of
-from daemon.orchestration.state.tasks import alive, has_local_data, named_volumes, serving
+from daemon.state.budget import bounded, budget_text, missing_member, standing_of, stops_first
+from daemon.state.claims import outlives_host
+from daemon.state.cordons import cordons_of
+from daemon.state.images import image_of_digest, replaced_image
+from daemon.state.permissions import permissions_of
+from daemon.state.services import follows_hosts, is_job, volume_of
+from daemon.state.tasks import alive, has_local_data, named_volumes, serving
 from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.words import names_text

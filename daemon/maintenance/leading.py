@@ -17,8 +17,8 @@ from daemon.maintenance.runs_plan import open_runs
 from daemon.maintenance.schedules_plan import next_schedule, plan_window
 from daemon.maintenance.spare_plan import Consensus
 from daemon.maintenance.turns_plan import Question, in_progress, may_start_program, plan_runs, question
-from daemon.orchestration.state.draft import Draft
 from daemon.rpc.asking import ask_each
+from daemon.state.draft import Draft
 from proto.maintenance_pb2 import (
     Maintenance,
     MaintenanceHost,

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Sequence
 
 from daemon.errors import Kind, Refused
 from daemon.host.conditions import REBOOT_NEEDED, SECURITY_UPDATES
-from daemon.orchestration.state.cordons import remove_cordon
-from daemon.orchestration.state.draft import Draft
+from daemon.state.cordons import remove_cordon
+from daemon.state.draft import Draft
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSpec, SteerMaintenanceRequest

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from daemon.errors import Kind, Refused
 from daemon.maintenance.runs_plan import chosen_nodes, create_run, end_host, open_runs
-from daemon.orchestration.state.draft import Draft
+from daemon.state.draft import Draft
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule
 from raft.store import Store

@@ -14,12 +14,12 @@ from typing import TypeAlias
 from daemon.host.conditions import BARRING, barring
 from daemon.maintenance.runs_plan import ONCE, end_host, release
 from daemon.maintenance.spare_plan import Consensus, Obstacle, host_obstacles
-from daemon.orchestration.state.budget import refusal
-from daemon.orchestration.state.cordons import set_cordon
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.images import on_its_way
-from daemon.orchestration.state.services import is_job, slots_of
-from daemon.orchestration.state.tasks import alive, done_well, gone, serving, settled, wanted
+from daemon.state.budget import refusal
+from daemon.state.cordons import set_cordon
+from daemon.state.draft import Draft
+from daemon.state.images import on_its_way
+from daemon.state.services import is_job, slots_of
+from daemon.state.tasks import alive, done_well, gone, serving, settled, wanted
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, ProgramStatus, VerifyHostReply

@@ -11,8 +11,8 @@ from collections.abc import Mapping, Sequence
 from daemon.maintenance.runs_plan import ONCE, OPEN, end_host, end_run, open_runs
 from daemon.maintenance.spare_plan import Consensus, host_obstacles
 from daemon.maintenance.steps_plan import DRAIN, PREFLIGHT, Answer, Visit, in_canary, program_number
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.reasons import ZONE_LABEL
+from daemon.state.draft import Draft
+from daemon.state.reasons import ZONE_LABEL
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
 from raft.store import Store

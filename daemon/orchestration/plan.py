@@ -24,9 +24,9 @@ from daemon.orchestration.services.removal import (
 )
 from daemon.orchestration.services.replicas import plan_service
 from daemon.orchestration.services.secrets import remove_unused_files
-from daemon.orchestration.state.companions import shares
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.services import is_job
+from daemon.state.companions import shares
+from daemon.state.draft import Draft
+from daemon.state.services import is_job
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.transaction import TransactionBuilder

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from daemon.host.network_values import frontend_value
 from daemon.host.policies import as_applied, policy_value
 from daemon.lookup import find_policy
-from daemon.orchestration.state.endpoints import frontend_of
+from daemon.state.endpoints import frontend_of
 from net.addresses import ipv4_of
 from net.firewall.policy import matches
 from proto import control_pb2 as control

@@ -9,7 +9,7 @@ from daemon import lookup
 from daemon.errors import Kind, Refused
 from daemon.host.network_values import frontend_value, network_value
 from daemon.host.policies import policy_value
-from daemon.orchestration.state.endpoints import frontend_of
+from daemon.state.endpoints import frontend_of
 from net.addresses import ipv4_of
 from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, Policies, Verdict, World
 from net.model import Frontend

@@ -7,7 +7,7 @@ from copy import deepcopy
 from dataclasses import dataclass
 
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.images import digests_in_use, shipped_digests, unneeded
+from daemon.state.images import digests_in_use, shipped_digests, unneeded
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files

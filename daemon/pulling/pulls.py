@@ -15,11 +15,11 @@ from daemon.clock import now_unix_ms
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity.registry_sealing import opened_password
-from daemon.orchestration.state.images import find_image
 from daemon.pulling import registry_plan
 from daemon.pulling.image_plan import Arrived, plan_arrival
 from daemon.pulling.offers import Offers
 from daemon.runtime_failures import refused
+from daemon.state.images import find_image
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from runtime.errors import InvalidRequest, RuntimeFailure

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from daemon.orchestration.state.images import find_image
+from daemon.state.images import find_image
 from proto import objects_pb2 as objects
 from raft.store import Store
 

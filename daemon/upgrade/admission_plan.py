@@ -9,7 +9,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.images import image_of_digest
+from daemon.state.images import image_of_digest
 from proto.formats.packages import signed_text
 from proto.formats.shipped_files import is_digest
 from proto.packages_pb2 import FairwayPackage, Signer

@@ -10,7 +10,7 @@ import trio
 
 from daemon.errors import Kind, Refused
 from daemon.host.view import HostView
-from daemon.orchestration.state.volumes import check_unused
+from daemon.state.volumes import check_unused
 from daemon.volumes.serving import VolumeServing
 from proto import volume_data_pb2 as messages
 from proto.rules.copy_rules import CopyRefused

@@ -10,7 +10,7 @@ import trio
 
 from daemon.agent.session.connection import Leader
 from daemon.agent.task_volumes import FenceKill, TaskVolume
-from daemon.orchestration.state.claims import copy_on, live_copies
+from daemon.state.claims import copy_on, live_copies
 from daemon.volumes.primary import LOOK_S, Primary, usable
 from daemon.volumes.renewing import Renewer
 from daemon.volumes.role import RETRY_S, Copy, Host, Role, Signal, words

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from daemon.clock import now_unix_ms
 from daemon.doctor.metrics import Family, Sample
-from daemon.orchestration.state.claims import live_copies
+from daemon.state.claims import live_copies
 from daemon.volumes.primary import Primary
 from daemon.volumes.role import Host
 from spec.volumes.storage import IMAGE, MEMORY, full_name, lag_ms

@@ -11,8 +11,8 @@ import trio
 
 from daemon.clock import now_unix_ms
 from daemon.ids import new_id
-from daemon.orchestration.state.claims import DELETE, GROW, is_lost, live_copies
-from daemon.orchestration.state.volumes import uses
+from daemon.state.claims import DELETE, GROW, is_lost, live_copies
+from daemon.state.volumes import uses
 from daemon.volumes import converting, space
 from daemon.volumes.role import Host, Role, words
 from daemon.volumes.sending import Point, Sending

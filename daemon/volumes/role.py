@@ -16,8 +16,8 @@ import trio
 from daemon.agent.reports import Reports
 from daemon.errors import Refused
 from daemon.host.view import HostView
-from daemon.orchestration.state.claims import copy_on
 from daemon.rpc.peers import Peers
+from daemon.state.claims import copy_on
 from daemon.volumes.disks import Disks
 from daemon.volumes.promises import Promises
 from proto.objects_pb2 import Volume

@@ -14,7 +14,7 @@ from daemon.leader.liveness_plan import Signs
 from daemon.leader.report_plan import plan_reports
 from daemon.leader.status_plan import StatusMerge
 from daemon.orchestration.plan import Plan, plan
-from daemon.orchestration.state.tasks import alive, ended, gone, serving
+from daemon.state.tasks import alive, ended, gone, serving
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport, TaskReport

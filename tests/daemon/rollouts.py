@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from daemon.commands.rollouts import plan_steer
-from daemon.orchestration.state.endpoints import endpoint_of
+from daemon.state.endpoints import endpoint_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel

@@ -32,7 +32,7 @@ from raft.transaction import TransactionBuilder
 from spec.webhooks import WEBHOOK, address_problem
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.deploying.test_implied_permissions import make_strict
-from tests.daemon.orchestration.state.test_permissions import allow
+from tests.daemon.state.test_permissions import allow
 
 
 class Receiver:

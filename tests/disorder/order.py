@@ -7,7 +7,7 @@ import sqlite3
 import threading
 from collections.abc import Iterator
 
-from daemon.orchestration.state.services import follows_hosts
+from daemon.state.services import follows_hosts
 from lab.cluster import Lab
 from proto import objects_pb2 as objects
 from tests.disorder import stored

@@ -15,8 +15,8 @@ from daemon.commands.rollouts import plan_steer
 from daemon.deploying.deploy import plan_deploy, plan_remove_app, plan_remove_service, plan_scale, plan_update_node
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_service
-from daemon.orchestration.state.services import is_job
 from daemon.rpc.errors import STATUS
+from daemon.state.services import is_job
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.schema import KINDS

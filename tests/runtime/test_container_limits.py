@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from daemon.orchestration.state.permissions import Asker, asks
+from daemon.state.permissions import Asker, asks
 from proto.objects_pb2 import ContainerSpec, Resources
 from runtime import errors
 from runtime.images.manifests import host_architecture

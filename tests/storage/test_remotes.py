@@ -9,7 +9,7 @@ import pytest
 from daemon.deploying.compose_level import says_storage
 from daemon.deploying.diff import spec_changes
 from daemon.deploying.permission_checks import permission_warnings
-from daemon.orchestration.state.permissions import asks
+from daemon.state.permissions import asks
 from proto.control_pb2 import AppSpec
 from proto.objects_pb2 import ContainerSpec, Mount, ServiceSpec
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS

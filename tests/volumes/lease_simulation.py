@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from daemon.leader.volume_leases import DRIFT, MARGIN_S, VolumeLeases
 from daemon.leader.volume_report_plan import merge_report
-from daemon.orchestration.state import claims
+from daemon.state import claims
 from daemon.volumes.lease_plan import LeasePlan
 from daemon.volumes.promises import Promises
 from proto import objects_pb2 as objects

@@ -11,7 +11,7 @@ from collections import Counter
 import pytest
 
 from daemon.leader.volume_report_plan import merge_report
-from daemon.orchestration.state.claims import copy_on
+from daemon.state.claims import copy_on
 from daemon.volumes.lease_plan import LeasePlan
 from proto.storage_pb2 import Claim, RenewClaimsReply, RenewClaimsRequest, VolumeReport
 from storage import holds

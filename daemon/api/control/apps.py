@@ -17,9 +17,9 @@ from daemon.deploying.shipped_files import check_held
 from daemon.ids import new_id
 from daemon.ingress.validating import validate_app
 from daemon.orchestration.services.job_runs import last_run_succeeded
-from daemon.orchestration.state.data_changes import service_data_warnings
-from daemon.orchestration.state.services import is_job
 from daemon.rpc.caller import Caller
+from daemon.state.data_changes import service_data_warnings
+from daemon.state.services import is_job
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store

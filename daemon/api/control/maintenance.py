@@ -15,8 +15,8 @@ from daemon.maintenance.leading import ANSWER_S_MAX, commit_draft, consensus_of
 from daemon.maintenance.runs_plan import chosen_nodes, create_run, steer
 from daemon.maintenance.schedules_plan import remove_schedule, set_schedule
 from daemon.maintenance.spare_plan import host_obstacles
-from daemon.orchestration.state.draft import Draft
 from daemon.rpc.caller import Caller
+from daemon.state.draft import Draft
 from daemon.upgrade.admission_plan import admit_package
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects

@@ -7,8 +7,8 @@ import grpc
 
 from daemon.api.control.part import ControlPart
 from daemon.errors import Refused
-from daemon.orchestration.state.images import image_of_digest
 from daemon.rpc.caller import Caller
+from daemon.state.images import image_of_digest
 from proto import objects_pb2 as objects
 from proto import shipped_pb2 as shipped
 from proto.process.grpc_trio import call

@@ -11,12 +11,12 @@ from daemon.clock import now_unix_ms
 from daemon.commands.restart import plan_restart
 from daemon.errors import Kind, Refused
 from daemon.leader.writer import swapped
-from daemon.orchestration.state.services import is_job
-from daemon.orchestration.state.tasks import after_end, after_failure, serving, succeeded
 from daemon.rpc.asking import ask_each
 from daemon.rpc.caller import Caller
 from daemon.rpc.relay import begun
 from daemon.rpc.service import Receive, Send
+from daemon.state.services import is_job
+from daemon.state.tasks import after_end, after_failure, serving, succeeded
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store

@@ -12,11 +12,11 @@ from daemon.api.control.part import ControlPart
 from daemon.api.log_relay import LogRelay
 from daemon.deploying.implied_permissions import check_debug
 from daemon.errors import Kind, Refused
-from daemon.orchestration.state.tasks import ended
 from daemon.pulling.image_plan import one_matching
 from daemon.rpc.caller import Caller
 from daemon.rpc.relay import begun
 from daemon.rpc.service import Receive, Send
+from daemon.state.tasks import ended
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects

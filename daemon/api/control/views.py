@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 from daemon import lookup
 from daemon.errors import Refused
-from daemon.orchestration.state.budget import bounded, drain_waits
-from daemon.orchestration.state.endpoints import endpoint_of
-from daemon.orchestration.state.services import is_job, serving_wanted, volume_of
-from daemon.orchestration.state.tasks import ended, named_volumes, succeeded
+from daemon.state.budget import bounded, drain_waits
+from daemon.state.endpoints import endpoint_of
+from daemon.state.services import is_job, serving_wanted, volume_of
+from daemon.state.tasks import ended, named_volumes, succeeded
 from net.addresses import ipv6_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects

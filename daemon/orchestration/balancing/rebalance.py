@@ -21,14 +21,14 @@ from daemon.orchestration.placement.hosts import LOAD_PARTS, Flags, Numbers
 from daemon.orchestration.placement.ranking import spread_keys
 from daemon.orchestration.placement.scheduler import Scheduler
 from daemon.orchestration.services.rollout import tracked
-from daemon.orchestration.state.budget import bounded, standing_of, stops_first
-from daemon.orchestration.state.companions import owner_name, shared_words, shares, sharing_services
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.leases import host_ports
-from daemon.orchestration.state.migration import READY_MS_MAX, begin_move, moves, wanted_at_all
-from daemon.orchestration.state.permissions import permissions_of
-from daemon.orchestration.state.services import follows_hosts, is_job
-from daemon.orchestration.state.tasks import age_key, assigned, data_mounts, ended, named_volumes, settled, wanted
+from daemon.state.budget import bounded, standing_of, stops_first
+from daemon.state.companions import owner_name, shared_words, shares, sharing_services
+from daemon.state.draft import Draft
+from daemon.state.leases import host_ports
+from daemon.state.migration import READY_MS_MAX, begin_move, moves, wanted_at_all
+from daemon.state.permissions import permissions_of
+from daemon.state.services import follows_hosts, is_job
+from daemon.state.tasks import age_key, assigned, data_mounts, ended, named_volumes, settled, wanted
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store

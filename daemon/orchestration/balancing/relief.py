@@ -13,10 +13,10 @@ from daemon.host.conditions import BARRING, barring, left_since_unix_ms
 from daemon.orchestration.balancing.rebalance import left_alone, under_way
 from daemon.orchestration.placement.candidate import candidate_of
 from daemon.orchestration.placement.scheduler import Scheduler
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.migration import begin_move
-from daemon.orchestration.state.permissions import permissions_of
-from daemon.orchestration.state.tasks import age_key, wanted
+from daemon.state.draft import Draft
+from daemon.state.migration import begin_move
+from daemon.state.permissions import permissions_of
+from daemon.state.tasks import age_key, wanted
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store

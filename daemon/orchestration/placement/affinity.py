@@ -12,8 +12,8 @@ import numpy as np
 
 from daemon.orchestration.placement.filters import Filter
 from daemon.orchestration.placement.hosts import Flags, Hosts, Numbers, ServiceTasks
-from daemon.orchestration.state import constraints
-from daemon.orchestration.state.reasons import PER_NODE_MAX, Refusal
+from daemon.state import constraints
+from daemon.state.reasons import PER_NODE_MAX, Refusal
 from proto import objects_pb2 as objects
 
 HOST_KEY = "node.id"

@@ -6,15 +6,15 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from daemon.errors import Refused
 from daemon.orchestration.placement.scheduler import Barred, Candidate
-from daemon.orchestration.state.claims import needs_claim, why_closed
-from daemon.orchestration.state.companions import shared_words, shares, to_join
-from daemon.orchestration.state.cordons import comes_back
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.handover import home_of, inherited, waits_for_holder, waits_to_inherit
-from daemon.orchestration.state.images import find_image, image_of_digest, missing_image, replaced_image
-from daemon.orchestration.state.services import follows_hosts, host_of_slot, is_ordered, network_of
-from daemon.orchestration.state.tasks import assigned, gone, named_volumes, resumable, serving, wanted
-from daemon.orchestration.state.volumes import bind, leave_host, off_lost_hosts, volume_of
+from daemon.state.claims import needs_claim, why_closed
+from daemon.state.companions import shared_words, shares, to_join
+from daemon.state.cordons import comes_back
+from daemon.state.draft import Draft
+from daemon.state.handover import home_of, inherited, waits_for_holder, waits_to_inherit
+from daemon.state.images import find_image, image_of_digest, missing_image, replaced_image
+from daemon.state.services import follows_hosts, host_of_slot, is_ordered, network_of
+from daemon.state.tasks import assigned, gone, named_volumes, resumable, serving, wanted
+from daemon.state.volumes import bind, leave_host, off_lost_hosts, volume_of
 from proto import objects_pb2 as objects
 from spec.words import names_text
 

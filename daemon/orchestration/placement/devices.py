@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from daemon.orchestration.state.tasks import gone
+from daemon.state.tasks import gone
 from proto import objects_pb2 as objects
 from proto.rules.device_rules import parse_property
 

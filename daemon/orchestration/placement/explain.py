@@ -13,12 +13,12 @@ from daemon.orchestration.placement.candidate import candidate_of
 from daemon.orchestration.placement.filters import amount_text
 from daemon.orchestration.placement.queue import Attempt, Turns, ends_for
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
-from daemon.orchestration.state.budget import drain_waits
-from daemon.orchestration.state.dependencies import begun_versions, held_back
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.misfits import misplaced
-from daemon.orchestration.state.reasons import Refusal
-from daemon.orchestration.state.tasks import age_key, assigned, ended, named_volumes, wanted
+from daemon.state.budget import drain_waits
+from daemon.state.dependencies import begun_versions, held_back
+from daemon.state.draft import Draft
+from daemon.state.misfits import misplaced
+from daemon.state.reasons import Refusal
+from daemon.state.tasks import age_key, assigned, ended, named_volumes, wanted
 from proto import objects_pb2 as objects
 from proto import why_pb2
 from raft.store import Store

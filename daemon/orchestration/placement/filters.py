@@ -16,11 +16,11 @@ import numpy as np
 from daemon.host.conditions import BARRING, barring
 from daemon.orchestration.placement.devices import Requests
 from daemon.orchestration.placement.hosts import Flags, Hosts, Numbers
-from daemon.orchestration.state import constraints
-from daemon.orchestration.state.host_listeners import listens
-from daemon.orchestration.state.leases import HostPort, port_text
-from daemon.orchestration.state.permissions import Ask, Asker, asks, refused
-from daemon.orchestration.state.reasons import DEVICES_HELD, PORT_TAKEN, Hindrances, Refusal, is_words
+from daemon.state import constraints
+from daemon.state.host_listeners import listens
+from daemon.state.leases import HostPort, port_text
+from daemon.state.permissions import Ask, Asker, asks, refused
+from daemon.state.reasons import DEVICES_HELD, PORT_TAKEN, Hindrances, Refusal, is_words
 from net.features import HOST_NETWORK, SCTP
 from proto import objects_pb2 as objects
 from proto.rules.container_rules import RUNC, UNCONFINED

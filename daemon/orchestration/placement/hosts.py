@@ -15,8 +15,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from daemon.orchestration.placement.devices import DeviceStock
-from daemon.orchestration.state.constraints import Constraint, values_of
-from daemon.orchestration.state.leases import HostPort, clash, task_addresses
+from daemon.state.constraints import Constraint, values_of
+from daemon.state.leases import HostPort, clash, task_addresses
 from proto import objects_pb2 as objects
 
 Numbers = NDArray[np.int64]

@@ -19,10 +19,10 @@ import numpy as np
 from daemon.orchestration.placement.hosts import Flags, Numbers
 from daemon.orchestration.placement.priority import Precedences
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
-from daemon.orchestration.state.companions import shares
-from daemon.orchestration.state.leases import HostPort, clash
-from daemon.orchestration.state.services import follows_hosts
-from daemon.orchestration.state.tasks import age_key, assigned, ended, gone, named_volumes, serving, wanted
+from daemon.state.companions import shares
+from daemon.state.leases import HostPort, clash
+from daemon.state.services import follows_hosts
+from daemon.state.tasks import age_key, assigned, ended, gone, named_volumes, serving, wanted
 from proto import objects_pb2 as objects
 
 HOSTS_EXAMINED_MAX = 50  # task by task; those where least is missing

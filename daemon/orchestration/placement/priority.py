@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
-from daemon.orchestration.state.tasks import age_key
+from daemon.state.tasks import age_key
 from proto import objects_pb2 as objects
 
 NONE = objects.Precedence()

@@ -15,16 +15,16 @@ from daemon.orchestration.placement.candidate import assign, candidate_of, unpla
 from daemon.orchestration.placement.preemption import Preemption, Room, Spare
 from daemon.orchestration.placement.priority import Precedences, Unit
 from daemon.orchestration.placement.scheduler import Candidate, Placement, Scheduler
-from daemon.orchestration.state.budget import bounded, standing_of
-from daemon.orchestration.state.companions import sharing_services
-from daemon.orchestration.state.dependencies import begun_versions, held_back
-from daemon.orchestration.state.draft import WHOLE_BYTES_MAX, Draft
-from daemon.orchestration.state.migration import moves
-from daemon.orchestration.state.permissions import permissions_of
-from daemon.orchestration.state.quota import Quotas
-from daemon.orchestration.state.reasons import Hindrances
-from daemon.orchestration.state.task_steps import stop_task
-from daemon.orchestration.state.tasks import assigned, ended, serving, wanted
+from daemon.state.budget import bounded, standing_of
+from daemon.state.companions import sharing_services
+from daemon.state.dependencies import begun_versions, held_back
+from daemon.state.draft import WHOLE_BYTES_MAX, Draft
+from daemon.state.migration import moves
+from daemon.state.permissions import permissions_of
+from daemon.state.quota import Quotas
+from daemon.state.reasons import Hindrances
+from daemon.state.task_steps import stop_task
+from daemon.state.tasks import assigned, ended, serving, wanted
 from proto import objects_pb2 as objects
 from spec.placement import GROUP_TASKS_MAX
 from spec.words import names_text

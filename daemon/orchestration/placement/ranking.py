@@ -16,9 +16,9 @@ import numpy as np
 from daemon.orchestration.placement.affinity import Rules
 from daemon.orchestration.placement.filters import Filter
 from daemon.orchestration.placement.hosts import LOAD_PARTS, Flags, Hosts, Numbers
-from daemon.orchestration.state import constraints
-from daemon.orchestration.state.leases import HostPort
-from daemon.orchestration.state.reasons import ZONE_LABEL
+from daemon.state import constraints
+from daemon.state.leases import HostPort
+from daemon.state.reasons import ZONE_LABEL
 from proto import objects_pb2 as objects
 
 FAILURES_TOLERATED = 2  # so many failures of a service on a host within the window count against it

@@ -32,10 +32,10 @@ from daemon.orchestration.placement.filters import (
 )
 from daemon.orchestration.placement.hosts import Flags, Hosts, Numbers, ServiceTasks
 from daemon.orchestration.placement.ranking import Board
-from daemon.orchestration.state import constraints
-from daemon.orchestration.state.leases import HostPort, host_ports
-from daemon.orchestration.state.reasons import Hindrances, Refusal
-from daemon.orchestration.state.tasks import assigned, ended, gone, resumable, wanted
+from daemon.state import constraints
+from daemon.state.leases import HostPort, host_ports
+from daemon.state.reasons import Hindrances, Refusal
+from daemon.state.tasks import assigned, ended, gone, resumable, wanted
 from proto import objects_pb2 as objects
 from spec.words import names_text
 

@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 
 from daemon.orchestration.placement.volumes import VolumePlacement
-from daemon.orchestration.state import claims
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.tasks import age_key
-from daemon.orchestration.state.volume_group import Group
-from daemon.orchestration.state.voters import why_no_majority_without
+from daemon.state import claims
+from daemon.state.draft import Draft
+from daemon.state.tasks import age_key
+from daemon.state.volume_group import Group
+from daemon.state.voters import why_no_majority_without
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Claim, VolumeProblem

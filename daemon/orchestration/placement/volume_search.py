@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from daemon.orchestration.state import claims
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.task_steps import stop_and_follow
-from daemon.orchestration.state.tasks import alive
-from daemon.orchestration.state.volumes import uses
+from daemon.state import claims
+from daemon.state.draft import Draft
+from daemon.state.task_steps import stop_and_follow
+from daemon.state.tasks import alive
+from daemon.state.volumes import uses
 from proto.objects_pb2 import Node, Task, Volume
 from proto.storage_pb2 import VolumeFind
 from spec.volumes.storage import full_name, kind_words

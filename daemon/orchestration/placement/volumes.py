@@ -8,17 +8,17 @@ from functools import cached_property
 from daemon.orchestration.placement.filters import availability_refusals
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.orchestration.placement.volume_search import follow_search, stop_users
-from daemon.orchestration.state import claims
-from daemon.orchestration.state.budget import may_disrupt
-from daemon.orchestration.state.cordons import comes_back
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.images import image_of_digest
-from daemon.orchestration.state.permissions import permissions_of
-from daemon.orchestration.state.reasons import ZONE_LABEL
-from daemon.orchestration.state.task_steps import stop_and_follow
-from daemon.orchestration.state.tasks import alive, resumable
-from daemon.orchestration.state.volume_group import Group
-from daemon.orchestration.state.volumes import clones_of
+from daemon.state import claims
+from daemon.state.budget import may_disrupt
+from daemon.state.cordons import comes_back
+from daemon.state.draft import Draft
+from daemon.state.images import image_of_digest
+from daemon.state.permissions import permissions_of
+from daemon.state.reasons import ZONE_LABEL
+from daemon.state.task_steps import stop_and_follow
+from daemon.state.tasks import alive, resumable
+from daemon.state.volume_group import Group
+from daemon.state.volumes import clones_of
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Claim, VolumeCopy

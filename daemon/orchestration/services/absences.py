@@ -15,10 +15,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from daemon.orchestration.services.job_runs import reopen_run
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.services import follows_hosts, gets_traffic, is_job, volume_of
-from daemon.orchestration.state.task_steps import stop_task
-from daemon.orchestration.state.tasks import (
+from daemon.state.draft import Draft
+from daemon.state.services import follows_hosts, gets_traffic, is_job, volume_of
+from daemon.state.task_steps import stop_task
+from daemon.state.tasks import (
     ENDED_STATES,
     age_key,
     alive,

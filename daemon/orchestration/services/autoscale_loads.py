@@ -11,8 +11,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from daemon.orchestration.services.canary import problem_in, value_in
-from daemon.orchestration.state.services import gets_traffic
-from daemon.orchestration.state.tasks import alive, serving
+from daemon.state.services import gets_traffic
+from daemon.state.tasks import alive, serving
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
 from spec.words import bytes_text, cpu_text

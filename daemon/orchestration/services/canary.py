@@ -10,8 +10,8 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from daemon.orchestration.state.services import key_of
-from daemon.orchestration.state.tasks import serving
+from daemon.state.services import key_of
+from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
 from spec.rollout import MILLION

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from daemon.orchestration.state.budget import draft_refusal
-from daemon.orchestration.state.companions import left, newest_running, owner_service, sharers_of
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.task_steps import create_task, stop_task
-from daemon.orchestration.state.tasks import age_key, alive, assigned, ended, serving, settled, succeeded, wanted
+from daemon.state.budget import draft_refusal
+from daemon.state.companions import left, newest_running, owner_service, sharers_of
+from daemon.state.draft import Draft
+from daemon.state.task_steps import create_task, stop_task
+from daemon.state.tasks import age_key, alive, assigned, ended, serving, settled, succeeded, wanted
 from proto import objects_pb2 as objects
 
 GO_OVER_MS_MAX = 30_000  # for a replacement to be ready beside the newer task

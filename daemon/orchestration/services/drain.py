@@ -11,14 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from daemon.orchestration.state.budget import may_disrupt
-from daemon.orchestration.state.cordons import comes_back, cordons_of
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.leases import host_ports
-from daemon.orchestration.state.reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, Hindrances, hindered_by
-from daemon.orchestration.state.task_steps import stop_and_follow
-from daemon.orchestration.state.tasks import age_key, alive, assigned, has_local_data, named_volumes
-from daemon.orchestration.state.volumes import uses
+from daemon.state.budget import may_disrupt
+from daemon.state.cordons import comes_back, cordons_of
+from daemon.state.draft import Draft
+from daemon.state.leases import host_ports
+from daemon.state.reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, Hindrances, hindered_by
+from daemon.state.task_steps import stop_and_follow
+from daemon.state.tasks import age_key, alive, assigned, has_local_data, named_volumes
+from daemon.state.volumes import uses
 from proto import objects_pb2 as objects
 
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.leases import FLOATING_PREFIX
-from daemon.orchestration.state.routes import serves_ingress
-from daemon.orchestration.state.tasks import serving
+from daemon.state.draft import Draft
+from daemon.state.leases import FLOATING_PREFIX
+from daemon.state.routes import serves_ingress
+from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 
 

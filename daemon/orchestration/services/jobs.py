@@ -12,11 +12,11 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from daemon.orchestration.services import job_runs
-from daemon.orchestration.state import tasks as restart_plan
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.services import follows_hosts, has_own_volumes, slots_of
-from daemon.orchestration.state.task_steps import HISTORY_PER_SLOT_MAX, create_task, lose_tasks_of_lost_hosts, stop_task
-from daemon.orchestration.state.tasks import age_key, alive, ended, gone, resumable, succeeded, wanted
+from daemon.state import tasks as restart_plan
+from daemon.state.draft import Draft
+from daemon.state.services import follows_hosts, has_own_volumes, slots_of
+from daemon.state.task_steps import HISTORY_PER_SLOT_MAX, create_task, lose_tasks_of_lost_hosts, stop_task
+from daemon.state.tasks import age_key, alive, ended, gone, resumable, succeeded, wanted
 from proto import objects_pb2 as objects
 from spec.words import duration_text
 

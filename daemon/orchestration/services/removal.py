@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from daemon.orchestration.services.rollout import tracked
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.leases import leases_held_by
-from daemon.orchestration.state.services import external_ids, is_ordered
-from daemon.orchestration.state.task_steps import lose_tasks_of_lost_hosts, stop_task
-from daemon.orchestration.state.tasks import assigned, ended, gone, named_volumes
-from daemon.orchestration.state.volumes import clones_of
+from daemon.state.draft import Draft
+from daemon.state.leases import leases_held_by
+from daemon.state.services import external_ids, is_ordered
+from daemon.state.task_steps import lose_tasks_of_lost_hosts, stop_task
+from daemon.state.tasks import assigned, ended, gone, named_volumes
+from daemon.state.volumes import clones_of
 from proto import objects_pb2 as objects
 
 

@@ -13,7 +13,7 @@ Invariants, for each slot from 1 to replicas (of a global service: for each host
 - a task that shares namespaces goes with the task that it shares them with (companions.py);
 - a drain moves a bounded number of a service's tasks at once, by the same surge, and so does a host that no longer
   fits the service's constraints while another one does; where a task must stop first, as
-  far as the service's disruption budget allows (daemon/orchestration/state/budget.py).
+  far as the service's disruption budget allows (daemon/state/budget.py).
 """
 
 from __future__ import annotations
@@ -40,18 +40,18 @@ from daemon.orchestration.services.rollout import (
     tracked,
     waits_for_others,
 )
-from daemon.orchestration.state import tasks as restart_plan
-from daemon.orchestration.state.budget import may_disrupt, stops_first
-from daemon.orchestration.state.companions import shares
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.images import on_its_way
-from daemon.orchestration.state.leases import clash, host_ports
-from daemon.orchestration.state.migration import gave_up, moves
-from daemon.orchestration.state.misfits import misfits
-from daemon.orchestration.state.reasons import DEVICES_HELD, PORT_TAKEN, hindered_by
-from daemon.orchestration.state.services import has_own_volumes, is_ordered, kept_until_unix_ms, left_out, slots_of
-from daemon.orchestration.state.task_steps import create_task, forget_tasks, lose_tasks_of_lost_hosts, stop_task
-from daemon.orchestration.state.tasks import (
+from daemon.state import tasks as restart_plan
+from daemon.state.budget import may_disrupt, stops_first
+from daemon.state.companions import shares
+from daemon.state.draft import Draft
+from daemon.state.images import on_its_way
+from daemon.state.leases import clash, host_ports
+from daemon.state.migration import gave_up, moves
+from daemon.state.misfits import misfits
+from daemon.state.reasons import DEVICES_HELD, PORT_TAKEN, hindered_by
+from daemon.state.services import has_own_volumes, is_ordered, kept_until_unix_ms, left_out, slots_of
+from daemon.state.task_steps import create_task, forget_tasks, lose_tasks_of_lost_hosts, stop_task
+from daemon.state.tasks import (
     age_key,
     alive,
     assigned,

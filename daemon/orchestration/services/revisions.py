@@ -13,12 +13,12 @@ from google.protobuf.message import Message
 
 from daemon.errors import Kind, Refused
 from daemon.orchestration.services.secrets import missing_files
-from daemon.orchestration.state.leases import LeasePool
-from daemon.orchestration.state.ports import Changes, PortLeases, settle_vip
-from daemon.orchestration.state.routes import check_routes
-from daemon.orchestration.state.services import as_tasks_see, network_of, volume_of
-from daemon.orchestration.state.tasks import named_volumes
-from daemon.orchestration.state.volumes import spec_of_slot
+from daemon.state.leases import LeasePool
+from daemon.state.ports import Changes, PortLeases, settle_vip
+from daemon.state.routes import check_routes
+from daemon.state.services import as_tasks_see, network_of, volume_of
+from daemon.state.tasks import named_volumes
+from daemon.state.volumes import spec_of_slot
 from proto import objects_pb2 as objects
 from raft.store import Store
 

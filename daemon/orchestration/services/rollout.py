@@ -12,12 +12,12 @@ from dataclasses import dataclass
 
 from daemon.errors import Refused
 from daemon.orchestration.services.revisions import find_revision, plan_revert, same_tasks
-from daemon.orchestration.state import tasks as restart_plan
-from daemon.orchestration.state.dependencies import begun_versions, held_back
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.services import gets_traffic, kept_until_unix_ms
-from daemon.orchestration.state.task_steps import stop_task
-from daemon.orchestration.state.tasks import alive, serving, wanted
+from daemon.state import tasks as restart_plan
+from daemon.state.dependencies import begun_versions, held_back
+from daemon.state.draft import Draft
+from daemon.state.services import gets_traffic, kept_until_unix_ms
+from daemon.state.task_steps import stop_task
+from daemon.state.tasks import alive, serving, wanted
 from proto import objects_pb2 as objects
 from spec.rollout import MILLION
 

@@ -4,23 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.tasks import gone
+from daemon.state.draft import Draft
+from daemon.state.files import words_of
+from daemon.state.tasks import gone
 from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.http.files import all_files
-
-KIND_WORDS: dict[int, str] = {objects.FILE_KIND_SECRET: "secret", objects.FILE_KIND_CONFIG: "config"}
-
-
-def kind_word(kind: int) -> str:
-    """ "secret" or "config"."""
-    return KIND_WORDS.get(kind, "file")
-
-
-def words_of(mount: objects.FileMount) -> str:
-    """ "secret db-password (version 2)"."""
-    return f"{kind_word(mount.kind)} {mount.name} (version {mount.version})"
 
 
 def versions_of(store: Store, tenant: str, kind: objects.FileKind.ValueType, name: str) -> list[objects.TaskFile]:

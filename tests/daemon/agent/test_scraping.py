@@ -14,7 +14,7 @@ import trio
 from daemon.agent import scraping
 from daemon.agent.prometheus_text import value_of
 from daemon.agent.scraping import Scraping, Source
-from daemon.orchestration.state.services import key_of
+from daemon.state.services import key_of
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
 

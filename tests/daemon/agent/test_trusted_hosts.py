@@ -18,7 +18,7 @@ from daemon.fairwayd import keep_private
 from daemon.host import view as host_view
 from daemon.leader.host_state_plan import HostStates
 from daemon.leader.report_plan import plan_reports
-from daemon.orchestration.state.permissions import LOG_RECEIVER, Asker, asks, refused
+from daemon.state.permissions import LOG_RECEIVER, Asker, asks, refused
 from net.firewall.chains import fixed_chains
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport, HostState

@@ -8,7 +8,7 @@ import pytest
 
 from daemon.commands.services import plan_scale
 from daemon.errors import Refused
-from daemon.orchestration.state.tasks import named_volumes
+from daemon.state.tasks import named_volumes
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from daemon.commands.quotas import plan_set_quota
 from daemon.errors import Refused
 from daemon.host.conditions import BARRING
-from daemon.orchestration.state.tasks import ended, gone
+from daemon.state.tasks import ended, gone
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder

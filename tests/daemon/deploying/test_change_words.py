@@ -9,7 +9,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from daemon.deploying.diff import spec_changes
-from daemon.orchestration.state.services import as_tasks_see
+from daemon.state.services import as_tasks_see
 from proto import objects_pb2 as objects
 
 # Of tasks of `fairway run` alone, which are never changed, and of `fairway restart`, which has words of its own.

@@ -7,7 +7,7 @@ import pytest
 from daemon.commands.rollouts import plan_steer
 from daemon.commands.services import plan_remove_app, plan_scale
 from daemon.commands.standalone import plan_create_part
-from daemon.orchestration.state.data_changes import service_data_warnings
+from daemon.state.data_changes import service_data_warnings
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.standalone_pb2 import StandalonePart

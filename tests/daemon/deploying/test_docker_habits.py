@@ -9,7 +9,7 @@ import pytest
 from cli.compose import project
 from daemon.deploying.deploy import plan_deploy
 from daemon.errors import Refused
-from daemon.orchestration.state.placeholders import filled_task
+from daemon.state.placeholders import filled_task
 from proto import control_pb2 as control
 from raft.features import DATA_LEVEL
 from tests.daemon.cluster_model import ClusterModel

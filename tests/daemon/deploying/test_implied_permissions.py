@@ -10,12 +10,12 @@ from daemon.commands.own_folders import mount_warnings
 from daemon.config import Config
 from daemon.deploying.implied_permissions import check_debug
 from daemon.errors import Refused
-from daemon.orchestration.state.permissions import Asker, asks, refused
+from daemon.state.permissions import Asker, asks, refused
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Permission, Ulimit
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
-from tests.daemon.orchestration.state.test_permissions import allow, bind, spec, strict_hosts
+from tests.daemon.state.test_permissions import allow, bind, spec, strict_hosts
 
 PID, IPC, NETWORK = {"sharing": {"processes": "main"}}, {"sharing": {"ipc": "main"}}, {"network_of": "main"}
 

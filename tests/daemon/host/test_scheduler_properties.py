@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from daemon.host.conditions import BARRING, CPU, barring
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
-from daemon.orchestration.state.reasons import Refusal
+from daemon.state.reasons import Refusal
 from net.features import HOST_NETWORK
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import GIB

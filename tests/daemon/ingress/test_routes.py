@@ -19,7 +19,7 @@ from daemon.ingress.proxy_view import ProxyView
 from daemon.ingress.validating import first_problem
 from daemon.leader.host_state_plan import HostStates
 from daemon.orchestration.services.revisions import find_revision, plan_revert
-from daemon.orchestration.state.leases import LeasePool
+from daemon.state.leases import LeasePool
 from net.proxy.model import DesiredProxy, ProxySettings
 from net.proxy.plan import plan
 from proto import objects_pb2 as objects

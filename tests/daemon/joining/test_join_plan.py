@@ -10,7 +10,7 @@ import pytest
 from daemon.errors import Kind, Refused
 from daemon.identity import keys, tokens
 from daemon.joining.join_plan import plan_join
-from daemon.orchestration.state.leases import LeasePool
+from daemon.state.leases import LeasePool
 from net.addresses import tunnel_mac
 from proto import host_pb2
 from proto import objects_pb2 as objects

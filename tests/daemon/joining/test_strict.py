@@ -12,8 +12,8 @@ from daemon.deploying.permission_checks import check_permissions, unlimited_warn
 from daemon.errors import Refused
 from daemon.identity import keys
 from daemon.identity.authority import cluster_of
-from daemon.orchestration.state.permissions import Asker
-from daemon.orchestration.state.routes import serves_ingress
+from daemon.state.permissions import Asker
+from daemon.state.routes import serves_ingress
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import app_spec

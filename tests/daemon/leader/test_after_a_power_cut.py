@@ -10,8 +10,8 @@ from daemon.doctor.cluster_findings_plan import ClusterFacts, cluster_findings
 from daemon.leader.liveness_plan import Limits, plan_liveness
 from daemon.leader.status_plan import StatusMerge
 from daemon.orchestration.balancing.rebalance import AFTER_MS, Round, plan_rebalancing
-from daemon.orchestration.state.endpoints import endpoints
-from daemon.orchestration.state.tasks import ended
+from daemon.state.endpoints import endpoints
+from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
 from proto.host_pb2 import TaskReport

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.commands.volumes import plan_change
 from daemon.leader.volume_report_plan import merge_report
-from daemon.orchestration.state.claims import grant
+from daemon.state.claims import grant
 from proto import objects_pb2 as objects
 from proto.storage_pb2 import ChangeVolumeRequest, VolumeReport
 from raft.transaction import TransactionBuilder

@@ -6,7 +6,8 @@ import socket
 
 import trio
 
-from daemon.leader.host_probe import KNOCKS_AT_ONCE_MAX, Knocking, answers
+from daemon.leader.host_probe import KNOCKS_AT_ONCE_MAX, Knocking
+from daemon.rpc.reachability import answers
 from proto import objects_pb2 as objects
 
 PATIENT_S = 60.0

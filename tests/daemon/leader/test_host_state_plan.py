@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from daemon.api.events_plan import events_of
 from daemon.commands.services import plan_remove_app, plan_scale
 from daemon.leader.host_state_plan import HostStates
-from daemon.orchestration.state.endpoints import endpoints, frontends
+from daemon.state.endpoints import endpoints, frontends
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState

@@ -15,7 +15,7 @@ from daemon.agent.task_load import connections_of
 from daemon.host.view import HostView
 from daemon.leader.load_weights import FRESH_S_MAX, Loads
 from daemon.leader.load_weights_plan import AVERAGE, HYSTERESIS, STEPS, plan_weights, step, weights
-from daemon.orchestration.state.endpoints import endpoints
+from daemon.state.endpoints import endpoints
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState, TaskLoad
 from runtime import cgroups

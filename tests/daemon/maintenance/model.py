@@ -10,7 +10,7 @@ from daemon.maintenance import steps_plan as steps
 from daemon.maintenance.runs_plan import chosen_nodes, create_run, open_runs, steer
 from daemon.maintenance.spare_plan import Consensus
 from daemon.maintenance.turns_plan import in_progress, may_start_program, plan_runs, question
-from daemon.orchestration.state.draft import Draft
+from daemon.state.draft import Draft
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceSpec, ProgramStatus, SteerMaintenanceRequest, VerifyHostReply

@@ -15,7 +15,7 @@ from daemon.maintenance.forecast_plan import Forecast, Forecaster
 from daemon.maintenance.runs_plan import chosen_nodes, open_runs
 from daemon.maintenance.turns_plan import in_progress
 from daemon.orchestration.balancing.rebalance import Round, plan_rebalancing
-from daemon.orchestration.state.tasks import alive, gone
+from daemon.state.tasks import alive, gone
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceSpec, MaintenanceStep

@@ -7,10 +7,10 @@ import itertools
 import pytest
 
 from daemon.errors import Refused
-from daemon.orchestration.state.images import find_image
 from daemon.pulling import image_plan
 from daemon.pulling.image_plan import Arrived
 from daemon.pulling.wanted_plan import AGAIN_S_MAX, AGAIN_S_MIN, Try, next_due, wanted_images
+from daemon.state.images import find_image
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store

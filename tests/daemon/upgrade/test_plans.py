@@ -12,7 +12,7 @@ from daemon.leader.feature_level_plan import next_level
 from daemon.leader.liveness_plan import Limits, Signs, plan_liveness
 from daemon.leader.shutdown_plan import plan_shutdowns
 from daemon.maintenance.spare_plan import Consensus, host_obstacles
-from daemon.orchestration.state.images import unneeded
+from daemon.state.images import unneeded
 from daemon.upgrade.admission_plan import admit_package
 from daemon.upgrade.health_plan import problem
 from proto import objects_pb2 as objects

@@ -21,9 +21,9 @@ from daemon.ids import new_id
 from daemon.leader.host_state_plan import HostStates
 from daemon.leader.report_plan import plan_reports
 from daemon.leader.volume_leases import VolumeLeases
-from daemon.orchestration.state import claims
-from daemon.orchestration.state.services import slots_of, volume_of
-from daemon.orchestration.state.tasks import alive, gone, named_volumes, serving
+from daemon.state import claims
+from daemon.state.services import slots_of, volume_of
+from daemon.state.tasks import alive, gone, named_volumes, serving
 from daemon.volumes import keeper, presence, primary, role, sending
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostState

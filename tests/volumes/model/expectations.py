@@ -17,8 +17,8 @@ from collections import Counter, defaultdict
 from pathlib import Path
 
 from daemon.errors import Refused
-from daemon.orchestration.state.claims import has_held_data
-from daemon.orchestration.state.tasks import alive
+from daemon.state.claims import has_held_data
+from daemon.state.tasks import alive
 from proto import objects_pb2 as objects
 from proto.process import durable
 from spec.volumes.storage import BLOCK, full_name

@@ -17,7 +17,7 @@ from daemon.config import Config, HostConfig, LogsConfig, PoolConfig, StorageCon
 from daemon.garbage import garbage_plan
 from daemon.garbage.observation import Need, Observer
 from daemon.host.view import HostView
-from daemon.orchestration.state.tasks import alive, ended, named_volumes
+from daemon.state.tasks import alive, ended, named_volumes
 from daemon.volumes.disks import Disks
 from daemon.volumes.importing import VolumeImports
 from daemon.volumes.keeper import VolumeKeeper

@@ -12,8 +12,8 @@ import trio
 from daemon import lookup
 from daemon.commands.services import plan_remove_app, plan_remove_service, plan_scale
 from daemon.errors import Refused
-from daemon.orchestration.state.claims import has_held_data, is_lost
-from daemon.orchestration.state.data_changes import service_data_warnings
+from daemon.state.claims import has_held_data, is_lost
+from daemon.state.data_changes import service_data_warnings
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import durable

@@ -15,7 +15,7 @@ from daemon.deploying.deploy import plan_remove_app, plan_scale
 from daemon.doctor.cluster_findings_plan import ClusterFacts, cluster_findings
 from daemon.errors import Refused
 from daemon.orchestration.placement.explain import why
-from daemon.orchestration.state.tasks import ended, gone
+from daemon.state.tasks import ended, gone
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding

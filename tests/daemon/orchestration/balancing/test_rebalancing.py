@@ -11,7 +11,7 @@ import pytest
 from daemon.commands.rebalance import plan_rebalance
 from daemon.errors import Refused
 from daemon.orchestration.balancing.rebalance import GIVEN_UP_MS, Round, plan_rebalancing
-from daemon.orchestration.state.migration import READY_MS_MAX
+from daemon.state.migration import READY_MS_MAX
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder

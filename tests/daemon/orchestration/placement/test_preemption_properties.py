@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from daemon.orchestration.placement.preemption import Preemption, Room, Spare
 from daemon.orchestration.placement.priority import Precedences
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
-from daemon.orchestration.state.budget import Standing, standing_of
-from daemon.orchestration.state.tasks import serving
+from daemon.state.budget import Standing, standing_of
+from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
 from tests.daemon.host.test_scheduler_properties import SERVICES, assigned_to, images, node_lists, task_lists

@@ -12,9 +12,9 @@ from daemon.errors import Refused
 from daemon.leader.report_plan import plan_reports
 from daemon.leader.volume_leases import VolumeLeases
 from daemon.lookup import find_volume
-from daemon.orchestration.state.claims import is_lost
-from daemon.orchestration.state.tasks import gone
-from daemon.orchestration.state.volumes import uses
+from daemon.state.claims import is_lost
+from daemon.state.tasks import gone
+from daemon.state.volumes import uses
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport

@@ -13,9 +13,9 @@ from daemon.leader.liveness_plan import Limits, Signs, falling_silent, plan_live
 from daemon.leader.report_plan import plan_reports
 from daemon.leader.status_plan import StatusMerge
 from daemon.orchestration.services.absences import REPORT_WAIT_MS_MAX
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.endpoints import endpoints
-from daemon.orchestration.state.tasks import alive, serving
+from daemon.state.draft import Draft
+from daemon.state.endpoints import endpoints
+from daemon.state.tasks import alive, serving
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport, TaskReport
 from proto.storage_pb2 import Claim, Storage

@@ -22,7 +22,7 @@ from daemon.orchestration.services.autoscale import (
 )
 from daemon.orchestration.services.autoscale_loads import Load, Measure, Smoothed, loads_of
 from daemon.orchestration.services.canary import value_in
-from daemon.orchestration.state.services import key_of
+from daemon.state.services import key_of
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
 

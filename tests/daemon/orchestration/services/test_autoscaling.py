@@ -11,8 +11,8 @@ from daemon.leader.autoscaler import look, plan_autoscale
 from daemon.orchestration.placement.explain import why
 from daemon.orchestration.services.autoscale import History
 from daemon.orchestration.services.revisions import find_revision, plan_revert
-from daemon.orchestration.state.endpoints import frontends
-from daemon.orchestration.state.leases import LeasePool
+from daemon.state.endpoints import frontends
+from daemon.state.leases import LeasePool
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto import why_pb2

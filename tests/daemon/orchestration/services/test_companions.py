@@ -13,8 +13,8 @@ from daemon.commands.services import plan_scale
 from daemon.orchestration.balancing.rebalance import left_alone
 from daemon.orchestration.placement.explain import why
 from daemon.orchestration.services.companions import GO_OVER_MS_MAX, KILLED
-from daemon.orchestration.state.draft import Draft
-from daemon.orchestration.state.migration import begin_move
+from daemon.state.draft import Draft
+from daemon.state.migration import begin_move
 from proto import objects_pb2 as objects
 from proto import why_pb2
 from raft.transaction import TransactionBuilder

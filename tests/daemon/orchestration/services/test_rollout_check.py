@@ -6,8 +6,8 @@ import pytest
 
 from daemon.leader.canary import BAD_MS_MAX, Judge
 from daemon.orchestration.services.canary import look_at
-from daemon.orchestration.state.endpoints import frontends
-from daemon.orchestration.state.services import key_of
+from daemon.state.endpoints import frontends
+from daemon.state.services import key_of
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
 from tests.daemon.cluster_model import ClusterModel, app_spec

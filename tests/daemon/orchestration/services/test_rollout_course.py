@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from daemon.errors import Kind, Refused
 from daemon.orchestration.plan import plan
 from daemon.orchestration.services.revisions import REVISIONS_MAX
-from daemon.orchestration.state.tasks import ended
+from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec

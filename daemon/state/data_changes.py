@@ -1,0 +1,252 @@
+"""Warnings for a change that points a service at other data than before, or at none. Pure.
+
+Every command that changes a service's spec asks here: deploy, plan, rollback and scale.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from daemon.state.claims import is_lost
+from daemon.state.services import called, follows_hosts, has_own_volumes, is_job, slots_of, volume_of
+from daemon.state.tasks import data_mounts, wanted
+from proto import control_pb2 as control
+from proto.objects_pb2 import App, Mount, Node, Origin, Service, ServiceSpec, Task, Volume
+from raft.store import Store
+from spec.volumes.storage import full_name
+from spec.words import names_text
+
+Specs = Mapping[str, ServiceSpec]  # by service name
+NAMES_SHOWN_MAX = 10
+_SERVER_OPTIONS = ("addr=", "ip=")
+
+
+@dataclass(frozen=True)
+class _Data:
+    """What a service finds at one mount target. Equal `key`s are the same data."""
+
+    key: tuple[object, ...]
+    words: str
+    filled: bool = False  # it may hold something that was written to it
+    volumes: tuple[str, ...] = ()  # APP/NAME of each named volume
+    anonymous: bool = False
+
+
+_NOTHING = _Data((), "no volume")
+
+
+def data_warnings(store: Store, tenant: str, app: str, specs: Specs) -> list[str]:
+    """Of a deploy, after which the app has exactly these services."""
+    return [*_Change(store, tenant, app, specs, whole_app=True).warnings()]
+
+
+def service_data_warnings(store: Store, after: Service) -> list[str]:
+    """Of a change of one service."""
+    return [*_Change(store, after.meta.tenant, after.app, {after.meta.name: after.spec}, whole_app=False).warnings()]
+
+
+def renamed_volumes(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
+    """In Docker, another `name` selects another volume. Here the key in the file does."""
+    for key, spec in sorted(app.volumes.items()):
+        before = store.table(Volume).unique("name", (tenant, app.name, key))
+        name = spec.shared_name or f"{app.name}_{key}"
+        if before is not None and not spec.external and name != called(before):
+            yield (
+                f"volume {full_name(before)} is renamed from {called(before)} to {name} and keeps its data; "
+                "for a separate volume, use another key under `volumes`"
+            )
+
+
+def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin | None) -> Iterator[str]:
+    """Volumes belong to the name of an app, which changes with `name` in the file or with the name of its folder."""
+    table, keys = store.table(Volume), {key for key, spec in app.volumes.items() if not spec.external}
+    if not keys or table.by("app", (tenant, app.name)):
+        return
+    for other in sorted({each.app for each in table if each.meta.tenant == tenant and each.meta.name in keys} - {""}):
+        volumes = [each for each in table.by("app", (tenant, other)) if not is_lost(each)]
+        running = store.table(App).unique("name", (tenant, other))
+        if running is not None:
+            same = origin is not None and not {*origin.folders}.isdisjoint(running.origin.folders)
+        else:  # nothing says where it came from
+            same = {_stem(each.meta.name) or each.meta.name for each in volumes} == keys
+        if same and (filled := sorted(full_name(each) for each in volumes if _filled(each))):
+            new = _volume_words([f"{app.name}/{key}" for key in sorted(keys)])
+            yield (
+                f"app {app.name} starts with the empty {new}; if it was called {other} before, its data are in "
+                f"{_volume_words(filled)}"
+            )
+
+
+class _Change:
+    def __init__(self, store: Store, tenant: str, app: str, specs: Specs, whole_app: bool) -> None:
+        self._store, self._tenant, self._app, self._specs = store, tenant, app, specs
+        services = store.table(Service).by("app", (tenant, app))
+        self._before = {each.meta.name: each for each in services if not each.removing and not each.spec.job.once}
+        self._removed = sorted(self._before.keys() - specs.keys()) if whole_app else []
+        self._whole_app = whole_app
+        self._named: set[str] = set()  # volumes that a warning has named
+
+    def warnings(self) -> Iterator[str]:
+        added: list[tuple[str, str, _Data]] = []
+        for name, spec in sorted(self._specs.items()):
+            before = self._before.get(name)
+            if before is not None and before.spec == spec:
+                continue
+            new = self._mounts(name, spec)
+            old = self._mounts(name, before.spec) if before is not None else self._of_removed(new)
+            yield from (f"service {name}: {words}" for words in self._replaced(old, new))
+            if before is not None:
+                yield from (f"service {name}: {words}" for words in self._fewer_tasks(before, spec))
+            known = {each.key for each in old.values()}
+            fresh = {target: data for target, data in new.items() if target not in old and data.key not in known}
+            added += [(name, target, data) for target, data in fresh.items()]
+            if before is not None and fresh and self._image_has_volumes(before):
+                yield (
+                    f"service {name}: its image declares anonymous volumes. If one is at "
+                    f"{names_text(sorted(fresh), 'paths')}, the new mount replaces it and its data are deleted; "
+                    "copy them out first with `fairway cp`"
+                )
+        for name in self._removed:
+            if self._slots_with_anonymous_data(self._before[name]):
+                yield f"service {name} is removed, and the data in its anonymous volumes are deleted"
+        if self._whole_app and added:
+            yield from self._passed_over(added)
+
+    def _of_removed(self, new: Mapping[str, _Data]) -> dict[str, _Data]:
+        """A new service that mounts the same target as a removed one may be that service under another name."""
+        old = (each for name in self._removed for each in self._mounts(name, self._before[name].spec).items())
+        return {target: data for target, data in old if target in new and data.key not in self._kept}
+
+    @cached_property
+    def _kept(self) -> set[tuple[object, ...]]:
+        return {data.key for name, spec in self._specs.items() for data in self._mounts(name, spec).values()}
+
+    def _replaced(self, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[str]:
+        for target, before in sorted(old.items()):
+            after = new.get(target, _NOTHING)
+            if not before.filled or before.key == after.key:
+                continue
+            self._named.update(before.volumes)
+            empty = ", which starts empty" if (after.volumes or after.anonymous) and not after.filled else ""
+            change = f"{target} changes from {before.words} to {after.words}{empty}"
+            if elsewhere := [other for other, data in new.items() if data.key == before.key]:
+                yield f"{change}; the old data are now at {min(elsewhere)}"
+            elif before.anonymous:
+                yield f"{change}; the old data are deleted, so copy them out first with `fairway cp`"
+            else:
+                yield f"{change}; the old data stay where they are{_how_to_copy(before, after)}"
+
+    def _fewer_tasks(self, before: Service, spec: ServiceSpec) -> Iterator[str]:
+        if is_job(spec):
+            return
+        slots = self._slots(spec)
+        if left := {*self._slots(before.spec)} - {*slots}:
+            if tasks := [f"{before.meta.name}.{n}" for n in sorted(left & self._slots_with_anonymous_data(before))]:
+                yield f"the data in the anonymous volumes of {names_text(tasks, 'tasks')} will be deleted"
+            if slots and has_own_volumes(spec) and has_own_volumes(before.spec):
+                sources = sorted({each.source for each in spec.container.mounts if each.kind == Mount.KIND_VOLUME})
+                unused = (self._volume(before.spec, f"{source}.{slot}") for source in sources for slot in sorted(left))
+                if names := [full_name(each) for each in unused if each is not None and _filled(each)]:
+                    yield f"no task mounts {_volume_words(names)} any more; the data are kept"
+
+    def _passed_over(self, added: list[tuple[str, str, _Data]]) -> Iterator[str]:
+        """New mounts beside volumes that nothing uses, as when the file was changed while the app was down."""
+        mounts = [(spec, each) for spec in self._specs.values() for each in spec.container.mounts]
+        used = {
+            (mount.source, has_own_volumes(spec))
+            for spec, mount in mounts
+            if mount.kind == Mount.KIND_VOLUME and mount.source not in spec.external_volumes
+        }
+        by_id = {each for spec in self._specs.values() for each in spec.external_volumes.values()}
+        unused = sorted(
+            full_name(each)
+            for each in self._store.table(Volume).by("app", (self._tenant, self._app))
+            if _filled(each) and not is_lost(each) and each.meta.id not in by_id
+            if not {(each.meta.name, False), (_stem(each.meta.name), True)} & used
+        )
+        if unused := [each for each in unused if each not in self._named]:
+            for name, target, data in added:
+                if data.volumes or data.filled or data.anonymous:
+                    empty = "" if data.filled else ", which starts empty"
+                    yield f"service {name}: {target} gets {data.words}{empty}; no service mounts the data in " + (
+                        _volume_words(unused)
+                    )
+
+    def _mounts(self, service: str, spec: ServiceSpec) -> dict[str, _Data]:
+        found = {posixpath.normpath(each.target): self._data(service, spec, each) for each in spec.container.mounts}
+        return dict(sorted(found.items()))
+
+    def _data(self, service: str, spec: ServiceSpec, mount: Mount) -> _Data:
+        match mount.kind:
+            case Mount.KIND_VOLUME if mount.source:
+                return self._named_data(spec, mount)
+            case Mount.KIND_VOLUME:
+                before = self._before.get(service)
+                filled = before is not None and spec is before.spec and bool(self._slots_with_anonymous_data(before))
+                key = (mount.kind, service, posixpath.normpath(mount.target), follows_hosts(spec))
+                return _Data(key, "an anonymous volume", filled, anonymous=True)
+            case Mount.KIND_BIND:
+                path = posixpath.normpath(mount.source)
+                return _Data((mount.kind, path), f"{path} of the host", mount.source.rstrip("/") in data_mounts(spec))
+            case Mount.KIND_REMOTE:
+                servers = sorted(each for each in mount.options if each.startswith(_SERVER_OPTIONS))
+                words = " ".join(["network volume", mount.source, *(f"({each})" for each in servers)])
+                return _Data((mount.kind, mount.source, *servers), words, filled=True)
+        return _Data((mount.kind,), "a tmpfs" if mount.kind == Mount.KIND_TMPFS else "files of the project")
+
+    def _named_data(self, spec: ServiceSpec, mount: Mount) -> _Data:
+        own = has_own_volumes(spec)
+        names = [f"{mount.source}.{slot}" for slot in sorted(self._slots(spec)) or [1]] if own else [mount.source]
+        stored = {name: self._volume(spec, name) for name in names}
+        volumes = tuple(full_name(each) if each else f"{self._app}/{name}" for name, each in stored.items())
+        subpath = posixpath.normpath(mount.subpath)
+        words = _volume_words(volumes) + (" (one for each host)" if own and follows_hosts(spec) else "")
+        return _Data(
+            (mount.kind, mount.source if own else volumes, own and follows_hosts(spec), subpath),
+            f"{subpath} in {words}" if mount.subpath else words,
+            any(each is not None and _filled(each) for each in stored.values()),
+            volumes,
+        )
+
+    def _volume(self, spec: ServiceSpec, name: str) -> Volume | None:
+        return volume_of(self._store, self._tenant, self._app, spec, name)
+
+    def _slots(self, spec: ServiceSpec) -> list[int]:
+        nodes = {node.meta.id: node for node in self._store.table(Node)} if follows_hosts(spec) else {}
+        return [*slots_of(Service(spec=spec), nodes)]
+
+    def _slots_with_anonymous_data(self, service: Service) -> set[int]:
+        tasks = () if is_job(service.spec) else self._store.table(Task).by("service", service.meta.id)
+        return {task.slot for task in tasks if task.status.keeps_data} & {task.slot for task in tasks if wanted(task)}
+
+    def _image_has_volumes(self, service: Service) -> bool:
+        declared = any(each.kind == Mount.KIND_VOLUME and not each.source for each in service.spec.container.mounts)
+        return not declared and bool(self._slots_with_anonymous_data(service))
+
+
+def _filled(volume: Volume) -> bool:
+    return bool(volume.node_id) and not volume.unchanged and not volume.removing
+
+
+def _stem(name: str) -> str:
+    """`data` of a slot's volume `data.2`; otherwise empty."""
+    stem, _, slot = name.rpartition(".")
+    return stem if slot.isdecimal() else ""
+
+
+def _volume_words(names: Sequence[str]) -> str:
+    if len(names) > NAMES_SHOWN_MAX:
+        names = [*names[: NAMES_SHOWN_MAX - 1], f"{len(names) - NAMES_SHOWN_MAX + 1} more"]
+    return f"volume{'s' * (len(names) > 1)} {names_text(names, 'volumes', NAMES_SHOWN_MAX)}"
+
+
+def _how_to_copy(before: _Data, after: _Data) -> str:
+    if not before.volumes or not after.volumes or after.filled or before.volumes[0] == after.volumes[0]:
+        return ""
+    return (
+        ". To bring them along, scale the service to 0 and run "
+        f"`fairway volume export {before.volumes[0]} | fairway volume import {after.volumes[0]} --replace`"
+    )

@@ -1,0 +1,116 @@
+"""Which services wait for others before the first task of a new version starts (Compose's depends_on). Pure.
+
+What is waited for must have succeeded as its own present version: where a deploy changes a migration and the web
+service that depends on it, the new web service waits for the new migration, and the old one goes on meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from daemon.state.draft import Draft
+from daemon.state.services import follows_hosts, is_job
+from daemon.state.tasks import assigned, serving, succeeded, wanted
+from proto import objects_pb2 as objects
+
+STARTED_STATES = (objects.TASK_STATE_RUNNING, objects.TASK_STATE_EXITED)
+
+FindService = Callable[[str], objects.Service | None]
+TasksOf = Callable[[str], Sequence[objects.Task]]
+
+
+def held_back(draft: Draft, service: objects.Service) -> str | None:
+    """Which of its dependencies the present version of a service waits for, in words."""
+
+    def find(name: str) -> objects.Service | None:
+        stored = draft.store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
+        return draft.get(objects.Service, stored.meta.id) if stored is not None else None
+
+    return waits_for(service, find, draft.tasks_of)
+
+
+def begun_versions(tasks: Iterable[objects.Task]) -> frozenset[int]:
+    """Generations of which a task has had a host. What follows a task of these waits for nothing, whatever the present
+    version waits for; one that never began waits like that."""
+    return frozenset(task.generation for task in tasks if assigned(task))
+
+
+def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) -> str | None:
+    """None where tasks of its present version may be scheduled; else why not, naming the service waited for.
+
+    `find` gives a service of the same app by name, `tasks_of` the tasks of a service id. A version that has had a task
+    on a host is never held back again: when a dependency fails later, its dependents stay up.
+    """
+    if not service.spec.depends_on:
+        return None
+    there = [task for task in tasks_of(service.meta.id) if assigned(task)]
+    if any(task.generation == service.generation for task in there) or (there and not _deployed_now(service)):
+        return None
+    for dependency in service.spec.depends_on:
+        other = find(dependency.service)
+        if other is None or other.removing:
+            continue  # taken out of the app: nothing to wait for
+        tasks = tasks_of(other.meta.id)
+        if (there and _switched_off(other, tasks)) or (_goes_back(service) and _outdated(dependency, other, tasks)):
+            continue
+        if reason := _reason(service, dependency, other, tasks):
+            return reason
+    return None
+
+
+def _deployed_now(service: objects.Service) -> bool:
+    """A deploy made its present version; not a restart or a way back, which change nothing that others must know."""
+    rollout = service.rollout
+    if is_job(service.spec) or rollout.generation != service.generation:
+        return True
+    return not rollout.released and not rollout.back_to
+
+
+def _goes_back(service: objects.Service) -> bool:
+    return bool(service.rollout.back_to) and service.rollout.generation == service.generation
+
+
+def _outdated(dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
+    """The condition was written for another kind of service: a server never completes, and what has completed never
+    becomes healthy."""
+    if dependency.condition == objects.Dependency.CONDITION_COMPLETED:
+        return not is_job(other.spec) and other.spec.restart.condition == objects.RestartPolicy.CONDITION_ANY
+    return any(succeeded(task) and task.generation == other.generation for task in tasks)
+
+
+def _switched_off(other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
+    """An operator has scaled it to zero, or no host fits it: who runs without it may be updated without it."""
+    if follows_hosts(other.spec):
+        return not is_job(other.spec) and not any(wanted(task) for task in tasks)
+    return other.spec.replicas == 0
+
+
+def _reason(
+    service: objects.Service, dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]
+) -> str:
+    """Empty where the dependency is as it must be."""
+    current = [task for task in tasks if wanted(task) and task.generation == other.generation]
+    failed = ""
+    if dependency.condition == objects.Dependency.CONDITION_COMPLETED and is_job(other.spec):
+        fresh = [run for run in other.runs if run.generation == other.generation]
+        done, state = any(run.outcome == objects.JobRun.OUTCOME_SUCCEEDED for run in fresh), "completed"
+        if fresh and fresh[-1].outcome == objects.JobRun.OUTCOME_FAILED:
+            failed = f", which has failed: {fresh[-1].message}"
+    elif dependency.condition == objects.Dependency.CONDITION_COMPLETED:
+        # A dependency that runs again and again has completed once one of its past runs has.
+        slots = {task.slot for task in tasks if succeeded(task) and task.generation == other.generation}
+        done, state = len(slots) >= max(other.spec.replicas, 1), "completed"
+    elif dependency.condition == objects.Dependency.CONDITION_HEALTHY:
+        done, state = any(serving(task) for task in current), "healthy"
+    else:
+        done, state = any(task.status.state in STARTED_STATES for task in current), "started"
+    if (
+        other.rollout.back_to
+        and other.rollout.generation == other.generation
+        and other.deployed >= service.deployed > 0
+    ):
+        done, failed = False, ", whose new version was rolled back"
+    if done:
+        return ""
+    zero = " (it has 0 replicas)" if other.spec.replicas == 0 and not follows_hosts(other.spec) else ""
+    return f"waits until service {dependency.service} is {state}{zero}{failed}"

@@ -1,0 +1,17 @@
+"""What secrets and configs are called in messages. Pure."""
+
+from __future__ import annotations
+
+from proto import objects_pb2 as objects
+
+KIND_WORDS: dict[int, str] = {objects.FILE_KIND_SECRET: "secret", objects.FILE_KIND_CONFIG: "config"}
+
+
+def kind_word(kind: int) -> str:
+    """ "secret" or "config"."""
+    return KIND_WORDS.get(kind, "file")
+
+
+def words_of(mount: objects.FileMount) -> str:
+    """ "secret db-password (version 2)"."""
+    return f"{kind_word(mount.kind)} {mount.name} (version {mount.version})"

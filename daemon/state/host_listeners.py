@@ -1,0 +1,81 @@
+"""Published ports and the programs that listen on the hosts themselves, which keep their ports. Pure."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable
+
+from daemon.errors import Kind, Refused
+from daemon.host.listeners import THE_KERNEL
+from daemon.state.leases import HostPort, host_port, port_text
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.store import Store
+from spec.http.service import PROXY_PROGRAM
+from spec.words import names_text
+
+NAMES_SHOWN_MAX = 3
+
+
+def listener_at(node: objects.Node, port: HostPort) -> objects.HostListener | None:
+    """What keeps a published port from working on a host, at one of its addresses at least."""
+    protocol, number, address = port
+    if address and not _has_address(node, address):
+        return None
+    for each in node.description.listeners:
+        if (each.protocol, each.port) != (protocol, number):
+            continue
+        # A program of the loopback is in nobody's way but who asks there.
+        if not each.address or each.address == address or (not address and not _is_loopback(each.address)):
+            return each
+    return None
+
+
+def check_listeners(store: Store, app: control.AppSpec, own_services: Iterable[str]) -> None:
+    """Raises Refused (CONFLICT) where a service would publish a port that hosts are listened on at themselves.
+
+    `own_services`: ids of the app's services as they are; their tasks may share a host's network and end with this
+    deploy. A port of mode host is refused where no host has it free: else the scheduler finds one.
+    """
+    nodes = [node for node in store.table(objects.Node) if node.state != objects.NODE_STATE_DOWN]
+    own = set(own_services)
+    for name in sorted(app.services):
+        for port in app.services[name].ports:
+            if not port.published:
+                continue
+            asked = host_port(port)
+            found = [(node, each) for node in nodes if (each := listener_at(node, asked)) is not None]
+            found = [(node, each) for node, each in found if _service_of(store, each) not in own]
+            found = [(node, each) for node, each in found if each.program != PROXY_PROGRAM]  # routes.py decides
+            if found and (port.mode != objects.PortSpec.MODE_HOST or len(found) == len(nodes)):
+                raise _refused(name, asked, found)
+
+
+def listens(node: objects.Node, port: HostPort) -> bool:
+    """Whether a program of the host has the port; a task that has it ends before long."""
+    found = listener_at(node, port)
+    return found is not None and not found.container_id
+
+
+def _refused(name: str, port: HostPort, found: list[tuple[objects.Node, objects.HostListener]]) -> Refused:
+    programs = sorted({each.program or THE_KERNEL for _, each in found})
+    hosts = names_text(sorted(node.meta.name for node, _ in found), "hosts", NAMES_SHOWN_MAX)
+    verb = "listens" if len(programs) == 1 else "listen"
+    return Refused(
+        f"service {name} cannot publish port {port_text(port)}: {' and '.join(programs[:NAMES_SHOWN_MAX])} {verb} on "
+        f"it on {hosts}; choose another port, or stop what listens there",
+        Kind.CONFLICT,
+    )
+
+
+def _service_of(store: Store, listener: objects.HostListener) -> str:
+    task = store.get(objects.Task, listener.container_id) if listener.container_id else None
+    return task.service_id if task is not None else ""
+
+
+def _has_address(node: objects.Node, address: str) -> bool:
+    return address == node.address or address in node.description.addresses or _is_loopback(address)
+
+
+def _is_loopback(address: str) -> bool:
+    return ipaddress.ip_address(address).is_loopback

@@ -1,0 +1,42 @@
+"""Tasks on hosts that no longer fit their constraints: a label was changed, or a host's role. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from daemon.state import constraints
+from daemon.state.services import follows_hosts, is_job
+from daemon.state.tasks import alive, assigned
+from proto import objects_pb2 as objects
+
+
+def misfits(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> dict[str, str]:
+    """Id of each task that is to move -> why. Where no host that takes tasks would fit, they stay."""
+    return {task.meta.id: why for task, why in misplaced(tasks, nodes) if _fits_another(task, nodes)}
+
+
+def misplaced(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> Iterable[tuple[objects.Task, str]]:
+    """All that are where they may not be, and why. Of a service that follows hosts the slot goes at once, and what runs
+    to its end does so."""
+    known: dict[tuple[str, ...], str | None] = {}
+    for task in tasks:
+        if not task.spec.constraints or not assigned(task) or not alive(task):
+            continue
+        node = nodes.get(task.node_id)
+        if node is None or follows_hosts(task.spec) or is_job(task.spec):
+            continue
+        key = (task.node_id, *task.spec.constraints)
+        if key not in known:
+            known[key] = constraints.first_refusal(constraints.parse_all(task.spec.constraints), node)
+        if why := known[key]:
+            yield task, f"{node.meta.name} {why}"
+
+
+def _fits_another(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+    needed = constraints.parse_all(task.spec.constraints)
+    return any(
+        node.state == objects.NODE_STATE_READY
+        and node.availability == objects.AVAILABILITY_ACTIVE
+        and constraints.first_refusal(needed, node) is None
+        for node in nodes.values()
+    )

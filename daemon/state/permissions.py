@@ -1,0 +1,232 @@
+"""What a task asks of its host beyond what every container has, and whether operators allow it. Pure.
+
+The leader asks before a deploy and before it places a task, the host before it starts one. What the host's own
+fairwayd.toml allows adds to what `fairway allow` has stored in the cluster.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import posixpath
+import shlex
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+
+from daemon.state.services import ONCE_SUFFIX
+from proto import objects_pb2 as objects
+from proto.objects_pb2 import Permission
+from proto.rules import log_receivers
+from raft.store import Store
+from runtime.errors import InvalidRequest
+from runtime.oci.capabilities import DEFAULT, normalise
+from spec.volumes.remotes import remote_names
+from storage.bind_mounts import is_docker_socket, is_harmless
+
+PRIVILEGED, HOST_NETWORK = Permission.KIND_PRIVILEGED, Permission.KIND_HOST_NETWORK
+HOST_PROCESSES, HOST_IPC = Permission.KIND_HOST_PROCESSES, Permission.KIND_HOST_IPC
+MOUNT, DEVICE = Permission.KIND_MOUNT, Permission.KIND_DEVICE
+CAPABILITY, UNCONFINED = Permission.KIND_CAPABILITY, Permission.KIND_UNCONFINED
+LOG_RECEIVER, ADDRESS = Permission.KIND_LOG_RECEIVER, Permission.KIND_ADDRESS
+ALL_CAPABILITIES = "ALL"
+PATHS = (MOUNT, DEVICE)  # kinds whose value is a path
+WITH_VALUE = (*PATHS, CAPABILITY, LOG_RECEIVER, ADDRESS)
+LIMITED = (CAPABILITY, UNCONFINED, LOG_RECEIVER)  # allowed unless an operator says that only some are
+# As `fairway allow` calls them.
+WORDS: dict[Permission.Kind.ValueType, str] = {
+    MOUNT: "mount",
+    DEVICE: "device",
+    PRIVILEGED: "privileged",
+    HOST_NETWORK: "host-network",
+    HOST_PROCESSES: "host-pid",
+    HOST_IPC: "host-ipc",
+    CAPABILITY: "capability",
+    UNCONFINED: "unconfined",
+    LOG_RECEIVER: "log-receiver",
+    ADDRESS: "address",
+}
+
+
+@dataclass(frozen=True)
+class Asker:
+    """The service whose tasks ask."""
+
+    tenant: str
+    app: str
+    service: str
+
+    @classmethod
+    def of(cls, task: objects.Task) -> Asker:
+        service = task.service
+        if task.spec.job.once:  # of `fairway run`, which may what the service may
+            service = service.rpartition(ONCE_SUFFIX)[0]
+        return cls(task.meta.tenant, task.app, service)
+
+
+@dataclass(frozen=True)
+class Ask:
+    """One thing that needs a permission."""
+
+    kind: Permission.Kind.ValueType
+    value: str = ""
+    writable: bool = False  # of a mount
+    why: str = field(default="", compare=False)  # where the service does not name it: "by joining db"
+
+    @property
+    def words(self) -> str:
+        """ "mount /srv/media of its host", to follow "it wants to" """
+        return {
+            MOUNT: f"mount {self.value} of its host" + ("" if self.writable else " read-only"),
+            DEVICE: f"use the device {self.value}",
+            PRIVILEGED: "be privileged: root on its host",
+            HOST_NETWORK: "share its host's network",
+            HOST_PROCESSES: "see its host's processes (pid: host or cgroup: host)",
+            HOST_IPC: "share its host's IPC (ipc: host)",
+            CAPABILITY: f"have the capability {self.value}",
+            UNCONFINED: "have a seccomp or AppArmor profile of its own, or none",
+            LOG_RECEIVER: f"have its logs sent by way of {self.value} of its host",
+            ADDRESS: f"have the floating address {self.value}",
+        }[self.kind] + (f", {self.why}" if self.why else "")
+
+    def command(self, asker: Asker, node: str = "") -> str:
+        """What allows it, ready to be pasted into a shell."""
+        target = f"{asker.app}/{asker.service}"
+        parts = ["fairway", "allow", WORDS[self.kind]]
+        if self.kind in PATHS:
+            parts.append(shlex.quote(self.value))
+            parts += ["--read-only"] if self.kind == MOUNT and not self.writable else []
+            parts += ["--app", asker.app]  # whose services often share one
+        elif self.kind in WITH_VALUE:
+            parts += [shlex.quote(self.value), "--app", target]
+        else:
+            parts.append(target)
+        return " ".join([*parts, *(["--node", node] if node else [])])
+
+
+def covers(one: Ask, other: Ask) -> bool:
+    """Whether what allows one mount allows another one too."""
+    return one.kind == other.kind == MOUNT and is_below(other.value, one.value) and one.writable >= other.writable
+
+
+def asks(spec: objects.ContainerSpec) -> tuple[Ask, ...]:
+    """In the order in which people are told of them; each once."""
+    return tuple(dict.fromkeys(_asks(spec)))
+
+
+def _asks(spec: objects.ContainerSpec) -> Iterator[Ask]:
+    for mount in spec.mounts:
+        if mount.kind == objects.Mount.KIND_BIND and not (is_harmless(mount.source) or is_docker_socket(mount.source)):
+            yield Ask(MOUNT, clean_path(mount.source), not mount.read_only)
+        elif mount.kind == objects.Mount.KIND_REMOTE:
+            yield from (Ask(MOUNT, name, not mount.read_only) for name in remote_names(mount))
+    if spec.privileged:
+        yield Ask(PRIVILEGED)
+    else:
+        for device in spec.devices:
+            yield Ask(DEVICE, clean_path(device.source))
+        if spec.device_rules:  # a number may be that of any device
+            yield Ask(DEVICE, "/dev")
+        for name in _capabilities(spec):
+            yield Ask(CAPABILITY, name)
+        if spec.seccomp_profile or spec.apparmor_profile:
+            yield Ask(UNCONFINED)
+    for value in log_receivers.of_the_host(spec.logging):
+        yield Ask(LOG_RECEIVER, value)
+    for kind, wanted in (
+        (HOST_NETWORK, spec.host_network),
+        (HOST_PROCESSES, spec.host_processes or spec.host_cgroups),
+        (HOST_IPC, spec.host_ipc),
+    ):
+        if wanted:
+            yield Ask(kind)
+
+
+def _capabilities(spec: objects.ContainerSpec) -> Iterator[str]:
+    """Beyond those of every container, "NET_ADMIN"."""
+    for text in spec.cap_add:
+        try:
+            name = normalise(text)
+        except InvalidRequest:  # which is said elsewhere
+            continue
+        if name not in DEFAULT:
+            yield name.removeprefix("CAP_")
+
+
+def permissions_of(store: Store) -> tuple[Permission, ...]:
+    """Of the cluster."""
+    return tuple(permission for cluster in store.table(objects.Cluster) for permission in cluster.permissions)
+
+
+def is_strict(store: Store) -> bool:
+    """Whether the cluster was created by `fairway init --strict`."""
+    return any(cluster.strict for cluster in store.table(objects.Cluster))
+
+
+def confines(cluster: objects.Cluster) -> bool:
+    """Whether tasks that name no AppArmor profile have Fairway's. In clusters that began without it, tasks may rely on
+    having none, until an operator limits who may."""
+    return cluster.confined or any(each.kind == UNCONFINED and each.limit for each in cluster.permissions)
+
+
+def refused(
+    asked: Iterable[Ask],
+    asker: Asker,
+    node_id: str,
+    own: objects.HostPermissions | None,
+    permissions: Iterable[Permission],
+) -> list[Ask]:
+    """What of `asked` a host does not allow. `own`: by its configuration; None: the host does not tell, and judges
+    itself what it could allow."""
+    here = [each for each in permissions if applies(each, asker, node_id)]
+    return [ask for ask in asked if not _allowed(ask, own, here)]
+
+
+def refused_on(node: objects.Node, asked: Iterable[Ask], asker: Asker, permissions: Iterable[Permission]) -> list[Ask]:
+    """As `refused`, by what the host has reported."""
+    own = node.description.permissions if node.description.HasField("permissions") else None
+    return refused(asked, asker, node.meta.id, own, permissions)
+
+
+def applies(permission: Permission, asker: Asker, node_id: str) -> bool:
+    """Whether it is about tasks of that service on that host."""
+    return (
+        permission.node_id in ("", node_id)
+        and (not permission.app or (permission.app, permission.tenant) == (asker.app, asker.tenant))
+        and permission.service in ("", asker.service)
+    )
+
+
+def _allowed(ask: Ask, own: objects.HostPermissions | None, here: list[Permission]) -> bool:
+    same = [each for each in here if each.kind == ask.kind]
+    if ask.kind in LIMITED and not any(each.limit for each in same):
+        return True
+    if any(not each.limit and _covers(each, ask) for each in same):
+        return True
+    if own is None:
+        return ask.kind in (*PATHS, HOST_NETWORK)
+    if ask.kind == HOST_NETWORK:
+        return own.host_network
+    paths = own.mounts if ask.kind == MOUNT else own.devices if ask.kind == DEVICE else ()
+    return any(is_below(ask.value, path) for path in paths)
+
+
+def _covers(permission: Permission, ask: Ask) -> bool:
+    if permission.kind in PATHS:
+        return is_below(ask.value, permission.value) and not (permission.read_only and ask.writable)
+    if permission.kind == ADDRESS:
+        return ipaddress.ip_address(ask.value) in ipaddress.ip_network(permission.value)
+    if permission.kind == LOG_RECEIVER:
+        return permission.value == ask.value or (ask.value.startswith("/") and is_below(ask.value, permission.value))
+    return permission.kind != CAPABILITY or permission.value in (ask.value, ALL_CAPABILITIES)
+
+
+def clean_path(path: str) -> str:
+    """Without . and .. parts, and with one slash at the beginning; of a remote mount as it is."""
+    if "://" in path and not path.startswith("/"):
+        return path.rstrip("/")
+    return posixpath.normpath("/" + path.lstrip("/"))
+
+
+def is_below(path: str, prefix: str) -> bool:
+    """By their names alone; the host looks where links lead."""
+    prefix = clean_path(prefix)
+    return path == prefix or path.startswith(prefix.rstrip("/") + "/")

@@ -1,0 +1,125 @@
+"""Which pool of a host takes a volume or a copy, by what the others have reserved. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+from daemon.state.claims import copy_on, is_lost
+from daemon.state.reasons import Refusal
+from proto.objects_pb2 import Node, Volume
+from proto.storage_pb2 import Pool, Storage
+from spec.volumes.storage import BLOCK, CSI, DEFAULT_POOL, IMAGE, MEMORY, XFS, reservations
+from spec.words import bytes_text
+
+Place = tuple[str, str]  # node id, and pool or CSI driver
+
+
+class Pools:
+    def __init__(self, volumes: Iterable[Volume]) -> None:
+        self._bytes: Counter[Place] = Counter()
+        self._counts: Counter[Place] = Counter()
+        self._left: set[tuple[str, str]] = set()  # node id, volume id: data that the host has yet to set aside
+        for volume in volumes:
+            for node_id, pool in reservations(volume):
+                self.take(node_id, pool, volume)
+
+    def take(self, node_id: str, pool: str, volume: Volume, count: int = 1) -> None:
+        place = node_id, pool or f"{CSI}/{volume.storage.plugin}"
+        self._bytes[place] += count * volume.storage.size_bytes
+        self._counts[place] += count
+        if is_lost(volume) and not volume.created:
+            self._left.add((node_id, volume.source.volume_id))
+
+    def left_bytes(self, node_id: str, pool: Pool) -> int:
+        if pool.device:
+            return 0 if self._counts[node_id, pool.name] else pool.size_bytes
+        return max(min(pool.size_bytes - self._bytes[node_id, pool.name], pool.free_bytes), 0)
+
+    def refusal(self, node: Node, volumes: Iterable[Volume]) -> Refusal | None:
+        """Why the host cannot take all of them."""
+        taken: list[tuple[str, Volume]] = []
+        try:
+            for volume in volumes:
+                if isinstance(pool := self.choose(node, volume), Refusal):
+                    return pool
+                if copy_on(volume, node.meta.id) is None:
+                    self.take(node.meta.id, pool, volume)
+                    taken.append((pool, volume))
+            return None
+        finally:
+            for pool, volume in taken:
+                self.take(node.meta.id, pool, volume, -1)
+
+    def reserve(self, node: Node, volume: Volume) -> str:
+        """The pool, on a host without a refusal."""
+        pool = self.choose(node, volume)
+        assert isinstance(pool, str)
+        if copy_on(volume, node.meta.id) is None:
+            self.take(node.meta.id, pool, volume)
+        return pool
+
+    def choose(self, node: Node, volume: Volume) -> str | Refusal:
+        """Empty for a driver without pools."""
+        asked, has, node_id = volume.storage, node.description.storage, node.meta.id
+        copy = copy_on(volume, node_id)
+        if (copy is not None and copy.discard) or (node_id, volume.meta.id) in self._left:
+            return _has(f"old data of volume {volume.meta.name} to clear away", "wait for {host}")
+        if copy is not None:
+            if not any(pool.name == copy.pool and not pool.problem for pool in has.pools):
+                return _has(f"a pool {copy.pool} that fails", "look at the disk of {host}")
+            return copy.pool
+        if asked.driver == MEMORY:
+            return ""
+        if asked.driver == CSI:
+            return self._csi_refusal(node, volume) or ""
+        if asked.driver == IMAGE and asked.file_system not in has.file_systems:
+            return _has(f"no mkfs.{asked.file_system} or no loop devices", "install it on {host}")
+        fitting = [pool for pool in has.pools if _fits(pool, asked)]
+        if not fitting:
+            return _has(f"no working {_words(asked)}", "add one to storage.pools in {host}'s fairwayd.toml")
+        roomy = [pool for pool in fitting if self.left_bytes(node_id, pool) >= max(asked.size_bytes, 1)]
+        if not roomy:
+            room = bytes_text(asked.size_bytes) if asked.size_bytes else "room"
+            return _has(f"no {_words(asked)} with {room} left", "remove volumes from {host}, or add a disk")
+        return (min if asked.driver == BLOCK else max)(roomy, key=lambda pool: self.left_bytes(node_id, pool)).name
+
+    def _csi_refusal(self, node: Node, volume: Volume) -> Refusal | None:
+        name = volume.storage.plugin
+        plugin = next((each for each in node.description.storage.plugins if each.name == name), None)
+        if plugin is None:
+            return _has(f"no CSI driver {name}", "start it on {host}, and name it in storage.csi of fairwayd.toml")
+        places = volume.csi.reachable_from
+        if places and not any(dict(each.segments).items() <= dict(plugin.topology).items() for each in places):
+            return _has(f"no access to volume {volume.meta.name}, by its topology", "use a host in the volume's zone")
+        if 0 < plugin.volumes_max <= self._counts[node.meta.id, f"{CSI}/{name}"]:
+            return _has(f"as many volumes as {name} allows", "move volumes away from {host}")
+        return None
+
+
+def needs_reflinks(asked: Storage) -> bool:
+    return bool(asked.copies) and asked.file_system == XFS
+
+
+def _pool_name(asked: Storage) -> str:
+    return asked.pool or ("" if asked.classes or asked.driver == BLOCK else DEFAULT_POOL)
+
+
+def _fits(pool: Pool, asked: Storage) -> bool:
+    if pool.problem or pool.device != (asked.driver == BLOCK) or (needs_reflinks(asked) and not pool.reflinks):
+        return False
+    return _pool_name(asked) in ("", pool.name) and {*asked.classes} <= {*pool.classes}
+
+
+def _words(asked: Storage) -> str:
+    parts = [
+        "device" if asked.driver == BLOCK else "pool",
+        _pool_name(asked),
+        f"of class {', '.join(asked.classes)}" if asked.classes else "",
+        "on xfs or btrfs (which copies of xfs need)" if needs_reflinks(asked) else "",
+    ]
+    return " ".join(filter(None, parts))
+
+
+def _has(words: str, remedy: str) -> Refusal:
+    return Refusal(words, f"has {words}", f"have {words}", remedy)

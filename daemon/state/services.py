@@ -1,0 +1,222 @@
+"""What the kind of a service says of its tasks: how many, which slots, which hosts, whose volumes. Pure.
+
+A service that follows hosts (global, global-job) has a slot for each host that it runs on, and the slot's number is the
+host's ordinal: so a slot is always about the same host, and needs no note of which.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+
+from daemon.state import constraints
+from daemon.state.tasks import alive, assigned, done_well, wanted
+from proto import objects_pb2 as objects
+from raft.store import Store
+from spec.service import SERVICE
+
+_JOBS = (objects.SERVICE_KIND_JOB, objects.SERVICE_KIND_GLOBAL_JOB)
+_FOLLOWING = (objects.SERVICE_KIND_GLOBAL, objects.SERVICE_KIND_GLOBAL_JOB)
+
+ONCE_SUFFIX = "-run-"  # between the name of a service and what tells the tasks of `fairway run` apart
+
+
+def is_job(spec: objects.ServiceSpec) -> bool:
+    """Its tasks run to completion."""
+    return spec.kind in _JOBS
+
+
+def follows_hosts(spec: objects.ServiceSpec) -> bool:
+    """One task a host, rather than a number of them."""
+    return spec.kind in _FOLLOWING
+
+
+def has_own_volumes(spec: objects.ServiceSpec) -> bool:
+    """Each slot has named volumes of its own."""
+    return follows_hosts(spec) or spec.HasField("stateful")
+
+
+def is_ordered(spec: objects.ServiceSpec) -> bool:
+    """Its slots start one after the other, and stop in the opposite order."""
+    return spec.HasField("stateful") and not spec.stateful.unordered
+
+
+def slots_of(
+    service: objects.Service, nodes: Mapping[str, objects.Node], tasks: Sequence[objects.Task] = ()
+) -> Collection[int]:
+    """The slots that are to have a task, of a service with these tasks."""
+    if not follows_hosts(service.spec):
+        return range(1, service.spec.replicas + 1)
+    there = {task.slot for task in tasks if alive(task) and assigned(task)}
+    needed = constraints.parse_all(service.spec.constraints)
+    return {
+        node.network.ordinal
+        for node in nodes.values()
+        if constraints.first_refusal(needed, node) is None and _may_have(node, node.network.ordinal in there)
+    }
+
+
+def serving_wanted(service: objects.Service, tasks: Iterable[objects.Task]) -> int:
+    """How many tasks of a service are to run now, of a service with these tasks: those that have done what they were to
+    do are not."""
+    if service.removing or is_job(service.spec):
+        return 0
+    there = [task for task in tasks if wanted(task)]
+    done = {task.slot for task in there if done_well(task)}
+    if follows_hosts(service.spec):
+        return len({task.slot for task in there} - done)
+    return service.spec.replicas - len({slot for slot in done if slot <= service.spec.replicas})
+
+
+def host_of_slot(slot: int, nodes: Mapping[str, objects.Node]) -> str:
+    """Id of the host that a slot of a service that follows hosts is for; empty where that is gone."""
+    return next((node.meta.id for node in nodes.values() if node.network.ordinal == slot), "")
+
+
+def left_out(service: objects.Service, slot: int, nodes: Mapping[str, objects.Node]) -> str:
+    """Why a slot is to have no task any more, in words."""
+    if not follows_hosts(service.spec):
+        return f"scaled down to {service.spec.replicas}"
+    for node in nodes.values():
+        if node.network.ordinal != slot:
+            continue
+        why = constraints.first_refusal(constraints.parse_all(service.spec.constraints), node)
+        if why is not None:
+            return f"{node.meta.name} {why}"
+        if node.availability == objects.AVAILABILITY_DRAINING:
+            return f"drain of {node.meta.name}"
+        return f"host {node.meta.name} is down"
+    return "its host was removed from the cluster"
+
+
+def _may_have(node: objects.Node, has_one: bool) -> bool:
+    """A host that is cordoned, or not fit for tasks for now, keeps the one that it has and gets none."""
+    if node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING:
+        return False
+    active = node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_CORDONED
+    return has_one or (active and not node.description.missing_features)
+
+
+# Networks and volumes that a service names: its own app's, and those of other apps that it calls external.
+#
+# An app's part has a name in its tenant too, by which others call it: `APP_NAME`, or what its file says as `name`. A
+# deploy settles that name to an id, which the service's spec keeps from then on.
+
+
+Part = objects.Network | objects.Volume
+
+
+def network_of(store: Store, tenant: str, app: str, spec: objects.ServiceSpec, name: str, /) -> objects.Network | None:
+    """The network that a service of `app` calls `name`; None where there is none."""
+    if external := spec.external_networks.get(name):
+        return store.get(objects.Network, external)
+    return store.table(objects.Network).unique("name", (tenant, app, name))
+
+
+def volume_of(store: Store, tenant: str, app: str, spec: objects.ServiceSpec, name: str, /) -> objects.Volume | None:
+    """The same of a volume."""
+    if external := spec.external_volumes.get(name):
+        return store.get(objects.Volume, external)
+    return store.table(objects.Volume).unique("name", (tenant, app, name))
+
+
+def called(part: Part) -> str:
+    """How files of other apps call it."""
+    return part.shared_name or f"{part.app}_{part.meta.name}"
+
+
+def external_ids(
+    store: Store, latest: Callable[[objects.Service], objects.Service | None] = lambda service: service
+) -> dict[str, str]:
+    """Of what services use of other apps: id of the part -> "APP/SERVICE" of one that uses it. `latest`: a service as
+    it is now; None: it is gone."""
+    found: dict[str, str] = {}
+    for stored in store.table(objects.Service):
+        service = latest(stored)
+        if service is not None:
+            for identifier in _ids(service.spec):
+                found.setdefault(identifier, f"{service.app}/{service.meta.name}")
+    return found
+
+
+def _ids(spec: objects.ServiceSpec) -> Iterable[str]:
+    yield from spec.external_networks.values()
+    yield from spec.external_volumes.values()
+
+
+# Which of a service's ready tasks get traffic: all of them, but for the two sides of a blue/green change.
+
+
+def gets_traffic(service: objects.Service | None, task: objects.Task) -> bool:
+    """Whether a ready task is on the side that balancers and names send clients to."""
+    if service is None or not service.HasField("traffic"):
+        return True
+    newer = task.generation >= service.traffic.generation
+    return newer == service.traffic.switched
+
+
+def kept_until_unix_ms(service: objects.Service) -> int | None:
+    """Until when the older tasks of a blue/green change stay as they are: None while it has not switched."""
+    if not service.traffic.switched:
+        return None
+    return service.traffic.switched_unix_ms + service.spec.rollout.keep_ms
+
+
+# Fields that tasks do not see. Of messages that say nothing else, the whole message.
+_PARTS = ("container", "resources")
+
+
+_QUIET = [target.split(".") for target in SERVICE.without_restarts()]
+
+
+def as_tasks_see(spec: objects.ServiceSpec) -> objects.ServiceSpec:
+    """What of a spec its tasks depend on: where two versions are the same in it, no task is replaced."""
+    copy = objects.ServiceSpec()
+    copy.CopyFrom(spec)
+    for first, *rest in _QUIET:
+        if first in _PARTS:
+            getattr(copy, first).ClearField(rest[0])
+        else:
+            copy.ClearField(first)  # type: ignore[arg-type]
+    if spec.http.port:
+        copy.http.port = spec.http.port  # a task is ready when it answers there
+    if copy.stateful.unordered_restarts:
+        copy.stateful.unordered_restarts = False  # read from the service
+    container = copy.container
+    for mount in container.mounts:
+        mount.create_host_path = False  # says what happens before a task starts
+    # The order of these has no effect, and earlier releases had another one.
+    container.extra_hosts.sort(key=lambda host: (host.name, host.address))
+    container.files.sort(key=lambda file: (file.kind, file.target, file.name))
+    return copy
+
+
+def key_of(metric: objects.ScrapedMetric) -> bytes:
+    """Which metric it is, whatever is wanted of it."""
+    plain = objects.ScrapedMetric()
+    plain.CopyFrom(metric)
+    plain.target_thousandths = 0
+    return plain.SerializeToString(deterministic=True)
+
+
+def wanted_of(service: objects.Service) -> list[objects.ScrapedMetric]:
+    """Each once: that by which it is scaled, and those of a canary's check while new tasks come in."""
+    found: dict[bytes, objects.ScrapedMetric] = {}
+    metrics: list[objects.ScrapedMetric] = []
+    if service.spec.autoscale.HasField("metric"):
+        metrics.append(service.spec.autoscale.metric)
+    if is_checked(service):
+        check = service.spec.rollout.check
+        metrics += [check.metric, *([check.of] if check.HasField("of") else [])]
+    for metric in metrics:
+        found.setdefault(key_of(metric), metric)
+    return list(found.values())
+
+
+def is_checked(service: objects.Service) -> bool:
+    """A new version of it is on its way, and what its tasks say decides how that goes on."""
+    rollout = service.rollout
+    if not service.spec.rollout.HasField("check") or service.removing:
+        return False
+    if rollout.generation != service.generation or rollout.back_to:
+        return False
+    return rollout.state not in (objects.Rollout.STATE_UNSPECIFIED, objects.Rollout.STATE_DONE)

@@ -1,0 +1,120 @@
+"""Changes of what is asked of a volume that exists. Pure."""
+
+from __future__ import annotations
+
+from daemon.errors import Kind, Refused
+from daemon.state.claims import claim_folder, lease_ms_of
+from daemon.state.draft import Draft
+from daemon.state.pools import needs_reflinks
+from proto.objects_pb2 import Node, Volume
+from proto.storage_pb2 import Pool, Storage
+from spec.volumes.storage import (
+    IMAGE,
+    LOCAL,
+    Can,
+    capabilities,
+    driver_of,
+    full_name,
+    kind_words,
+    options_of,
+    reservations,
+    settled,
+)
+from spec.words import bytes_text
+
+_ANEW = "export its data and import them into a new volume"
+
+
+def is_convertible(storage: Storage) -> bool:
+    return driver_of(storage) in (LOCAL, IMAGE)
+
+
+def _how_to_get(volume: Volume, had: Storage, asked: Storage) -> str:
+    """For a change that needs the data to be copied."""
+    if not is_convertible(had) or not is_convertible(asked):
+        return _ANEW
+    words = ["fairway volume convert", full_name(volume), "--driver", driver_of(asked), *options_of(asked)]
+    return f"convert it with its data, and deploy again: {' '.join(words)}"
+
+
+def fixed_difference(had: Storage, asked: Storage) -> str:
+    """The first option that differs and cannot change in place; empty if there is none."""
+    fixed = {
+        "driver": (driver_of(had), driver_of(asked)),
+        "filesystem": (had.file_system, asked.file_system or had.file_system),
+        "plugin": (had.plugin, asked.plugin),
+        "pool": (had.pool, asked.pool),
+        "class": (sorted(had.classes), sorted(asked.classes)),
+        "driver_opts": (had.parameters, asked.parameters),
+    }
+    return next((key for key, (before, after) in fixed.items() if before != after), "")
+
+
+def require(draft: Draft, volume: Volume, can: Can, what: str) -> None:
+    """Raises Refused where its driver cannot do `what`."""
+    able = capabilities(volume.storage)
+    for plugin in (draft.store.get(Node, volume.node_id) or Node()).description.storage.plugins:
+        if plugin.name == volume.storage.plugin:
+            able &= ~((Can(0) if plugin.grows else Can.GROW) | (Can(0) if plugin.snapshots else Can.SNAPSHOT))
+    if can not in able:
+        driver = kind_words(volume.storage)
+        words = f"volume {full_name(volume)} has the driver {driver}, which cannot {what}"
+        if can is Can.SNAPSHOT:
+            words += f"; snapshots need `driver: image` with `filesystem: btrfs`: {_ANEW}"
+        raise Refused(words, Kind.NOT_POSSIBLE)
+
+
+def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
+    """Raises Refused."""
+    require(draft, volume, Can.GROW, "grow")
+    name, more = full_name(volume), size_bytes - volume.storage.size_bytes
+    if more < 0:
+        way = "`fairway volume convert` copies it to a smaller one" if is_convertible(volume.storage) else _ANEW
+        raise Refused(f"volume {name} has {bytes_text(volume.storage.size_bytes)} and cannot shrink; {way}")
+    for node, pool in _pools_of(draft, volume):
+        if (left := draft.pools.left_bytes(node.meta.id, pool)) < more:
+            words = f"pool {pool.name} on {node.meta.name} has {bytes_text(left)} left"
+            raise Refused(f"volume {name} cannot grow by {bytes_text(more)}: {words}", Kind.EXHAUSTED)
+        draft.pools.take(node.meta.id, pool.name, Volume(storage=Storage(size_bytes=more)))
+    if more:
+        edited = draft.edit(volume)
+        edited.storage.size_bytes, edited.grow_problem = size_bytes, ""
+
+
+def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume | None = None) -> list[str]:
+    """As a file says now; returns warnings. `named`: the declared one, if `volume` is a slot's. Raises Refused."""
+    had, name = volume.storage, f"volume {volume.meta.name}"
+    if not volume.node_id and not volume.copies:
+        if asked.ByteSize():
+            draft.edit(volume).storage.CopyFrom(settled(asked))
+        else:
+            draft.edit(volume).ClearField("storage")
+        return []
+    if volume.HasField("conversion"):
+        raise Refused(f"{name} is being converted; try again when that is done", Kind.NOT_POSSIBLE)
+    way = _how_to_get(named or volume, had, asked)
+    if key := fixed_difference(had, asked):
+        raise Refused(f"{name} exists, so its {key} cannot change; {way}", Kind.NOT_POSSIBLE)
+    if asked.copies and Can.REPLICATE not in capabilities(had):
+        raise Refused(f"{name} has the driver {kind_words(had)}, which cannot have copies; {way}", Kind.NOT_POSSIBLE)
+    if asked.size_bytes > had.size_bytes:
+        grow(draft, volume, asked.size_bytes)
+    copied, edited = had.copies, draft.edit(volume)
+    for field in ("copies", "interval_ms", "lease_ms", "owner"):
+        if getattr(had, field) != getattr(asked, field):
+            setattr(edited.storage, field, getattr(asked, field))
+    for node, pool in _pools_of(draft, volume) if needs_reflinks(edited.storage) and not copied else ():
+        if not pool.reflinks:
+            words = f"pool {pool.name} on {node.meta.name} is not on xfs or btrfs, which copies of xfs need"
+            raise Refused(f"{name}: {words}; {way}", Kind.NOT_POSSIBLE)
+    if edited.HasField("storage") and (home := draft.store.get(Node, edited.node_id)) is not None:
+        claim_folder(edited, home)
+    if lease_ms_of(edited.storage) > edited.claim.lease_ms:  # a shorter one must wait for the next claim
+        edited.claim.lease_ms = lease_ms_of(edited.storage)
+    smaller = asked.size_bytes < edited.storage.size_bytes
+    return [f"{name} keeps its size of {bytes_text(edited.storage.size_bytes)}"] if smaller else []
+
+
+def _pools_of(draft: Draft, volume: Volume) -> list[tuple[Node, Pool]]:
+    places = ((draft.store.get(Node, node_id) or Node(), name) for node_id, name in reservations(volume))
+    return [(node, pool) for node, name in places for pool in node.description.storage.pools if pool.name == name]

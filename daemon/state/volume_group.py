@@ -1,0 +1,166 @@
+"""Volumes that the same tasks use, and that therefore change hosts together. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime
+
+from daemon.state.claims import claim_folder, copy_on, grant, note_failure, unbind, whole_copies
+from daemon.state.companions import shares
+from daemon.state.draft import Draft
+from daemon.state.services import follows_hosts, volume_of
+from daemon.state.task_steps import mark_lost
+from daemon.state.tasks import ended, gone, named_volumes
+from daemon.state.volumes import spec_of_slot, uses
+from proto import objects_pb2 as objects
+from proto.objects_pb2 import Node, Volume
+from proto.storage_pb2 import Claim, Failover, VolumeCopy, VolumeMove, VolumeSource
+from spec.volumes.storage import MEMORY, Can, capabilities, fails_over, kind_words
+
+LOST_KEPT_MS = 30 * 86_400_000
+
+
+class Group:
+    """Of a volume that has a host. `volumes` leaves out those in memory, which begin anew on another host."""
+
+    def __init__(self, draft: Draft, first: Volume, nodes: Mapping[str, Node]) -> None:
+        self._draft = draft
+        self.node_id = first.node_id
+        self.home = nodes.get(first.node_id)
+        self.services: dict[str, objects.Service] = {}
+        found, waiting = {first.meta.id: first}, [first]
+        while waiting:
+            for service, together in users_of(draft, waiting.pop()):
+                self.services[service.meta.id] = service
+                more = [each for each in together if each.meta.id not in found and each.node_id == self.node_id]
+                found.update((each.meta.id, each) for each in more)
+                waiting += more
+        self.ids = sorted(found)
+        stored = draft.store.table(objects.Task).by("node", self.node_id)
+        tasks = {task.meta.id: task for each in stored if (task := draft.get(objects.Task, each.meta.id)) is not None}
+        tasks |= {task.meta.id: task for service_id in self.services for task in draft.tasks_of(service_id)}
+        self.tasks = [task for task in tasks.values() if any(uses(task, each) for each in found.values())]
+
+    @property
+    def volumes(self) -> list[Volume]:
+        return [each for each in self._all() if each.storage.driver != MEMORY]
+
+    def _all(self) -> Iterator[Volume]:
+        return (volume for each in self.ids if (volume := self._draft.get(Volume, each)) is not None)
+
+    @property
+    def holders(self) -> list[objects.Task]:
+        return [task for task in self.tasks if task.node_id == self.node_id and not gone(task)]
+
+    def why_pinned(self, by_itself: bool) -> str:
+        """Why it stays on its host; `by_itself`: in a drain or a failure."""
+        for service in self.services.values():
+            if follows_hosts(service.spec) or shares(service.spec):
+                return f"the tasks of {service.meta.name} are bound to their hosts"
+        for each in self.volumes:
+            if Can.MOVE not in capabilities(each.storage):
+                return f"volume {each.meta.name} has the driver {kind_words(each.storage)}"
+            if by_itself and not fails_over(each.storage):
+                return f"volume {each.meta.name} has no copies"
+        return ""
+
+    def begin_move(self, target: Node, drain: bool) -> None:
+        """The pools of the target must take it."""
+        assert self.home is not None
+        for each in map(self._draft.edit, self.volumes):
+            claim_folder(each, self.home)
+            pool, copy = self._draft.pools.reserve(target, each), copy_on(each, target.meta.id)
+            if copy is None and pool:
+                copy = each.copies.add(id=self._draft.new_id(), node_id=target.meta.id, pool=pool)
+            had = copy.taken_unix_ms if copy is not None else 0
+            each.move.CopyFrom(
+                VolumeMove(id=self._draft.new_id(), node_id=target.meta.id, drain=drain, copied_unix_ms=had)
+            )
+            each.ClearField("failure")
+
+    def give_up_move(self, why: str) -> None:
+        for each in self.volumes:
+            if each.HasField("move"):
+                edited = self._draft.edit(each)
+                edited.ClearField("move")
+                note_failure(edited, f"it was not moved: {why}", self._draft.now_unix_ms)
+                if each.claim.state in (Claim.STATE_RELEASING, Claim.STATE_RELEASED):
+                    grant(edited, self.home or Node(meta=objects.Meta(id=self.node_id)), each.pool)
+
+    def hand_over(self, target: Node) -> None:
+        """Of released volumes. The old host keeps its data as a copy, at least until the target has opened them."""
+        for each in map(self._draft.edit, self.volumes):
+            pool = ""
+            if (copy := copy_on(each, target.meta.id)) is not None:
+                pool, old = copy.pool, VolumeCopy(id=self._draft.new_id(), node_id=self.node_id, pool=each.pool)
+                old.taken_unix_ms, old.current = copy.taken_unix_ms, True
+                each.copies.append(old)
+            grant(each, target, pool)
+        self._leave_memory()
+
+    def has_data(self, node_id: str) -> bool:
+        """Whether that host could take over."""
+        return all(
+            Can.ATTACH in capabilities(each.storage) or any(copy.node_id == node_id for copy in whole_copies(each))
+            for each in self.volumes
+        )
+
+    def fail_over(self, target: Node) -> None:
+        """To a host that has the data. The old host's tasks count as ended from here on."""
+        draft, name = self._draft, self.home.meta.name if self.home is not None else "a removed host"
+        for each in map(draft.edit, self.volumes):
+            told, pool = Failover(unix_ms=draft.now_unix_ms, from_node=name, to_node=target.meta.name), ""
+            if (copy := copy_on(each, target.meta.id)) is not None:
+                pool = copy.pool
+                if self.holders or not copy.current:
+                    told.loss_ms = max((each.claim.heard_unix_ms or draft.now_unix_ms) - copy.taken_unix_ms, 0)
+                    told.unseen_ms = each.claim.lease_ms if self.holders else 0
+                told.kept_as = self._set_aside(each) if self.home is not None else ""
+            for other in each.copies:
+                other.current = False
+            grant(each, target, pool)
+            each.failover.CopyFrom(told)
+        for task in map(draft.edit, self.holders):
+            task.fenced = True
+            if not ended(task):
+                mark_lost(task, f"{name} has lost its volumes")
+        self._leave_memory()
+
+    def _set_aside(self, volume: Volume) -> str:
+        draft = self._draft
+        name = f"{volume.meta.name}@lost-{datetime.fromtimestamp(draft.now_unix_ms / 1000, UTC):%Y%m%d-%H%M%S}"
+        if draft.store.table(Volume).unique("name", (volume.meta.tenant, volume.app, name)) is not None:
+            name += f"-{volume.claim.number}"
+        lost = Volume(
+            meta=objects.Meta(id=draft.new_id(), name=name, tenant=volume.meta.tenant),
+            app=volume.app,
+            node_id=volume.node_id,
+            pool=volume.pool,
+            storage=volume.storage,
+            size_bytes=volume.storage.size_bytes,
+            snapshots=[each for each in volume.snapshots if each.handle],
+            claim=Claim(number=volume.claim.number + 1),
+            source=VolumeSource(volume_id=volume.meta.id),
+            kept_until_unix_ms=draft.now_unix_ms + LOST_KEPT_MS,
+        )
+        lost.storage.copies = lost.storage.interval_ms = lost.storage.lease_ms = 0
+        draft.pools.take(lost.node_id, lost.pool, lost, 0)  # it has the room that the volume had
+        return draft.create(lost).meta.name
+
+    def _leave_memory(self) -> None:
+        for each in self._all():
+            if each.storage.driver == MEMORY and each.node_id:
+                unbind(self._draft.edit(each), self._draft.new_id)
+
+
+def users_of(draft: Draft, volume: Volume) -> Iterator[tuple[objects.Service, list[Volume]]]:
+    """The services that name a volume, each with all that its tasks have together with it."""
+    slot = volume.meta.name.rpartition(".")[2]
+    for service in draft.store.table(objects.Service):
+        if service.app != volume.app and not service.spec.external_volumes:
+            continue
+        spec = spec_of_slot(service.spec, int(slot)) if slot.isdecimal() else service.spec
+        stored = (volume_of(draft.store, service.meta.tenant, service.app, spec, name) for name in named_volumes(spec))
+        together = [draft.get(Volume, each.meta.id) or each for each in stored if each is not None]
+        if any(each.meta.id == volume.meta.id for each in together):
+            yield service, together

@@ -1,0 +1,135 @@
+"""Named volumes of which each slot has one of its own: `data` of slot 2 is the volume `data.2`. Pure.
+
+The task's frozen spec names its own volume, so hosts need not know of this. Of a service that follows hosts the slot is
+the host's, so each host has its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from copy import deepcopy
+
+from daemon.errors import Kind, Refused
+from daemon.state import services as external_parts
+from daemon.state.claims import grant, needs_claim, storage_of
+from daemon.state.draft import Draft
+from daemon.state.quota import own_volume_refusal
+from daemon.state.services import follows_hosts, has_own_volumes
+from daemon.state.tasks import gone, named_volumes
+from proto import objects_pb2 as objects
+from raft.features import DATA_LEVEL
+from raft.store import Store
+from spec.volumes.storage import SEARCHING, full_name
+
+
+def spec_of_slot(spec: objects.ServiceSpec, slot: int) -> objects.ServiceSpec:
+    """The service's spec as the tasks of a slot have it."""
+    if not has_own_volumes(spec) or not any(_named(mount) for mount in spec.container.mounts):
+        return spec
+    own = objects.ServiceSpec()
+    own.CopyFrom(spec)
+    for mount in own.container.mounts:
+        if _named(mount):
+            mount.source = f"{mount.source}.{slot}"
+    return own
+
+
+def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, objects.Node]) -> objects.Volume | None:
+    """A volume that a task names; one of a slot's own is made when the slot's first task needs it. None: its app has
+    none of this name. Raises Refused (EXHAUSTED) where the tenant may have no more."""
+    table = draft.store.table(objects.Volume)
+    stored = external_parts.volume_of(draft.store, task.meta.tenant, task.app, task.spec, name)
+    volume = draft.get(objects.Volume, stored.meta.id) if stored is not None else None
+    if volume is None:
+        template_name, _, number = name.rpartition(".")
+        if not has_own_volumes(task.spec) or number != str(task.slot):
+            return None
+        template = table.unique("name", (task.meta.tenant, task.app, template_name))
+        if template is None:
+            return None
+        if why := own_volume_refusal(draft, task.meta.tenant):
+            raise Refused(why, Kind.EXHAUSTED)
+        meta = objects.Meta(id=draft.new_id(), name=name, tenant=template.meta.tenant, labels=template.meta.labels)
+        meta.created_unix_ms, meta.format = draft.now_unix_ms, template.meta.format
+        return draft.create(
+            objects.Volume(
+                meta=meta, app=template.app, driver_options=template.driver_options, storage=storage_of(template)
+            )
+        )
+    if volume.node_id and volume.node_id not in nodes and follows_hosts(task.spec) and not needs_claim(volume):
+        draft.edit(volume).node_id = ""  # the host is gone with what it held, and another has its ordinal
+    return draft.get(objects.Volume, volume.meta.id)
+
+
+def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
+    """Gives a volume its first host, in place. Raises Refused (NOT_POSSIBLE)."""
+    if volume.search.restored:
+        check_found(volume)
+    if not needs_claim(volume):
+        volume.node_id, volume.problem = node.meta.id, ""
+        volume.fresh = node.description.feature_level >= DATA_LEVEL  # an older host would never say that it is made
+        volume.ClearField("search")
+    elif (refusal := draft.pools.refusal(node, [volume])) is not None:
+        raise Refused(f"volume {full_name(volume)}: {node.meta.name} {refusal.verb_one}", Kind.NOT_POSSIBLE)
+    else:
+        grant(volume, node, draft.pools.reserve(node, volume))
+
+
+def clones_of(store: Store, volume: objects.Volume) -> list[objects.Volume]:
+    """Those that are being made from it."""
+    beside = (each for each in store.table(objects.Volume).by("node", volume.node_id) if not each.created)
+    return [each for each in beside if each.source.volume_id == volume.meta.id and each.source.HasField("snapshot")]
+
+
+def off_lost_hosts(volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> list[objects.Volume]:
+    """The volumes of a task as the scheduler is to see them. Those that still are what they began with can be made
+    again elsewhere, where the task has no other ones on hosts that are down: these are copies without a host."""
+    lost = [
+        volume
+        for volume in volumes
+        if volume.node_id and (volume.node_id not in nodes or nodes[volume.node_id].state == objects.NODE_STATE_DOWN)
+    ]
+    if not all(volume.unchanged for volume in lost):
+        return list(volumes)
+    return [leave_host(deepcopy(volume)) if volume in lost else volume for volume in volumes]
+
+
+def leave_host(volume: objects.Volume) -> objects.Volume:
+    """Changes it in place, and returns it."""
+    volume.node_id, volume.unchanged = "", False  # until its next host has looked
+    return volume
+
+
+def _named(mount: objects.Mount) -> bool:
+    return mount.kind == objects.Mount.KIND_VOLUME and bool(mount.source)
+
+
+def check_found(volume: objects.Volume) -> None:
+    """Raises Refused (NOT_POSSIBLE) while its data are missing."""
+    if volume.HasField("search"):
+        name = full_name(volume)
+        raise Refused(
+            f"volume {name}: {volume.problem or SEARCHING}; see `fairway volume why {name}`", Kind.NOT_POSSIBLE
+        )
+
+
+def check_unused(volume: objects.Volume, tasks: Iterable[objects.Task], other_way: str = "") -> None:
+    """Raises Refused (NOT_POSSIBLE) where one of the tasks mounts it."""
+    present = (task for task in tasks if not gone(task) and not task.fenced)
+    users = sorted({f"{task.app}/{task.service}" for task in present if uses(task, volume)})
+    if users:
+        raise Refused(
+            f"volume {full_name(volume)} is in use by {', '.join(users)}; stop what uses it first: "
+            f"`fairway scale {' '.join(f'{user}=0' for user in users)}`{other_way}",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def uses(task: objects.Task, volume: objects.Volume) -> bool:
+    """Whether a task mounts the volume, or will."""
+    external = task.spec.external_volumes
+    return volume.meta.id in external.values() or (
+        (task.meta.tenant, task.app) == (volume.meta.tenant, volume.app)
+        and volume.meta.name in named_volumes(task.spec)
+        and volume.meta.name not in external
+    )
