@@ -11,10 +11,10 @@ from pathlib import Path
 
 import trio
 
-from daemon.config import Config
+from daemon.config.sections import Config
+from daemon.config.settings import proxy_settings, runtime_settings
 from daemon.ingress.proxy_agent import remove_proxy
 from daemon.only_daemon import only_daemon
-from daemon.settings import proxy_settings, runtime_settings
 from daemon.systemd import DescriptorStore
 from daemon.volumes.disks import holds_of, unmount_all
 from net.network import Network

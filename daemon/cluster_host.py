@@ -43,7 +43,8 @@ from daemon.backup.project_files import FileArchives
 from daemon.backup.schedule import ScheduledBackups
 from daemon.chaos.on_host import HostFaults
 from daemon.clock import now_unix_ms
-from daemon.config import Config
+from daemon.config.sections import Config
+from daemon.config.settings import proxy_settings, raft_settings, runtime_settings
 from daemon.context import VoterContext
 from daemon.doctor.host_doctor import HostDoctor
 from daemon.doctor.http_metrics import http_metrics
@@ -71,7 +72,6 @@ from daemon.pulling.blob_sending import BlobSending
 from daemon.pulling.pulls import ImagePulls
 from daemon.pulling.wanted_pulls import WantedPulls
 from daemon.rpc.peers import Peers
-from daemon.settings import proxy_settings, raft_settings, runtime_settings
 from daemon.systemd import DescriptorStore
 from daemon.upgrade.fetching import PackageFetcher
 from daemon.volumes.disks import Disks, holds_of, unmount_all

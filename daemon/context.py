@@ -11,7 +11,7 @@ import grpc
 import trio
 
 from daemon.agent.session.connection import Leader
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.errors import Kind, NotLeading, Refused
 from daemon.identity.identity import Identity
 from daemon.leader.leadership import Leadership, Leading

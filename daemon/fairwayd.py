@@ -35,7 +35,7 @@ from daemon.api.control.volumes import ControlVolumes
 from daemon.api.host_api import HostApi
 from daemon.chaos.experiment import ControlChaos
 from daemon.cluster_host import ClusterHost, Parts
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.doctor.raft_status import ControlRaft
 from daemon.errors import Kind, Refused
 from daemon.identity.identity import Identity

@@ -8,7 +8,7 @@ from pathlib import Path
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.config import HostConfig
+from daemon.config.sections import HostConfig
 from daemon.host.view import HostView
 from daemon.ids import new_id
 from daemon.upgrade.versions import Versions

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import trio
 
-from daemon import config as configuration
 from daemon import memory, watchdog
 from daemon.cleaning import clean
-from daemon.config_file import load
+from daemon.config import sections as configuration
+from daemon.config.file import load
 from daemon.errors import Refused
 from daemon.fairwayd import Fairwayd
 from daemon.host.description import fairway_version

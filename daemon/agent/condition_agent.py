@@ -14,7 +14,7 @@ from pathlib import Path
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.host import facts as host_facts
 from daemon.host.conditions import FileSystem, Readings, clock_condition, conditions_of, is_calm
 from daemon.host.facts import CONTAINERD_FOLDER, text_or_empty

@@ -6,7 +6,7 @@ from __future__ import annotations
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.host.description import describe_host
 from daemon.host.listeners import HostListeners
 from net import features as network_features

@@ -9,7 +9,7 @@ from typing import BinaryIO
 
 from daemon.backup.disaster_plan import as_restored, restore_plan
 from daemon.commands.nodes import plan_remove_node
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of, open_authority
 from daemon.identity.certificates import CertificateAuthority, load_certificate, validity_unix_ms

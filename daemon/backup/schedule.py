@@ -18,7 +18,7 @@ import trio
 from daemon.backup.project_files import FileArchives
 from daemon.backup.schedule_plan import file_name, plan_schedule
 from daemon.backup.writing import backup_pieces
-from daemon.config import BackupConfig
+from daemon.config.sections import BackupConfig
 from daemon.errors import Kind, Refused
 from daemon.identity.identity import Identity
 from proto.formats.backup_envelope import Envelope

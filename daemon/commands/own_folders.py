@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from daemon.config import DEFAULT_PATH, Config
+from daemon.config.sections import DEFAULT_PATH, Config
 from daemon.state.permissions import MOUNT, is_below
 from proto.objects_pb2 import Permission
 

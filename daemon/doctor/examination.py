@@ -9,7 +9,7 @@ from typing import Any
 
 import trio
 
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.doctor.host_findings_plan import CHECKS, MACHINE_CHECKS, RECENT_DRIFT_S, HostFacts, host_findings
 from daemon.doctor.neighbours import Neighbours, look
 from daemon.doctor.subject import Subject

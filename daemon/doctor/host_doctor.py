@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.doctor.examination import Examiner
 from daemon.doctor.host_metrics import HostMetrics
 from daemon.doctor.metrics import Registry

@@ -8,7 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.doctor.metrics import Family, Sample
 from daemon.doctor.subject import Subject
 from daemon.host import facts as host_facts

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.host.listeners import THE_KERNEL, HostListeners
 from daemon.identity.address_pools import HOST_POOL, VIP_POOL, cut_off, network_text, partly_hidden
 from daemon.identity.network_settings import VXLAN_PORT

@@ -12,7 +12,7 @@ import trio
 
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.reports import Reports
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.doctor.metrics import Registry
 from daemon.doctor.subject import Subject
 from daemon.errors import Kind, Refused

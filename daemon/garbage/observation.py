@@ -9,7 +9,7 @@ from pathlib import Path
 
 import trio
 
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.garbage import items_plan
 from daemon.garbage.garbage_plan import FileSystem, Item
 from daemon.garbage.items_plan import Folder

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Sequence
 from pathlib import Path
 
-from daemon.config import Config
+from daemon.config.sections import Config
 from net import features as network_features
 from net.overlay.host_addresses import host_addresses
 from proto import objects_pb2 as objects

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import trio
 
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.host.known_holes import known_holes
 from net.probes import attempts as path_attempts
 from proto.doctor_pb2 import Finding

@@ -10,12 +10,12 @@ from collections.abc import Mapping
 
 import trio
 
+from daemon.config.settings import proxy_settings
 from daemon.context import VoterContext
 from daemon.deploying.checks import check_app
 from daemon.errors import Kind, Refused
 from daemon.identity.file_sealing import content_of
 from daemon.orchestration.services.secrets import newest_of
-from daemon.settings import proxy_settings
 from net.proxy.model import DesiredProxy, ProxySettings
 from net.proxy.table import MESH_LABEL
 from net.proxy.validation import refusal

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from daemon.config import Config
-from daemon.config_checks import unicast_address_error
+from daemon.config.checks import unicast_address_error
+from daemon.config.sections import Config
 from daemon.errors import Kind, Refused
 from daemon.identity import keys, tokens
 from daemon.identity.authority import sealed_ca_key

@@ -8,8 +8,8 @@ import ssl
 import trio
 from cryptography import x509
 
-from daemon.config import Config
-from daemon.config_checks import unicast_address_error
+from daemon.config.checks import unicast_address_error
+from daemon.config.sections import Config
 from daemon.errors import Kind, Refused
 from daemon.identity import certificates, tokens
 from daemon.identity.identity import Identity, KnownNode, Membership, load_or_create_key

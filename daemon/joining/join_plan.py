@@ -7,7 +7,7 @@ from collections.abc import Callable
 from copy import deepcopy
 from typing import Protocol
 
-from daemon.config_checks import unicast_address_error
+from daemon.config.checks import unicast_address_error
 from daemon.errors import Kind, Refused
 from daemon.identity import tokens
 from daemon.identity.address_pools import network_text, partly_hidden

@@ -14,7 +14,7 @@ from functools import partial
 import trio
 
 from daemon.clock import TICK_S, WakingTime, now_unix_ms
-from daemon.config import TimingConfig
+from daemon.config.sections import TimingConfig
 from daemon.ids import new_id
 from daemon.leader.autoscaler import Autoscaler, scaled
 from daemon.leader.canary import RolloutChecks

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 
-from daemon.config_checks import unicast_address_error
+from daemon.config.checks import unicast_address_error
 from daemon.errors import Refused
 from daemon.identity.network_settings import check_outside_pools
 from proto import objects_pb2 as objects

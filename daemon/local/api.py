@@ -12,7 +12,7 @@ import trio
 
 from daemon.clock import now_unix_ms
 from daemon.cluster_host import Parts
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.doctor.consultation import Consultation, alone
 from daemon.doctor.examination import Examiner
 from daemon.doctor.neighbours import own_ports_taken, udp_port_owner

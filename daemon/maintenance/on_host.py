@@ -9,7 +9,7 @@ import subprocess
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.doctor.prober import SMALL_PACKET_BYTES
 from daemon.doctor.subject import Subject
 from daemon.host.conditions import REBOOT_NEEDED, SECURITY_UPDATES

@@ -10,7 +10,7 @@ from functools import partial
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.host.conditions import pool_conditions
 from daemon.ids import new_id
 from daemon.systemd import detaching

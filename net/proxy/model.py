@@ -29,7 +29,7 @@ class SecretName(NamedTuple):
 
 @dataclass(frozen=True)
 class ProxySettings:
-    """Of the host; see daemon/config.py."""
+    """Of the host; see daemon/config/sections.py."""
 
     folder: Path  # in memory: the configuration holds keys
     log_folder: Path

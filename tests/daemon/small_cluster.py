@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from daemon.config import Config, HostConfig
+from daemon.config.sections import Config, HostConfig
 from daemon.errors import Refused
 from daemon.identity.authority import cluster_of, open_authority
 from daemon.identity.certificates import CertificateAuthority, ca_fingerprint

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from daemon.config import Config, ConfigError
-from daemon.config_file import load
+from daemon.config.file import load
+from daemon.config.sections import Config, ConfigError
 
 
 def write(folder: Path, text: str) -> Path:
@@ -116,7 +116,7 @@ def test_files_are_read_as_editors_save_them(tmp_path: Path, encoding: str, line
 
 
 def test_a_missing_default_file_is_no_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("daemon.config_file.DEFAULT_PATH", tmp_path / "absent.toml")
+    monkeypatch.setattr("daemon.config.file.DEFAULT_PATH", tmp_path / "absent.toml")
     assert load() == Config()
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from daemon.config import Config
-from daemon.config_file import load
-from daemon.config_reference import sample
+from daemon.config.file import load
+from daemon.config.reference import sample
+from daemon.config.sections import Config
 
 PAGE = (Path(__file__).parents[2] / "docs" / "configuration.md").read_text()
 KEYS = [

@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.config import Config, HostConfig
+from daemon.config.sections import Config, HostConfig
 from daemon.errors import Refused
 from daemon.fairwayd import Fairwayd
 from daemon.identity.identity import Identity

@@ -13,7 +13,7 @@ import trio
 import trio.testing
 
 from daemon import fairwayd
-from daemon.config import Config, HostConfig
+from daemon.config.sections import Config, HostConfig
 from daemon.errors import Refused
 from daemon.local.api import LocalApi
 from daemon.rpc.caller import Caller

@@ -10,8 +10,8 @@ import pytest
 from daemon.backup.disaster_plan import recover_plan, require_best_survivor
 from daemon.backup.restore import restored
 from daemon.backup.schedule_plan import file_name, plan_schedule
-from daemon.config import ConfigError
-from daemon.config_file import load
+from daemon.config.file import load
+from daemon.config.sections import ConfigError
 from daemon.doctor.raft_status_plan import if_lost, raft_status
 from daemon.errors import Refused
 from daemon.identity.authority import open_authority

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from daemon.commands.own_folders import mount_warnings
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.deploying.implied_permissions import check_debug
 from daemon.errors import Refused
 from daemon.state.permissions import Asker, asks, refused

@@ -11,7 +11,7 @@ import trio
 
 from daemon.agent.condition_agent import ClockWatch, ConditionAgent, stalled, write_error
 from daemon.agent.reports import Reports
-from daemon.config import Config, HostConfig, LogsConfig, StorageConfig
+from daemon.config.sections import Config, HostConfig, LogsConfig, StorageConfig
 from daemon.host.conditions import (
     BARRING,
     CLOCK,

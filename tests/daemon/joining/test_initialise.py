@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from daemon.config import Config, ResourcesConfig
+from daemon.config.sections import Config, ResourcesConfig
 from daemon.errors import Refused
 from daemon.host.description import (
     architecture,

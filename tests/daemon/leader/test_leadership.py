@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.config import TimingConfig
+from daemon.config.sections import TimingConfig
 from daemon.leader.leadership import Leadership
 from daemon.leader.loops import Loop
 from raft.store import Store

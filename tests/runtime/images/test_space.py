@@ -13,7 +13,7 @@ import trio
 
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.reports import Reports
-from daemon.config import Config, ContainerdConfig, GarbageConfig, HostConfig, LogsConfig, StorageConfig
+from daemon.config.sections import Config, ContainerdConfig, GarbageConfig, HostConfig, LogsConfig, StorageConfig
 from daemon.doctor.metrics import Registry
 from daemon.garbage import collector as collecting
 from daemon.garbage.collector import Collector

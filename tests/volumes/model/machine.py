@@ -13,7 +13,7 @@ import trio
 
 from daemon.agent.reports import Reports
 from daemon.agent.volume_agent import VolumeAgent
-from daemon.config import Config, HostConfig, LogsConfig, PoolConfig, StorageConfig
+from daemon.config.sections import Config, HostConfig, LogsConfig, PoolConfig, StorageConfig
 from daemon.garbage import garbage_plan
 from daemon.garbage.observation import Need, Observer
 from daemon.host.view import HostView

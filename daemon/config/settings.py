@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from daemon.config import Config
+from daemon.config.sections import Config
 from daemon.identity.identity import Identity
 from net import ipv6_support
 from net.proxy.model import ProxySettings

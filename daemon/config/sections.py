@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
-from daemon import config_checks as check
+from daemon.config import checks as check
 
 DEFAULT_PATH = Path("/etc/fairway/fairwayd.toml")
 ABOUT = "about"  # key of the description in a field's metadata
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 def _setting(default: T, rule: Mapping[str, object], about: str) -> T:
-    """The manual and the sample file follow from these: python -m daemon.config_reference."""
+    """The manual and the sample file follow from these: python -m daemon.config.reference."""
     return field(default=default, metadata={**rule, ABOUT: about})
 
 

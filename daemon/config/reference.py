@@ -1,4 +1,4 @@
-"""Writes the settings of config.py into the manual and the sample file; `--check` only compares."""
+"""Writes the settings of sections.py into the manual and the sample file; `--check` only compares."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import sys
 import textwrap
 from collections.abc import Iterator
 
-from daemon.config import ABOUT, DEFAULT_PATH, Config
+from daemon.config.sections import ABOUT, DEFAULT_PATH, Config
 from spec.pages import DOCS
 from spec.reference import pages, write
 
-MODULE = "daemon.config_reference"
+MODULE = "daemon.config.reference"
 _SECTIONS = (
     "host",
     "api raft join",

@@ -1,4 +1,4 @@
-"""Reads fairwayd.toml into daemon/config.py's classes, strictly, and says where in the file it is wrong."""
+"""Reads fairwayd.toml into daemon/config/sections.py's classes, strictly, and says where in the file it is wrong."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import typing
 from pathlib import Path
 from typing import Any
 
-from daemon.config import DEFAULT_PATH, Config, ConfigError
-from daemon.config_checks import CHECK
+from daemon.config.checks import CHECK
+from daemon.config.sections import DEFAULT_PATH, Config, ConfigError
 from spec.encodings import NotText, read_text
 
 FILE_BYTES_MAX = 1 << 20
@@ -21,7 +21,7 @@ _WORDS = {str: "text in quotes", int: "a whole number", bool: "true or false", P
 
 
 def read(path: Path | None) -> Config:
-    """See daemon.config.load."""
+    """The settings in `path`, else in the default file if there is one. Raises ConfigError."""
     chosen = path if path is not None else DEFAULT_PATH
     try:
         text = read_text(chosen, FILE_BYTES_MAX)
