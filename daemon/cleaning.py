@@ -14,8 +14,8 @@ import trio
 from daemon.config.sections import Config
 from daemon.config.settings import proxy_settings, runtime_settings
 from daemon.ingress.proxy_agent import remove_proxy
-from daemon.only_daemon import only_daemon
-from daemon.systemd import DescriptorStore
+from daemon.process.only_daemon import only_daemon
+from daemon.process.systemd import DescriptorStore
 from daemon.volumes.disks import holds_of, unmount_all
 from net.network import Network
 from runtime.errors import RuntimeFailure

@@ -68,11 +68,11 @@ from daemon.known_peers import believe_session, keep_peers_known
 from daemon.leader.leadership import Leadership
 from daemon.maintenance.leading import Maintainer
 from daemon.maintenance.on_host import HostMaintenance
+from daemon.process.systemd import DescriptorStore
 from daemon.pulling.blob_sending import BlobSending
 from daemon.pulling.pulls import ImagePulls
 from daemon.pulling.wanted_pulls import WantedPulls
 from daemon.rpc.peers import Peers
-from daemon.systemd import DescriptorStore
 from daemon.upgrade.fetching import PackageFetcher
 from daemon.volumes.disks import Disks, holds_of, unmount_all
 from daemon.volumes.importing import VolumeImports

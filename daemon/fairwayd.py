@@ -43,13 +43,13 @@ from daemon.identity.tls import NodeTls
 from daemon.life import Life
 from daemon.local.api import LocalApi
 from daemon.local.disaster import set_aside
-from daemon.only_daemon import only_daemon
+from daemon.process.only_daemon import only_daemon
+from daemon.process.systemd import DescriptorStore
 from daemon.rpc.access import Gate, Standing
 from daemon.rpc.caller import Caller
 from daemon.rpc.server import port_server, unix_server
 from daemon.rpc.service import Context, Method, Receive, Send, service_handler
 from daemon.stopping import say_goodbye
-from daemon.systemd import DescriptorStore
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
 from proto.process import durable

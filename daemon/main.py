@@ -12,7 +12,6 @@ from pathlib import Path
 
 import trio
 
-from daemon import memory, watchdog
 from daemon.cleaning import clean
 from daemon.config import sections as configuration
 from daemon.config.file import load
@@ -20,7 +19,8 @@ from daemon.errors import Refused
 from daemon.fairwayd import Fairwayd
 from daemon.host.description import fairway_version
 from daemon.identity.identity import IdentityBroken
-from daemon.systemd import notify
+from daemon.process import memory, watchdog
+from daemon.process.systemd import notify
 from net.errors import NetworkError
 from proto.process import grpc_trio, umask
 from raft import interpreter

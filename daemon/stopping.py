@@ -8,8 +8,8 @@ import trio
 
 from daemon.cluster_host import Parts
 from daemon.life import Life
+from daemon.process.systemd import host_shuts_down, notify
 from daemon.state.tasks import ended
-from daemon.systemd import host_shuts_down, notify
 from proto.nodes_pb2 import DaemonLife
 from raft.features import COMPOSE_LEVEL
 

@@ -30,7 +30,7 @@ from daemon.agent.volume_agent import VolumeAgent
 from daemon.errors import Kind, Refused
 from daemon.host import view as host_view
 from daemon.host.view import HostView
-from daemon.watchdog import watched
+from daemon.process.watchdog import watched
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport, HostState
 from proto.process import beat

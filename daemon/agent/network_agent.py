@@ -10,7 +10,7 @@ from daemon.agent.encryption import EncryptionAgent
 from daemon.agent.network_view import NetworkView
 from daemon.agent.reports import Reports
 from daemon.host.view import HostView
-from daemon.watchdog import watched
+from daemon.process.watchdog import watched
 from net.network import Network
 from proto import objects_pb2 as objects
 from proto.process.side_loops import keep_running

@@ -12,7 +12,7 @@ import trio
 from google.protobuf.message import Message
 
 from daemon.errors import Refused
-from daemon.watchdog import watched
+from daemon.process.watchdog import watched
 from proto.process import beat
 from proto.process.side_loops import innermost, kind_and_place
 from raft.errors import NotServed
@@ -40,7 +40,7 @@ class Loop:
     wakes: Callable[[ChangeBatch], bool] | None = None  # changes of the store that the next round is made for at once
     settle_s: float = 0.0  # from such a change to the round
     share_max: float = 1.0  # of the time, while much changes
-    vital: bool = False  # a round that does not end has the daemon restarted (daemon/watchdog.py)
+    vital: bool = False  # a round that does not end has the daemon restarted (daemon/process/watchdog.py)
     needed: Callable[[Store], bool] | None = None  # while this is false, there is no further round
 
 

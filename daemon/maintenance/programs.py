@@ -16,7 +16,7 @@ from daemon.errors import Kind, Refused
 from daemon.ids import is_id
 from daemon.maintenance import supervisor
 from daemon.maintenance.supervisor import ENDED, LOCK, OUTPUT, STARTED
-from daemon.systemd import detaching
+from daemon.process.systemd import detaching
 from proto.maintenance_pb2 import ProgramStatus, RunProgramRequest
 from proto.process import durable
 

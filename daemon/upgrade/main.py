@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 from types import FrameType
 
-from daemon.systemd import booted
+from daemon.process.systemd import booted
 from daemon.upgrade import package, service
 from daemon.upgrade.trial import ENDING_SIGNALS, NotBack, say, switch
 from daemon.upgrade.versions import NotUpgraded, Versions

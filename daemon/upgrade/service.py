@@ -14,7 +14,7 @@ from pathlib import Path
 import grpc
 
 from daemon.config.sections import DEFAULT_PATH, Config, HostConfig
-from daemon.systemd import booted
+from daemon.process.systemd import booted
 from daemon.upgrade.package import run
 from proto import control_pb2, control_pb2_grpc
 

@@ -13,7 +13,7 @@ from daemon.agent.reports import Reports
 from daemon.config.sections import Config
 from daemon.host.conditions import pool_conditions
 from daemon.ids import new_id
-from daemon.systemd import detaching
+from daemon.process.systemd import detaching
 from proto.objects_pb2 import Volume
 from proto.process import beat
 from proto.storage_pb2 import HostStorage, Pool, VolumeFind

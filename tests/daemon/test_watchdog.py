@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from daemon import watchdog
+from daemon.process import watchdog
 
 
 def test_a_round_that_does_not_end_starves_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 
 import trio
 
-from daemon.systemd import notify
+from daemon.process.systemd import notify
 
 logger = logging.getLogger(__name__)
 

@@ -1,0 +1,1 @@
+"""The daemon as a process: systemd, its watchdog, its memory, and one daemon a host."""
