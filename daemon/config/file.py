@@ -1,4 +1,4 @@
-"""Reads fairwayd.toml into daemon/config/sections.py's classes, strictly, and says where in the file it is wrong."""
+"""Reads fairwayd.toml into the classes of sections.py, strictly, and says where in the file it is wrong."""
 
 from __future__ import annotations
 
@@ -20,8 +20,11 @@ _TABLES: dict[str, type[Any]] = typing.get_type_hints(Config)
 _WORDS = {str: "text in quotes", int: "a whole number", bool: "true or false", Path: "a path in quotes"}
 
 
-def read(path: Path | None) -> Config:
-    """The settings in `path`, else in the default file if there is one. Raises ConfigError."""
+def load(path: Path | None = None) -> Config:
+    """Reads `path`; without one the default file, and where that does not exist all defaults.
+
+    Raises ConfigError: a named file that is missing, no TOML, unknown tables or keys, wrong types or ranges.
+    """
     chosen = path if path is not None else DEFAULT_PATH
     try:
         text = read_text(chosen, FILE_BYTES_MAX)
@@ -163,11 +166,3 @@ class _Reader:
             if below or dotted == (f"{table}.{key}" if table else key):
                 return number
         return header
-
-
-def load(path: Path | None = None) -> Config:
-    """Reads `path`; without one the default file, and where that does not exist all defaults.
-
-    Raises ConfigError: a named file that is missing, no TOML, unknown tables or keys, wrong types or ranges.
-    """
-    return read(path)
