@@ -8,6 +8,8 @@ from tests.compose_reference import program
 from tests.docker_parity import sides
 from tests.docker_parity.cases import ALWAYS, CASES, PLAIN, Case, compared, facts
 
+pytestmark = pytest.mark.lab
+
 Reports = tuple[dict[str, str], dict[str, str]]  # of Docker and of Fairway, by case
 
 

@@ -12,6 +12,8 @@ import pytest
 from tests.ingress.authorities import LIFETIME_SECONDS, TRUST_OWN, Pebble, own_pem
 from tests.ingress.edge import HOSTS, SECONDS_MAX
 
+pytestmark = pytest.mark.lab
+
 HOOK = """#!/bin/sh
 [ "$1" = present ] && action=set || action=clear
 curl -fsS --noproxy '*' -d "{\\"host\\": \\"$2\\", \\"value\\": \\"$3\\"}" "http://ADDRESS:8055/$action-txt"

@@ -14,6 +14,8 @@ from tests.ingress.edge import service
 from tests.ingress.gateway_cases import AFTER_A_CHANGE, ASKS, OBJECTS, SLOW
 from tests.ingress.gateway_objects import file_of, host_of
 
+pytestmark = pytest.mark.lab
+
 REQUESTS = 200
 SECURE = [host_of(name) for name, objects in OBJECTS.items() if "certificateRefs" in json.dumps(objects)]
 LABELS = {

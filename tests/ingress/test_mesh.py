@@ -7,6 +7,8 @@ import pytest
 from net.addresses import ipv6_of
 from tests.ingress.edge import SECONDS_MAX, service
 
+pytestmark = pytest.mark.lab
+
 ALLOW = [{"from": ["front", "first"], "methods": "GET", "paths": "/open"}, {"from": "near"}]
 
 

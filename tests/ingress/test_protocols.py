@@ -16,6 +16,8 @@ from grpc_health.v1 import health_pb2
 
 from tests.ingress.edge import SECONDS_MAX
 
+pytestmark = pytest.mark.lab
+
 HEALTH = "grpc.health.v1.Health"
 GRPC_CLIENT = """
 import sys, grpc

@@ -8,7 +8,11 @@ import hmac
 import json
 import time
 
+import pytest
+
 from tests.ingress.edge import HOSTS, service
+
+pytestmark = pytest.mark.lab
 
 
 def named(name, **route):

@@ -10,6 +10,8 @@ import pytest
 
 from tests.ingress.edge import HOSTS, service
 
+pytestmark = pytest.mark.lab
+
 
 def tasks(edge, count=12, **options):
     return Counter(edge.get("/", **options)["task"] for _ in range(count))

@@ -10,10 +10,14 @@ import re
 import ssl
 import time
 
+import pytest
+
 from tests.ingress import test_upkeep
 from tests.ingress.authorities import TRUST_OWN, own_pem
 from tests.ingress.edge import HOSTS, SECONDS_MAX, service
 from tests.system.cluster import steady_load
+
+pytestmark = pytest.mark.lab
 
 CHANGES = 1_000
 PAGE = """<body><script>

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = [pytest.mark.root, pytest.mark.release]
+
 ROOT = Path(__file__).parents[2]
 SITE = f"/opt/fairway/lib/python3.{sys.version_info.minor}/site-packages"
 # What the script writes to: changes go to a memory file system that ends with the namespace.

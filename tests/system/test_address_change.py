@@ -21,6 +21,8 @@ import pytest
 from lab.layout import SWITCH_ADDRESS
 from tests.system.cluster import Cluster
 
+pytestmark = pytest.mark.lab
+
 TRIES_MAX = 3
 GAP_SECONDS_MAX = 2.0
 SERVICE = """

@@ -5,10 +5,13 @@ from __future__ import annotations
 import sys
 
 import grpc
+import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from tests.system.cluster import Cluster
+
+pytestmark = pytest.mark.lab
 
 CALL_SECONDS_MAX = 30.0
 ASK_WITHOUT_CERTIFICATE = """

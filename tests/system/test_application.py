@@ -5,7 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
+import pytest
+
 from tests.system.cluster import Cluster, run_in_task
+
+pytestmark = pytest.mark.lab
 
 Deploy = Callable[[str], str]
 WEB = """

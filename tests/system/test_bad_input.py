@@ -11,6 +11,8 @@ import pytest
 from lab import images, oci_archive
 from tests.system.cluster import Cluster
 
+pytestmark = pytest.mark.lab
+
 SITE = """
 name: {name}
 services:

@@ -29,6 +29,8 @@ from tests.system.broken_world import (
 )
 from tests.system.cluster import Cluster
 
+pytestmark = pytest.mark.lab
+
 APP = """
 name: {app}
 services:

@@ -11,6 +11,8 @@ import pytest
 from cli.failure import EXIT_TIMED_OUT
 from tests.system.cluster import Cluster
 
+pytestmark = pytest.mark.lab
+
 STATEFUL = """
 services:
   db:

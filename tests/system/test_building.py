@@ -9,6 +9,8 @@ import pytest
 
 from tests.system.cluster import Cluster, run_in_task
 
+pytestmark = [pytest.mark.lab, pytest.mark.release]
+
 COMPOSE = """
 name: built
 services:

@@ -5,8 +5,12 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator
 
+import pytest
+
 from tests.system.cluster import Cluster
 from tests.system.test_promises import start
+
+pytestmark = pytest.mark.lab
 
 SERVICES = """
 services:

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import uuid
 
+import pytest
+
 from tests.churn import judging
 from tests.churn.run import churn
 from tests.churn.workload import Size
 from tests.system.cluster import Cluster
+
+pytestmark = [pytest.mark.lab, pytest.mark.release]
 
 TASKS = 12
 PORT = 18_480

@@ -5,7 +5,11 @@ from __future__ import annotations
 import textwrap
 import uuid
 
+import pytest
+
 from tests.system.cluster import Cluster, run_in_task
+
+pytestmark = pytest.mark.lab
 
 FILES = {
     "base.yaml": """

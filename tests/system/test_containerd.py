@@ -8,7 +8,11 @@ import signal
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import pytest
+
 from tests.system.cluster import Cluster, run_in_task, steady_load
+
+pytestmark = pytest.mark.lab
 
 HOST = "host-2"
 # A check by a command asks containerd for a process: one that does not come must not count against the task.

@@ -7,8 +7,12 @@ import signal
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from tests.system.cluster import Cluster, run_in_task
 from tests.system.terminal import Terminal
+
+pytestmark = pytest.mark.lab
 
 Deploy = Callable[[str], str]
 BOX = """

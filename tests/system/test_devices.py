@@ -10,6 +10,8 @@ import pytest
 
 from tests.system.cluster import Cluster, run_in_task
 
+pytestmark = pytest.mark.lab
+
 FUSE, LOOP = "example.com/fuse", "example.com/loop"
 HOSTS = ("host-1", "host-2", "host-3")
 SERVICES = """

@@ -22,6 +22,8 @@ from lab.layout import SWITCH_ADDRESS
 from proto import control_pb2, control_pb2_grpc
 from tests.system.cluster import APP, Cluster, Failed
 
+pytestmark = pytest.mark.lab
+
 HOSTS = ("host-1", "host-2", "host-3")
 JOIN_TRIES_MAX = 6
 SETTLE_SECONDS_MAX = 15.0

@@ -9,6 +9,8 @@ import pytest
 
 from tests.system.cluster import Cluster, steady_load
 
+pytestmark = pytest.mark.lab
+
 HOSTS = ("host-1", "host-2", "host-3")
 
 

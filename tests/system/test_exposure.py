@@ -16,6 +16,8 @@ import pytest
 from tests.system.cluster import Cluster, run_in_task
 from tests.system.test_reaching import GET
 
+pytestmark = pytest.mark.lab
+
 Deploy = Callable[[str], str]
 FLOATING = "10.99.0.200"
 # 3 s of silence until a host counts as down, and what follows; perhaps an election before; on a machine with much to do

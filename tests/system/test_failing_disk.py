@@ -17,6 +17,8 @@ from raft.database import WAL_PAGES
 from tests.system.cluster import Cluster, steady_load
 from tests.system.test_survival import others
 
+pytestmark = pytest.mark.lab
+
 DATABASE = "/var/lib/fairway/raft/cluster.sqlite"
 FAULT = "cannot be written"
 DETACH_SECONDS_MAX = 5.0

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from tests.system.cluster import Cluster
+
+pytestmark = pytest.mark.lab
 
 HOST = "host-1"
 FILLER = "/var/lib/fairway/filler"

@@ -10,6 +10,8 @@ from lab.cluster import Lab
 from tests.system.cluster import Cluster, run_in_task
 from tests.system.conftest import unique_name
 
+pytestmark = pytest.mark.lab
+
 HOSTS = 7
 WORKERS = ("host-6", "host-7")
 SOUTH = ("host-5", *WORKERS)  # a zone; the others are in the north

@@ -14,8 +14,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.system.cluster import ROOT, Cluster, run_in_task
 from tests.system.terminal import Pipe
+
+pytestmark = pytest.mark.lab
 
 Deploy = Callable[[str], str]
 TRAPPER = """

@@ -12,6 +12,8 @@ import pytest
 from lab import images
 from tests.system.cluster import APP, Cluster, Failed
 
+pytestmark = pytest.mark.lab
+
 HOST = "host-1"
 CHANGES_MAX = 2000
 LISTEN = """

@@ -15,6 +15,8 @@ from tests.system.cluster import Cluster, run_in_task
 from tests.system.conftest import unique_name
 from tests.system.test_reaching import GET, WHO
 
+pytestmark = pytest.mark.lab
+
 PORT = 8092
 SECONDS_MAX = 25.0  # of a machine with much to do; a look that nothing wakes comes after 30
 

@@ -8,11 +8,15 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
+
 from cli.failure import EXIT_OK
 from proto.control_pb2 import ListNodesRequest
 from proto.control_pb2_grpc import ControlStub
 from tests.system import steadiness
 from tests.system.cluster import COMMAND_SECONDS_MAX, Cluster
+
+pytestmark = pytest.mark.lab
 
 RECEIVER = """
 import http.server, sys

@@ -24,6 +24,8 @@ from raft.store import Store
 from tests.system.cluster import Cluster
 from tests.system.test_neighbours import own_program
 
+pytestmark = [pytest.mark.lab, pytest.mark.release]
+
 BACK_SECONDS_MAX = 30.0
 HEARD_MS_MAX = 2500
 LOG_LINES_MAX = 100  # of a host, until the cluster is back

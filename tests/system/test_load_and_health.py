@@ -5,8 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
+import pytest
+
 from cli.failure import EXIT_ROLLED_BACK
 from tests.system.cluster import Cluster, run_in_task
+
+pytestmark = pytest.mark.lab
 
 Deploy = Callable[[str], str]
 PROBED = """

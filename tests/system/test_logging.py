@@ -8,7 +8,11 @@ import signal
 import sys
 from collections.abc import Callable
 
+import pytest
+
 from tests.system.cluster import Cluster, run_in_task
+
+pytestmark = pytest.mark.lab
 
 Deploy = Callable[[str], str]
 WRITERS = """

@@ -10,6 +10,8 @@ from cli.failure import EXIT_PAUSED
 from tests.system.cluster import Cluster
 from tests.system.maintained import COUNTING, cordoned, patch_and_reboot_all, tidy, times_run
 
+pytestmark = pytest.mark.lab
+
 
 @pytest.fixture(autouse=True)
 def _tidy(cluster: Cluster) -> Iterator[None]:

@@ -15,6 +15,8 @@ from bench.dockerd import Dockerd
 from lab import images
 from tests.system.cluster import ROOT, Cluster, run_in_task
 
+pytestmark = [pytest.mark.lab, pytest.mark.release]
+
 IMAGE = "moving:1"
 STACKS = {
     "shop": """

@@ -19,6 +19,8 @@ from daemon.host.conditions import FAILING
 from daemon.orchestration.balancing.relief import AT_ONCE_MAX, LEAVE_AFTER_MS
 from tests.system.cluster import Cluster
 
+pytestmark = pytest.mark.lab
+
 HOST = "host-2"
 VOLUMES = "/var/lib/fairway/volumes"
 DISK_BYTES, LEFT_BYTES = 16 << 20, 64 << 10

@@ -15,6 +15,8 @@ from tests.system import next_build
 from tests.system.cluster import APP, Cluster, Failed, steady_load
 from tests.system.conftest import keep_logs, make_lab
 
+pytestmark = [pytest.mark.lab, pytest.mark.release]
+
 HOSTS = ("host-1", "host-2", "host-3")
 OLD_VERSION = importlib.metadata.version("fairway")
 LOAD_SECONDS_MAX = 400

@@ -11,7 +11,11 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import pytest
+
 from tests.system.cluster import ROOT, Cluster, run_in_task
+
+pytestmark = pytest.mark.lab
 
 Deploy = Callable[[str], str]
 SERVICES = """

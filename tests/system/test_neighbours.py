@@ -7,7 +7,11 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 
+import pytest
+
 from tests.system.cluster import Cluster
+
+pytestmark = pytest.mark.lab
 
 Deploy = Callable[[str], str]
 OWN_PROGRAM = """

@@ -19,6 +19,8 @@ from net.addresses import ipv6_of
 from tests.system.cluster import Cluster, run_in_task
 from tests.system.seen_source import ASKING, PORT, Answer, Question, questions_text, replies_of, serving
 
+pytestmark = pytest.mark.lab
+
 SERVICES = ("red", "blue")
 PROTOCOLS = ("tcp", "udp")
 FAMILIES = (4, 6)

@@ -12,6 +12,8 @@ import pytest
 
 from tests.system.cluster import ROOT, Cluster, run_in_task
 
+pytestmark = pytest.mark.lab
+
 Deploy = Callable[[str], str]
 WEB = """
     image: static-web:1

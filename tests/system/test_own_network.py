@@ -9,6 +9,8 @@ import pytest
 
 from tests.system.cluster import Cluster, run_in_task
 
+pytestmark = pytest.mark.lab
+
 PORT = 17_777
 SERVICES = f"""
 services:

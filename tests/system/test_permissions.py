@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from tests.system.cluster import Cluster, run_in_task
+
+pytestmark = pytest.mark.lab
 
 SIDECAR = """
 name: joining

@@ -10,6 +10,8 @@ import pytest
 
 from tests.system.cluster import Cluster
 
+pytestmark = pytest.mark.lab
+
 BAYS = {"host-1": "a", "host-2": "a", "host-3": "b"}
 SERVICES = """
 x-base: &base {{image: static-web:1, stop_grace_period: 1s, environment: {{VERSION: "{version}"}}}}

@@ -11,6 +11,8 @@ import pytest
 from tests.system.cluster import Cluster
 from tests.system.test_reaching import GET, WEB, reached
 
+pytestmark = pytest.mark.lab
+
 Deploy = Callable[[str], str]
 PORT = 8098
 SHOP = f"""

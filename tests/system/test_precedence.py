@@ -9,6 +9,8 @@ import pytest
 
 from tests.system.cluster import Cluster, steady_load
 
+pytestmark = pytest.mark.lab
+
 RATE_PER_SECOND = 100
 # A quarter of one host's CPU each: four of them fill it.
 BATCH = """

@@ -10,6 +10,8 @@ import pytest
 
 from tests.system.cluster import Cluster, steady_load
 
+pytestmark = pytest.mark.lab
+
 REPLICAS = 3
 RATE_PER_SECOND = 100
 PROJECT = """

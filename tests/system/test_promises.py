@@ -24,6 +24,8 @@ from lab.load import LoadPlan
 from tests.disorder.holders import Watch
 from tests.system.cluster import Cluster, run_in_task, steady_load
 
+pytestmark = pytest.mark.lab
+
 HOLDER = """
 [ -e /data/lock ] && echo ANOTHER ONE HAS THE DATA OPEN
 trap 'sleep 2; rm /data/lock; exit' TERM

@@ -18,6 +18,8 @@ from tests.registry_servers import PASSWORD, USER, Authority, Registry
 from tests.runtime import image_builder
 from tests.system.cluster import Cluster, Failed
 
+pytestmark = pytest.mark.lab
+
 PLAIN_PORT, SECURE_PORT = 5000, 5443
 
 

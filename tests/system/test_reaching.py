@@ -9,6 +9,8 @@ import pytest
 
 from tests.system.cluster import APP, Cluster, run_in_task, steady_load
 
+pytestmark = pytest.mark.lab
+
 Deploy = Callable[[str], str]
 PORT = 8097
 WEB = """

@@ -19,6 +19,8 @@ from tests.system.cluster import ROOT, Cluster, run_in_task, steady_load
 from tests.system.conftest import keep_logs, make_lab
 from tests.system.test_mixed_versions import all_ready, let_lead
 
+pytestmark = pytest.mark.lab
+
 DATABASE = "/var/lib/fairway/raft/cluster.sqlite"
 RELEASED = "7d1748f"  # 0.1.0, feature level 2
 APP = """

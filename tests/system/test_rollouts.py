@@ -11,6 +11,8 @@ import pytest
 from cli.failure import EXIT_PAUSED, EXIT_ROLLED_BACK
 from tests.system.cluster import Cluster, steady_load
 
+pytestmark = pytest.mark.lab
+
 RATE_PER_SECOND = 100
 REPLICAS = 4
 WEB = """

@@ -15,6 +15,8 @@ import pytest
 from proto.formats.backup_file import read_stream
 from tests.system.cluster import Cluster, run_in_task
 
+pytestmark = pytest.mark.lab
+
 FOLDERS = ("/var/lib/fairway", "/var/log", "/etc/fairway", "/run/fairway", "/run/containerd", "/var/lib/containerd")
 KEPT_IN_MEMORY = "/run/fairway/secrets/"
 APP = """

@@ -16,6 +16,8 @@ import pytest
 from tests.system.cluster import Cluster, Failed, run_in_task
 from tests.system.terminal import Client, Pipe, Terminal
 
+pytestmark = pytest.mark.lab
+
 Deploy = Callable[[str], str]
 BOX = """
 services:

@@ -14,6 +14,8 @@ import pytest
 
 from tests.system.cluster import Cluster, steady_load
 
+pytestmark = pytest.mark.lab
+
 RATE_PER_SECOND = 200
 BACKENDS = 8
 FEW = 3

@@ -10,6 +10,8 @@ import pytest
 from tests.system.cluster import Cluster, steady_load
 from tests.system.conftest import REPLICAS
 
+pytestmark = pytest.mark.lab
+
 HOSTS = ("host-1", "host-2", "host-3")
 BACK_SECONDS_MAX = 8.0
 

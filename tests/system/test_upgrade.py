@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
@@ -19,6 +20,8 @@ from proto.formats.packages import signed_text
 from raft.features import FEATURE_LEVEL
 from tests.system.cluster import APP, Cluster, steady_load
 from tests.system.conftest import unique_name
+
+pytestmark = [pytest.mark.lab, pytest.mark.release]
 
 KEY = Ed25519PrivateKey.generate()
 

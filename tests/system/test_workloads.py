@@ -11,6 +11,8 @@ import pytest
 from cli.failure import EXIT_PAUSED, EXIT_ROLLED_BACK
 from tests.system.cluster import Cluster, run_in_task
 
+pytestmark = pytest.mark.lab
+
 Deploy = Callable[[str], str]
 BASE = 'x-base: &base {image: "static-web:1", init: true, stop_grace_period: 1s}\n'
 # A server of the gRPC health protocol with nothing but a socket: one connection is one question.

@@ -18,6 +18,8 @@ from tests.system.cluster import APP, ROOT, Cluster
 from tests.system.conftest import keep_logs, unique_name
 from tests.system.maintained import COUNTING, cordoned, patch_and_reboot_all, tidy, times_run
 
+pytestmark = pytest.mark.lab
+
 # Some steps take milliseconds. This build stands still at the worst moment: it has acted, and not recorded that.
 STANDING_STILL = """
 import os, pathlib, signal

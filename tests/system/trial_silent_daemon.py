@@ -6,9 +6,13 @@ import os
 import signal
 from pathlib import Path
 
+import pytest
+
 from lab.cluster import Lab
 from tests.system.cluster import Cluster, run_in_task
 from tests.system.conftest import unique_name
+
+pytestmark = pytest.mark.lab
 
 APP = """
 name: pinned

@@ -6,10 +6,14 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from lab import images
 from lab.cluster import Lab
 from tests.system.cluster import Cluster, run_in_task
 from tests.system.conftest import unique_name
+
+pytestmark = pytest.mark.lab
 
 COPIED = """
 name: copied

@@ -31,6 +31,7 @@ def test_a_lost_write_is_noticed_and_an_open_one_is_not_held_against_anybody(
     assert "lost: NOT LINEARIZABLE" in capsys.readouterr().out
 
 
+@pytest.mark.root
 def test_a_filled_folder_takes_nothing_and_is_free_again(tmp_path: Path) -> None:
     image, disk = tmp_path / "image", tmp_path / "disk"
     disk.mkdir()
@@ -49,6 +50,8 @@ def test_a_filled_folder_takes_nothing_and_is_free_again(tmp_path: Path) -> None
         subprocess.run(["umount", str(disk)], check=True, timeout=60)
 
 
+@pytest.mark.lab
+@pytest.mark.release
 def test_three_hosts_under_faults_lose_nothing() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "tests.torture", "--minutes", "0.15", "--hosts", "3", "--seed", SEED],

@@ -13,6 +13,8 @@ from tests.storage.file_kinds import described, make_all
 from tests.storage.test_mount_sources import one_entry
 from tests.volumes.site import site_with_pools
 
+pytestmark = pytest.mark.lab
+
 TAR = ("tar", "--numeric-owner", "--xattrs", "--xattrs-include=*")
 SUBVOLUME = """import fcntl, os, struct
 fcntl.ioctl(os.open('/data', os.O_RDONLY), 0x5000940E, bytearray(struct.pack('q4088s', 0, b'inner')))"""

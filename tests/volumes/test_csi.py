@@ -17,6 +17,8 @@ from tests.storage.csi_driver import ALL, NAME, SECRET, state_of
 from tests.system.conftest import keep_logs, unique_name
 from tests.volumes.site import Site
 
+pytestmark = pytest.mark.lab
+
 ZONES = {"host-1": "west", "host-2": "east", "host-3": "east"}
 SOCKET = "/run/csi.sock"
 DATA = {"driver": "csi", "driver_opts": {"tier": "fast"}, "x-fairway": {"plugin": NAME, "size": "300m", "lease": "5s"}}

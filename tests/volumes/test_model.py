@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.volumes.model.apart import run_apart
+
+pytestmark = pytest.mark.lab
 
 
 def test_acknowledged_files_survive(tmp_path):

@@ -11,6 +11,8 @@ from spec.volumes.storage import LEASE_MS_DEFAULT
 from tests.volumes import faults
 from tests.volumes.site import records, site_with_pools
 
+pytestmark = pytest.mark.lab
+
 KIB_OF = "stat -f -c '%b %S' {} | awk '{{print $1 * $2 / 1024}}'"
 
 

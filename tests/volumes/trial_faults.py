@@ -13,8 +13,12 @@ import tarfile
 import time
 from collections import Counter
 
+import pytest
+
 from tests.volumes import faults
 from tests.volumes.site import Record, Site, records, site_with_pools
+
+pytestmark = pytest.mark.lab
 
 APPS = {"on-btrfs": {"copies": 2}, "on-xfs": {"filesystem": "xfs", "pool": "fast"}}
 LEASE_S = 3

@@ -12,6 +12,8 @@ from lab.cluster import Lab
 from tests.system.cluster import Cluster, run_in_task
 from tests.system.conftest import unique_name
 
+pytestmark = pytest.mark.lab
+
 BRICK = "/var/lib/fairway/brick"
 APP = """
 name: app

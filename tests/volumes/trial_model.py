@@ -8,6 +8,8 @@ import pytest
 
 from tests.volumes.model.apart import run_apart
 
+pytestmark = pytest.mark.lab
+
 FIRST_SEED = int(os.environ.get("FAIRWAY_SEED", "100"))
 RUNS, STEPS = 8, 250
 

@@ -15,6 +15,8 @@ from tests.system.conftest import keep_logs, unique_name
 from tests.volumes import database_images
 from tests.volumes.ledger import Client, Ledger, cut_power
 
+pytestmark = pytest.mark.lab
+
 CUTS = 20
 FAILOVER_SECONDS_MAX = 30.0
 WAIT_SECONDS_MAX = 180.0

@@ -20,6 +20,8 @@ from tests.volumes import database_images, faults
 from tests.volumes.ledger import Client, Commit, Ledger, cut_power
 from tests.volumes.site import Site, site_with_pools
 
+pytestmark = pytest.mark.lab
+
 DRAIN_SECONDS_MAX = 10.0
 FAILOVER_SECONDS_MAX = 20.0
 INTERVAL_SECONDS = 10

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.system.test_disaster import PASSPHRASE, backup, join
 from tests.volumes.site import site_with_pools
+
+pytestmark = pytest.mark.lab
 
 COPIED = {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "4s"}}
 

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import subprocess
 
+import pytest
+
 from raft.features import FEATURE_LEVEL
 from tests.system.cluster import ROOT
 from tests.system.conftest import make_lab
 from tests.volumes.site import Site
+
+pytestmark = pytest.mark.lab
 
 RELEASED = "e6a954dd"
 IMAGE = {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "2s"}}

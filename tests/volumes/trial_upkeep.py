@@ -11,6 +11,8 @@ import pytest
 
 from tests.volumes.site import site_with_pools
 
+pytestmark = pytest.mark.lab
+
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
