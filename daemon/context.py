@@ -127,3 +127,10 @@ class VoterContext:
     def host(self, node: objects.Node) -> HostStub:
         """The host-to-host service of a node."""
         return self.peers.host(node.meta.id, node.address, node.api_port)
+
+
+def require_voter(voter: VoterContext | None) -> VoterContext:
+    """Raises Refused on a worker."""
+    if voter is None:
+        raise Refused("this host takes no part in consensus and never leads", Kind.NOT_POSSIBLE)
+    return voter

@@ -4,63 +4,36 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, TextIO
 
 import trio
 
-from daemon.api.control.apps import ControlApps
-from daemon.api.control.backup import ControlBackup
-from daemon.api.control.budgets import ControlBudgets
-from daemon.api.control.cluster import ControlCluster
-from daemon.api.control.doctor import ControlDoctor
-from daemon.api.control.encryption import ControlEncryption
-from daemon.api.control.garbage import ControlGarbage
-from daemon.api.control.images import ControlImages
-from daemon.api.control.jobs import ControlJobs
-from daemon.api.control.maintenance import ControlMaintenance
-from daemon.api.control.objects import ControlObjects
-from daemon.api.control.permissions import ControlPermissions
-from daemon.api.control.policies import ControlPolicies
-from daemon.api.control.project_files import ControlShipped
-from daemon.api.control.registries import ControlRegistries
-from daemon.api.control.routes import ControlRoutes
-from daemon.api.control.secrets import ControlFiles
-from daemon.api.control.standalone import ControlStandalone
-from daemon.api.control.task_access import ControlHands
-from daemon.api.control.tasks import ControlTasks
-from daemon.api.control.volumes import ControlVolumes
-from daemon.api.host_api import HostApi
-from daemon.chaos.experiment import ControlChaos
-from daemon.cluster_host import ClusterHost, Parts
+from daemon.assembly.parts import Parts
+from daemon.cluster_host import ClusterHost, Running
 from daemon.config.sections import Config
-from daemon.doctor.raft_status import ControlRaft
 from daemon.errors import Kind, Refused
 from daemon.identity.identity import Identity
 from daemon.identity.tls import NodeTls
 from daemon.life import Life
 from daemon.local.api import LocalApi
 from daemon.local.disaster import set_aside
+from daemon.machine import Machine
 from daemon.process.only_daemon import only_daemon
-from daemon.process.systemd import DescriptorStore
 from daemon.rpc.access import Gate, Standing
 from daemon.rpc.caller import Caller
 from daemon.rpc.server import port_server, unix_server
-from daemon.rpc.service import Context, Method, Receive, Send, service_handler
+from daemon.rpc.service import CONTROL, HOST, LOCAL, Context, Method, Receive, Send, service_handler
 from daemon.stopping import say_goodbye
-from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
-from proto.process import durable
+from proto.process import clock, durable
 from proto.process.grpc_trio import Portal
 from proto.store_pb2 import Transaction
 
 logger = logging.getLogger(__name__)
-
-LOCAL = control_pb2.DESCRIPTOR.services_by_name["Local"]
-CONTROL = control_pb2.DESCRIPTOR.services_by_name["Control"]
-HOST = host_pb2.DESCRIPTOR.services_by_name["Host"]
 
 HAND_OVER_S_MAX = 3.0  # a stop waits no longer for another host to lead
 # Calls about tasks that run. A voter passes them on to the tasks' hosts itself, so they outlast the leader.
@@ -77,14 +50,15 @@ NOT_THERE_NOW = "fairwayd on this host is starting or stopping; nothing was chan
 class Fairwayd:
     """One daemon; `run` serves until cancelled."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, machine: Machine) -> None:
         self.parts: Parts | None = None
         self.phase = "new"  # or "starting", "member", "removed"
         self.life = Life(config.host)
         self._starting: trio.Event | None = None  # a part in a cluster that is on disk; set when that is over
         self._belongs = False  # to a cluster, by what is on disk
         self._config = config
-        self._descriptors = DescriptorStore()
+        self._machine = machine
+        self._control: Mapping[str, Callable[..., Any]] = {}  # methods of the part that runs, by name
         self._nursery: trio.Nursery | None = None
         self._belonging: tuple[trio.CancelScope, trio.Event] | None = None  # to end it, and when it has ended
         self._removal: trio.Event | None = None  # of the part that runs; set when it has heard that it is removed
@@ -93,6 +67,7 @@ class Fairwayd:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Raises Refused where the socket or a port cannot be had, IdentityBroken, MemberFault."""
+        clock.use(self._machine.clock)
         self._only = await trio.to_thread.run_sync(only_daemon, self._config.host.run_folder)
         await trio.to_thread.run_sync(keep_private, self._config.host.state_folder)
         await trio.to_thread.run_sync(self.life.begin)
@@ -213,20 +188,21 @@ class Fairwayd:
         assert self._portal is not None
         async with trio.open_nursery() as nursery:
             self._belonging = nursery.cancel_scope, ended
-            host = ClusterHost(self._config, identity, self._descriptors)
+            host = ClusterHost(self._config, identity, self._machine)
 
-            async def run(task_status: trio.TaskStatus[Parts]) -> None:
+            async def run(task_status: trio.TaskStatus[Running]) -> None:
                 removed = await host.run(first, task_status=task_status)
                 if removed:
                     await trio.to_thread.run_sync(self._leave, identity)
                     nursery.cancel_scope.cancel()
 
-            parts: Parts = await nursery.start(run)
+            running: Running = await nursery.start(run)
+            parts, self._control = running.parts, running.control_methods
             self._removal = parts.agent.removed_from_cluster
             await nursery.start(self.life.report, parts.reports)
             handlers = [
                 service_handler(CONTROL, _Control(self), self._portal, self._redirect),
-                service_handler(HOST, HostApi(parts.host_services), self._portal),
+                service_handler(HOST, SimpleNamespace(**running.host_methods), self._portal),
             ]
             async with port_server(
                 self._config.api.listen_address,
@@ -237,7 +213,7 @@ class Fairwayd:
                 [CONTROL.full_name, HOST.full_name],
             ):
                 self.parts, self.phase, self._belongs = parts, "member", True
-                nursery.start_soon(parts.connection.run)
+                nursery.start_soon(parts.link.connection.run)
                 task_status.started(parts)
                 try:
                     await trio.sleep_forever()
@@ -281,44 +257,14 @@ class Fairwayd:
             return False
         if voter is not None and name in ABOUT_TASKS and await voter.is_up_to_date():
             return False
-        forwarder = parts.forwarder
+        forwarder = parts.link.forwarder
         return await forwarder.redirect(method, caller, context, receive, send, request)
 
-    def control_part(self, name: str) -> Callable[..., Any]:
-        """The method of the control API with this name, on a host that can lead."""
-        parts = self._require_parts()
-        if parts.voter is None or parts.pulls is None:
+    def control_method(self, name: str) -> Callable[..., Any]:
+        """Raises Refused on a host that cannot lead."""
+        if self._require_parts().voter is None:
             raise Refused(NOT_A_MEMBER, Kind.NOT_POSSIBLE)
-        folder = self._config.host.state_folder / "incoming"
-        for part in (
-            ControlCluster(parts.voter, parts.events),
-            ControlApps(parts.voter),
-            ControlJobs(parts.voter),
-            ControlTasks(parts.voter),
-            ControlHands(parts.voter),
-            ControlChaos(parts.voter),
-            ControlRaft(parts.voter),
-            ControlEncryption(parts.voter),
-            ControlPolicies(parts.voter, parts.doctor),
-            ControlRoutes(parts.voter),
-            ControlFiles(parts.voter),
-            ControlShipped(parts.voter),
-            ControlBudgets(parts.voter),
-            ControlPermissions(parts.voter),
-            ControlStandalone(parts.voter),
-            ControlObjects(parts.voter),
-            ControlBackup(parts.voter, parts.file_archives),
-            ControlDoctor(parts.voter, parts.doctor),
-            ControlImages(parts.voter, parts.runtime.images, folder, parts.images.changed, parts.pulls),
-            ControlRegistries(parts.voter, parts.pulls),
-            ControlGarbage(parts.voter),
-            ControlVolumes(parts.voter),
-            ControlMaintenance(parts.voter),
-        ):
-            function: Callable[..., Any] | None = getattr(part, name, None)
-            if function is not None:
-                return function
-        raise AttributeError(name)
+        return self._control[name]
 
 
 def keep_private(state_folder: Path) -> None:
@@ -334,7 +280,7 @@ def _known_node(parts: Parts, leads: bool, node_id: str) -> objects.Node | None:
     """By the newest state at hand. The store of a host that could vote, but does not, may be old; with a fault it
     is empty."""
     voter = parts.voter
-    if voter is not None and (leads or not parts.connection.connected) and not voter.member.status().error:
+    if voter is not None and (leads or not parts.link.connection.connected) and not voter.member.status().error:
         return voter.store.get(objects.Node, node_id)
     return parts.agent.view.node(node_id)
 
@@ -349,4 +295,4 @@ class _Control:
         return partial(self._call, name)
 
     async def _call(self, name: str, *arguments: Any) -> Any:
-        return await self._daemon.control_part(name)(*arguments)
+        return await self._daemon.control_method(name)(*arguments)

@@ -19,6 +19,7 @@ from daemon.errors import Refused
 from daemon.fairwayd import Fairwayd
 from daemon.host.description import fairway_version
 from daemon.identity.identity import IdentityBroken
+from daemon.machine import Machine
 from daemon.process import memory, watchdog
 from daemon.process.systemd import notify
 from net.errors import NetworkError
@@ -79,7 +80,7 @@ def _clean(config: configuration.Config) -> int:
 async def _run(config: configuration.Config) -> None:
     async with trio.open_nursery() as nursery:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-            daemon = Fairwayd(config)
+            daemon = Fairwayd(config, Machine(config))
             await nursery.start(daemon.run)
             # What lives as long as the daemon is not looked at again by the collector.
             gc.collect()

@@ -6,7 +6,7 @@ import logging
 
 import trio
 
-from daemon.cluster_host import Parts
+from daemon.assembly.parts import Parts
 from daemon.life import Life
 from daemon.process.systemd import host_shuts_down, notify
 from daemon.state.tasks import ended
@@ -44,7 +44,7 @@ async def _wait_drained(parts: Parts, seconds_max: float) -> None:
     view = parts.agent.view
     while (left := sum(not ended(task) for task in view.tasks)) or any(each.HasField("move") for each in view.volumes):
         now_s = trio.current_time()
-        heard_s = now_s if parts.connection.connected else heard_s
+        heard_s = now_s if parts.link.connection.connected else heard_s
         if now_s - began_s >= seconds_max or now_s - heard_s >= LEADERLESS_S_MAX:
             logger.warning("shutting down after %.0f s; tasks that have not moved: %d", now_s - began_s, left)
             return

@@ -34,7 +34,7 @@ from net.nftables.table import Nftables, table_name
 from net.probes import attempts as path_attempts
 from net.probes.mtu import PathMtu
 from net.probes.observer import PathObserver, payload_bytes
-from net.probes.socket import ProbeSocket
+from net.probes.socket import OnNote, ProbeSocket
 from net.slow_checks import SlowChecks
 from net.tasks.interfaces import Surroundings, TaskInterfaces
 from net.tasks.listeners import Listener, socket_counts
@@ -57,6 +57,7 @@ class Network:
     """Make one per process. `interface_prefix` begins the names of our interfaces and ends our table's.
 
     `upstream_servers` None: those of the host's /etc/resolv.conf. `ports`: at which fairwayd serves other hosts by TCP.
+    `on_note` answers their datagrams (net/probes/socket.py).
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class Network:
         interface_prefix: str = "fw",
         upstream_servers: Sequence[str] | None = None,
         ports: Sequence[int] = (),
+        on_note: OnNote | None = None,
     ) -> None:
         if not interface_prefix.isalnum() or len(interface_prefix) > _PREFIX_LENGTH_MAX:
             raise NetworkError(
@@ -80,7 +82,7 @@ class Network:
         self._index = DesiredIndex()
         self._names = Answers()
         self._upstream = Upstream(self.counters, upstream_servers)
-        self.probes = ProbeSocket(self._addresses_of_hosts)
+        self.probes = ProbeSocket(self._addresses_of_hosts, on_note=on_note)
         self.path_mtu = PathMtu(self._probe_for, self._sizes, self._apply_path_mtus)
         self._observer = PathObserver(interface_prefix, run_folder, self.counters, self.probe, self._differences)
         self._slow_checks = SlowChecks(lambda: self._index.desired, self._note, lambda: self._serve_anew.set())

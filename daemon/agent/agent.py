@@ -9,7 +9,7 @@ from __future__ import annotations
 import dataclasses
 import logging
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
 import trio
@@ -71,7 +71,6 @@ class Agent:
     ) -> None:
         self.removed_from_cluster = trio.Event()
         self.view = view
-        self.followers: list[Callable[[], None]] = []  # called at each change of the view
         self._runtime = runtime
         self._network = network
         self._images = images
@@ -85,6 +84,7 @@ class Agent:
         self._now_unix_ms = now_unix_ms
         self._withdraw_wait_ms_max = withdraw_wait_ms_max
         self._host: TaskHost | None = None
+        self._followers: Sequence[Callable[[], None]] = ()
         self._runners: dict[str, TaskRunner] = {}
         self._logs = LogAgent(runtime, view, self._runners.__contains__)
         self._loads = LoadAgent(view, reports, runtime.groups)
@@ -198,9 +198,9 @@ class Agent:
 
     # ---- the loops -----------------------------------------------------------------------------------
 
-    async def run(self, host: TaskHost) -> None:
-        """Runs everything of this host until cancelled; `host` does the work on containers."""
-        self._host = host
+    async def run(self, host: TaskHost, followers: Sequence[Callable[[], None]] = ()) -> None:
+        """Until cancelled. `host` does the work on containers; `followers` are called at each change of the view."""
+        self._host, self._followers = host, followers
         saved = await trio.to_thread.run_sync(host_view.load, self._view_path)
         if saved is not None and not self.view.complete:
             self.view.restore(saved)
@@ -233,7 +233,7 @@ class Agent:
 
     def _view_changed(self, kinds: Collection[str]) -> None:
         self._network.changed()  # also where nothing of it changed: it stands at the new revision then
-        for follower in self.followers:
+        for follower in self._followers:
             follower()
         if "image" in kinds:
             self._images.changed()

@@ -9,7 +9,6 @@ import trio
 from daemon.agent.reports import Reports
 from daemon.config.sections import Config
 from daemon.doctor.examination import Examiner
-from daemon.doctor.host_metrics import HostMetrics
 from daemon.doctor.metrics import Registry
 from daemon.doctor.prober import Prober
 from daemon.doctor.subject import Subject
@@ -25,14 +24,20 @@ AT_ONCE_MAX = 4  # examinations and observations; each takes a thread and some C
 class HostDoctor:
     """Of a host in a cluster."""
 
-    def __init__(self, config: Config, subject: Subject, reports: Reports) -> None:
-        self.metrics = Registry()
-        self.metrics.collect(HostMetrics(config, subject))
+    def __init__(
+        self,
+        config: Config,
+        subject: Subject,
+        reports: Reports,
+        metrics: Registry,
+        may_go: Callable[[], Mapping[int, str]],
+    ) -> None:
+        """`may_go`: what frees room on a full file system, by device."""
+        self._metrics = metrics
         self._network = subject.network
-        self._prober = Prober(subject.network, reports, self.metrics)
-        self.may_go: Callable[[], Mapping[int, str]] = dict  # the garbage collector's, once there is one
+        self._prober = Prober(subject.network, reports, metrics)
         self._view = subject.view
-        self._examiner = Examiner(config, subject, self._prober.failing, lambda: self.may_go())
+        self._examiner = Examiner(config, subject, self._prober.failing, may_go)
         self._room = trio.CapacityLimiter(AT_ONCE_MAX)
 
     async def run(self) -> None:
@@ -63,4 +68,4 @@ class HostDoctor:
             raise Refused(str(error), Kind.UNAVAILABLE) from error
 
     def read_metrics(self) -> ReadMetricsReply:
-        return ReadMetricsReply(text=self.metrics.text())
+        return ReadMetricsReply(text=self._metrics.text())

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -60,9 +60,6 @@ class Leadership:
 
     def __init__(self, member: Member, node_id: str, timing: TimingConfig, image_keep_days: int) -> None:
         self.current: Leading | None = None
-        self.pull_images: Callable[[], Awaitable[float]] | None = None  # set once this host can; seconds until the next
-        # Of maintenance and ingress, which need the whole host; set before `run`.
-        self.further_loops: Sequence[Loop] = ()
         self._member = member
         self._node_id = node_id
         self._limits = Limits(timing.host_down_ms / 1000, timing.host_restart_ms / 1000, timing.host_return_s)
@@ -102,8 +99,8 @@ class Leadership:
         self._changed.set()
         self._changed = trio.Event()
 
-    async def run(self) -> None:
-        """Leads whenever this host is elected, until cancelled."""
+    async def run(self, of_features: Sequence[Loop] = ()) -> None:
+        """Leads whenever this host is elected, until cancelled. `of_features` run beside the leader's own loops."""
         async with trio.open_nursery() as nursery:
             scope: trio.CancelScope | None = None
             async for status in self._member.role_changes():
@@ -111,7 +108,7 @@ class Leadership:
                 if not leads and status.leader_id is not None:
                     self._former = (status.leader_id, status.last_leader_heard)
                 if leads and scope is None:
-                    scope = await nursery.start(self._lead)
+                    scope = await nursery.start(self._lead, of_features)
                 elif not leads and scope is not None:
                     after = f"{status.leader_id} does" if status.leader_id else "nobody is known to yet"
                     logger.info("this host does not lead any more, %s", after)
@@ -119,7 +116,7 @@ class Leadership:
                     scope = None
                 self._notify()
 
-    async def _lead(self, task_status: trio.TaskStatus[trio.CancelScope]) -> None:
+    async def _lead(self, of_features: Sequence[Loop], task_status: trio.TaskStatus[trio.CancelScope]) -> None:
         former = self._former
         if former is not None:
             former = (former[0], max(former[1], self._member.status().last_leader_heard))
@@ -128,14 +125,14 @@ class Leadership:
             while True:
                 try:
                     await self._member.read_barrier(BARRIER_TIMEOUT_S)
-                    await self._hold_office(former)
+                    await self._hold_office(former, of_features)
                 except NotServed as reason:  # it was elected, and no majority has confirmed it
                     logger.info("this host does not lead yet: %s", reason)
                 except Exception:
                     logger.exception("leading failed; starting over")
                 await trio.sleep(RESTART_BACK_OFF_S)
 
-    async def _hold_office(self, former: tuple[str, float] | None) -> None:
+    async def _hold_office(self, former: tuple[str, float] | None, of_features: Sequence[Loop]) -> None:
         writer = Writer(self._member, now_unix_ms, new_id)
         waking = WakingTime(tick_s=min(TICK_S, self._limits.down_s / 3))
         sessions = Sessions(writer, waking.now, now_unix_ms)
@@ -154,7 +151,7 @@ class Leadership:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(waking.run)
-                for loop in self._loops(leading, waking.now, first, nursery):
+                for loop in (*self._loops(leading, waking.now, first, nursery), *of_features):
                     nursery.start_soon(loops.run, loop)
         finally:
             sessions.close()
@@ -200,10 +197,4 @@ class Leadership:
             Loop("rebalancing", 10, rebalancer.work, wakes=changes_to("clusters"), settle_s=0.25),
             Loop("hosts in trouble", 5, rebalancer.relieve, needed=any_of(Node, in_trouble)),
             Loop("unused images", 0, partial(keep_image_ages, writer, self._image_keep_days)),
-            # A deploy by the command line has pulled already; what else comes may be loaded in the next moment.
-            Loop("image pulls", 2, self._pull_images, wakes=changes_to("services", "images", "registries"), settle_s=2),
-            *self.further_loops,
         ]
-
-    async def _pull_images(self) -> float | None:
-        return await self.pull_images() if self.pull_images is not None else None

@@ -10,8 +10,8 @@ from typing import Protocol
 
 import trio
 
+from daemon.assembly.parts import Parts
 from daemon.clock import now_unix_ms
-from daemon.cluster_host import Parts
 from daemon.config.sections import Config
 from daemon.doctor.consultation import Consultation, alone
 from daemon.doctor.examination import Examiner
@@ -116,7 +116,7 @@ class LocalApi:
     def _may_join_again(self, token: str) -> bool:
         """A host of this very cluster that no leader hears any more: the cluster was restored elsewhere."""
         parts = self._membership.parts
-        if parts is None or parts.connection.connected:
+        if parts is None or parts.link.connection.connected:
             return False
         if parts.voter is not None and parts.voter.member.status().quorum:
             return False
@@ -287,7 +287,7 @@ def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
     view = parts.agent.view
     reply.revision = view.revision
     reply.task_count = sum(task.status.state == objects.TASK_STATE_RUNNING for task in view.tasks)
-    reply.quorum = parts.connection.connected
+    reply.quorum = parts.link.connection.connected
     if view.cluster is not None:
         reply.cluster_feature_level = level(view.cluster.feature_level)
     if parts.voter is not None:
@@ -297,17 +297,17 @@ def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
         reply.quorum = status.quorum
         reply.revision = status.applied_revision
         reply.message = status.error
-    elif parts.connection.leader is not None and parts.connection.connected:
-        reply.leader_id = parts.connection.leader.node_id
+    elif parts.link.connection.leader is not None and parts.link.connection.connected:
+        reply.leader_id = parts.link.connection.leader.node_id
     works = {
-        reply.PART_LEADER_SESSION: parts.connection.connected,
+        reply.PART_LEADER_SESSION: parts.link.connection.connected,
         reply.PART_CONSENSUS: reply.quorum,
         reply.PART_CONTAINERS: parts.agent.settled() and not parts.runtime.error,
         reply.PART_NETWORK: parts.agent.network_applied(),
         reply.PART_SIDE_LOOPS: not side_loops.failing(),
     }
     reply.not_working.extend(part for part, well in works.items() if not well)
-    problems = [reply.message, parts.connection.error, parts.runtime.error, parts.renewal.problem]
+    problems = [reply.message, parts.link.connection.error, parts.runtime.error, parts.renewal.problem]
     problems.append(parts.agent.network_error())
     if parts.backups is not None:
         problems.append(parts.backups.problem)

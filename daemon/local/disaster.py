@@ -11,10 +11,10 @@ from typing import BinaryIO, Protocol
 
 import trio
 
+from daemon.assembly.parts import Parts
 from daemon.backup.recover import plan_recovery, survivor
 from daemon.backup.restore import restored
 from daemon.clock import now_unix_ms
-from daemon.cluster_host import Parts
 from daemon.config.sections import Config
 from daemon.errors import Kind, Refused
 from daemon.host.description import describe_host

@@ -7,7 +7,7 @@ import logging
 import grpc
 import trio
 
-from daemon.cluster_host import Parts
+from daemon.assembly.parts import Parts
 from daemon.context import VoterContext
 from daemon.doctor.raft_status import hand_over
 from daemon.errors import Kind, Refused
@@ -87,9 +87,9 @@ async def _let_another_lead(voter: VoterContext) -> None:
 
 async def _ask_leader(parts: Parts, request: leaving.LeaveRequest) -> str:
     """Raises Refused, UNAVAILABLE where there is no leader just now."""
-    leader = parts.connection.leader
+    leader = parts.link.connection.leader
     if leader is None or leader.node_id == parts.identity.node_id:
-        raise Refused(parts.connection.error or "no leader is known", Kind.UNAVAILABLE)
+        raise Refused(parts.link.connection.error or "no leader is known", Kind.UNAVAILABLE)
     try:
         host = parts.peers.host(leader.node_id, leader.address, leader.api_port)
         reply: leaving.LeaveReply = await call(host.LeaveCluster(request, timeout=ATTEMPT_S_MAX))  # type: ignore[arg-type]

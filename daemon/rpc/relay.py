@@ -8,12 +8,10 @@ import grpc
 import trio
 
 from daemon.errors import Kind, Refused
-from daemon.rpc.service import Method, Receive, Send
-from proto import host_pb2
+from daemon.rpc.service import HOST, Method, Receive, Send
 from proto.process.grpc_trio import call, patient
 
 GONE = "the other host no longer answers"
-HOST = host_pb2.DESCRIPTOR.services_by_name["Host"]
 _STREAM = {False: "unary", True: "stream"}
 
 

@@ -17,7 +17,7 @@ import copy
 import logging
 import math
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -31,10 +31,15 @@ from daemon.errors import NotLeading, Refused
 from daemon.rpc.access import admitted_caller
 from daemon.rpc.caller import Caller
 from daemon.rpc.errors import abort, abort_as
+from proto import control_pb2, host_pb2
 from proto.process.grpc_trio import Portal, call
 from proto.rules.callers import rule_of
 
 logger = logging.getLogger(__name__)
+
+LOCAL = control_pb2.DESCRIPTOR.services_by_name["Local"]
+CONTROL = control_pb2.DESCRIPTOR.services_by_name["Control"]
+HOST = host_pb2.DESCRIPTOR.services_by_name["Host"]
 
 STEP_DOWN_S_MAX = 3.0  # from a leader's first refusal until it knows that it leads no more
 STEP_DOWN_LOOK_S = 0.05
@@ -87,6 +92,18 @@ def service_handler(
         function = getattr(implementation, method.python_name)
         handlers[descriptor.name] = _handler(method, function, portal, redirect)
     return grpc.method_handlers_generic_handler(service.full_name, handlers)
+
+
+def methods_of(service: ServiceDescriptor, handlers: Sequence[object]) -> dict[str, Callable[..., Any]]:
+    """Each method of `service` by its Python name. ValueError unless exactly one of `handlers` has it."""
+    methods = {}
+    for descriptor in service.methods:
+        name = Method(descriptor, "").python_name
+        found = [getattr(handler, name) for handler in handlers if hasattr(handler, name)]
+        if len(found) != 1:
+            raise ValueError(f"{descriptor.full_name} has {len(found)} handlers")
+        methods[name] = found[0]
+    return methods
 
 
 def _handler(

@@ -60,6 +60,8 @@ _UNREACHABLE = (
     errno.EDESTADDRREQ,
 )
 
+OnNote = Callable[[bytes], bytes | None]
+
 
 @dataclass(slots=True)
 class _Open:
@@ -77,10 +79,12 @@ class ProbeSocket:
 
     `on_note` gets what another host says by `tell`, and returns the answer, if there is one."""
 
-    def __init__(self, may_ask: Callable[[], Collection[str]], port: int = PROBE_PORT) -> None:
+    def __init__(
+        self, may_ask: Callable[[], Collection[str]], port: int = PROBE_PORT, on_note: OnNote | None = None
+    ) -> None:
         self.answered_count = 0
         self.refused_count = 0  # strangers' requests, and those over the limit
-        self.on_note: Callable[[bytes], bytes | None] = lambda _: None
+        self._on_note: OnNote = on_note or (lambda _: None)
         self._may_ask = may_ask
         self._port = port
         self._open: dict[bytes, _Open] = {}
@@ -192,7 +196,7 @@ class ProbeSocket:
             if _plain(source[0]) not in known or not self._allow():
                 self.refused_count += 1
                 continue
-            content = self.on_note(data[frames.FRAME_BYTES_MIN :]) if frame.kind == frames.NOTE else b""
+            content = self._on_note(data[frames.FRAME_BYTES_MIN :]) if frame.kind == frames.NOTE else b""
             if content is None:
                 continue
             from_address = _answer_from(ancillary)

@@ -14,6 +14,7 @@ from daemon.errors import Refused
 from daemon.fairwayd import Fairwayd
 from daemon.identity.identity import Identity
 from daemon.local.api import START_S_MAX, LocalApi
+from daemon.machine import Machine
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
 
@@ -22,7 +23,8 @@ class Entered(Fairwayd):
     """Only notes that its part in a cluster begins."""
 
     def __init__(self, folder: Path, nursery: trio.Nursery) -> None:
-        super().__init__(Config(host=HostConfig(state_folder=folder / "state", run_folder=folder / "run")))
+        config = Config(host=HostConfig(state_folder=folder / "state", run_folder=folder / "run"))
+        super().__init__(config, Machine(config))
         self._nursery = nursery
         self.began: list[Any] = []
 

@@ -13,9 +13,11 @@ import trio
 import trio.testing
 
 from daemon import fairwayd
+from daemon.cluster_host import Running
 from daemon.config.sections import Config, HostConfig
 from daemon.errors import Refused
 from daemon.local.api import LocalApi
+from daemon.machine import Machine
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
 from proto import leaving_pb2 as leaving
@@ -28,13 +30,13 @@ class Removal:
         self.tasks_stopped, self.port_closing, self.port_closed = trio.Event(), trio.Event(), trio.Event()
         self.parts = MagicMock()
         self.parts.agent.removed_from_cluster = trio.Event()
-        self.parts.connection.run = trio.sleep_forever
+        self.parts.link.connection.run = trio.sleep_forever
         config = Config(host=HostConfig(state_folder=folder / "state", run_folder=folder / "run"))
-        self.daemon = fairwayd.Fairwayd(config)
+        self.daemon = fairwayd.Fairwayd(config, Machine(config))
         self.api = LocalApi(config, self.daemon)
         monkeypatch.setattr(fairwayd, "ClusterHost", lambda *_: self)
         monkeypatch.setattr(fairwayd, "port_server", self._port)
-        for name in ("NodeTls", "HostApi", "service_handler"):
+        for name in ("NodeTls", "service_handler"):
             monkeypatch.setattr(fairwayd, name, MagicMock())
 
     async def begin(self, nursery: trio.Nursery) -> None:
@@ -44,7 +46,7 @@ class Removal:
 
     async def run(self, _first: None, task_status: trio.TaskStatus[Any]) -> bool:
         """As ClusterHost."""
-        task_status.started(self.parts)
+        task_status.started(Running(self.parts, {}, {}))
         await self.tasks_stopped.wait()
         return True
 

@@ -26,7 +26,7 @@ TASKS_SIGNALLED_MAX = 1_000
 USAGE_S_MAX = 10.0
 
 
-class ControlHands(ControlPart):
+class ControlTaskAccess(ControlPart):
     """Runs on any voter whose store is up to date, but for `restart_tasks` and `inspect` (daemon/fairwayd.py)."""
 
     async def restart_tasks(self, request: control.RestartRequest, caller: Caller) -> control.RestartReply:

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 import trio
 
-from daemon.api import host_api
-from daemon.api.host_api import HostApi, HostServices
+from daemon.api.host import tasks
+from daemon.api.host.tasks import TasksApi
 from daemon.errors import Kind, Refused
 from daemon.host.view import HostView
 from daemon.identity.certificates import PeerIdentity, PeerKind
@@ -52,15 +52,15 @@ def view(state: objects.TaskState.ValueType | None) -> HostView:
     return made
 
 
-def served(logs: Logs, known: HostView) -> HostApi:
-    return HostApi(HostServices(logs, known, lambda: None, lambda _: None, None, None, None, None))  # type: ignore[arg-type]
+def served(logs: Logs, known: HostView) -> TasksApi:
+    return TasksApi(logs, known, None, None)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("state", [objects.TASK_STATE_ASSIGNED, None], ids=["assigned", "not heard of"])
 def test_a_log_is_waited_for_until_its_task_runs(
     state: objects.TaskState.ValueType | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(host_api, "TASK_NEWS_S_MAX", 60.0)
+    monkeypatch.setattr(tasks, "TASK_NEWS_S_MAX", 60.0)
 
     async def body() -> None:
         logs = Logs()
@@ -85,7 +85,7 @@ def test_a_log_is_waited_for_until_its_task_runs(
 def test_a_log_that_does_not_come_is_refused_in_words(
     follow: bool, state: objects.TaskState.ValueType | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(host_api, "TASK_NEWS_S_MAX", 0.0)
+    monkeypatch.setattr(tasks, "TASK_NEWS_S_MAX", 0.0)
 
     async def body() -> None:
         request = host.ReadLogRequest(task_id="a", follow=follow, tail_lines=-1)

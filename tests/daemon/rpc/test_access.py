@@ -24,6 +24,7 @@ from daemon.identity.certificates import API_SERVER_NAME
 from daemon.identity.keys import new_private_key, node_id_of, private_key_pem
 from daemon.identity.tls import NodeTls
 from daemon.ids import new_id
+from daemon.machine import Machine
 from daemon.rpc.access import Gate
 from daemon.rpc.caller import CALLER_KEY
 from daemon.rpc.errors import is_removal
@@ -100,7 +101,7 @@ class Served:
         self.folder = folder
         store, identity = self.cluster.store, self.cluster.identity
         self.view: dict[str, objects.Node] = {node.meta.id: node for node in store.table(objects.Node)}
-        self.daemon = Fairwayd(self.cluster.config)
+        self.daemon = Fairwayd(self.cluster.config, Machine(self.cluster.config))
         self.leadership = SimpleNamespace(current=None)
         self.fault = ""
         self.daemon.parts = cast(
@@ -112,7 +113,7 @@ class Served:
                     leadership=self.leadership,
                     member=SimpleNamespace(status=lambda: SimpleNamespace(error=self.fault)),
                 ),
-                connection=SimpleNamespace(connected=True),
+                link=SimpleNamespace(connection=SimpleNamespace(connected=True)),
                 agent=SimpleNamespace(view=SimpleNamespace(node=self.view.get)),
             ),
         )

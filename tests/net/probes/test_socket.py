@@ -27,8 +27,10 @@ def pair() -> Iterator[Pair]:
         ready, stop = threading.Event(), threading.Event()
 
         async def respond() -> None:
-            responder = ProbeSocket(lambda: {ADDRESSES[0], ADDRESSES_V6[0]})
-            responder.on_note = lambda content: content.upper() if content != b"wrong" else None
+            responder = ProbeSocket(
+                lambda: {ADDRESSES[0], ADDRESSES_V6[0]},
+                on_note=lambda content: content.upper() if content != b"wrong" else None,
+            )
             async with trio.open_nursery() as nursery:
                 await nursery.start(responder.run)
                 ready.set()

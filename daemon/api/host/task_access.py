@@ -1,4 +1,4 @@
-"""What hosts ask of each other for operators' hands: to stop and signal tasks, what they use, and their files."""
+"""Operators' access to the tasks of this host: signals, usage, processes, files and ports."""
 
 from __future__ import annotations
 
@@ -20,9 +20,7 @@ from runtime.runtime import Runtime
 StopTask = Callable[[str, int], Awaitable[objects.TaskStatus]]
 
 
-class HostHands:
-    """The part of the Host service that is about running tasks."""
-
+class TaskAccessApi:
     def __init__(self, runtime: Runtime, stop_task: StopTask) -> None:
         """`stop_task` ends a task of this host for an operator (daemon/agent/agent.py)."""
         self._runtime = runtime

@@ -1,0 +1,1 @@
+"""The methods of the Host service, which hosts call on each other."""

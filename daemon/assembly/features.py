@@ -1,0 +1,282 @@
+"""One function a feature. Each yields what it adds on every host, and then what it adds on voters."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+
+import trio
+
+from daemon.address_change import follow_own_address, tell_hosts
+from daemon.agent import project_file_access
+from daemon.agent.condition_agent import ConditionAgent
+from daemon.agent.debug_containers import DebugContainers
+from daemon.agent.description_agent import DescriptionAgent
+from daemon.agent.device_agent import DeviceAgent
+from daemon.agent.unchanged_volumes import watch_unchanged
+from daemon.api.control.apps import ControlApps
+from daemon.api.control.backup import ControlBackup
+from daemon.api.control.budgets import ControlBudgets
+from daemon.api.control.cluster import ControlCluster
+from daemon.api.control.doctor import ControlDoctor
+from daemon.api.control.encryption import ControlEncryption
+from daemon.api.control.garbage import ControlGarbage
+from daemon.api.control.images import ControlImages
+from daemon.api.control.jobs import ControlJobs
+from daemon.api.control.maintenance import ControlMaintenance
+from daemon.api.control.objects import ControlObjects
+from daemon.api.control.permissions import ControlPermissions
+from daemon.api.control.policies import ControlPolicies
+from daemon.api.control.project_files import ControlShipped
+from daemon.api.control.registries import ControlRegistries
+from daemon.api.control.routes import ControlRoutes
+from daemon.api.control.secrets import ControlFiles
+from daemon.api.control.standalone import ControlStandalone
+from daemon.api.control.task_access import ControlTaskAccess
+from daemon.api.control.tasks import ControlTasks
+from daemon.api.control.volumes import ControlVolumes
+from daemon.api.host.chaos import ChaosApi
+from daemon.api.host.doctor import DoctorApi
+from daemon.api.host.garbage import GarbageApi
+from daemon.api.host.images import ImagesApi
+from daemon.api.host.maintenance import MaintenanceApi
+from daemon.api.host.membership import MembershipApi
+from daemon.api.host.routes import RoutesApi
+from daemon.api.host.secrets import SecretsApi
+from daemon.api.host.task_access import TaskAccessApi
+from daemon.api.host.tasks import TasksApi
+from daemon.api.host.volumes import VolumesApi
+from daemon.assembly.feature import Feature
+from daemon.assembly.parts import Parts
+from daemon.chaos.experiment import ControlChaos
+from daemon.chaos.on_host import HostFaults
+from daemon.doctor.host_metrics import HostMetrics
+from daemon.doctor.http_metrics import http_metrics
+from daemon.doctor.raft_status import ControlRaft
+from daemon.ingress.leading import IngressKeeper
+from daemon.joining.join_registration import Registration
+from daemon.joining.join_server import JoinServer, LeaderPlace
+from daemon.known_peers import keep_peers_known
+from daemon.leader.loops import Loop, changes_to
+from daemon.maintenance.leading import Maintainer
+from daemon.maintenance.on_host import HostMaintenance
+from daemon.pulling.blob_sending import BlobSending
+from daemon.pulling.wanted_pulls import WantedPulls
+from daemon.upgrade.fetching import PackageFetcher
+from daemon.volumes.importing import VolumeImports
+from daemon.volumes.metrics import volume_metrics
+from daemon.volumes.serving import VolumeServing
+from daemon.webhooks import WebhookSender
+from net.addresses import tunnel_mac
+from proto import objects_pb2 as objects
+
+
+def membership(parts: Parts) -> Iterator[Feature]:
+    voter, link = parts.voter, parts.link
+
+    async def moved(address: str) -> None:
+        if voter is not None:
+            voter.member.moved(address)
+        await parts.peers.close()
+        link.connection.moved()
+        if voter is not None and voter.leadership.current is not None:
+            others = [node for node in voter.store.table(objects.Node) if node.meta.id != parts.identity.node_id]
+            await tell_hosts(parts.peers, others, address, parts.config.api.port)
+
+    yield Feature(
+        vital_loops=[partial(follow_own_address, parts.places.own_address, parts.network.wait_touched, moved)],
+        side_loops={
+            "certificate renewal": parts.renewal.run,
+            "known voters": partial(parts.places.remember_voters, voter.member if voter is not None else None),
+        },
+        followers=[link.forwarder.leader_heard],
+        host_handlers=[MembershipApi(voter, link.leader, link.leader_moved)],
+    )
+    if voter is not None:
+        yield Feature(
+            vital_loops=[partial(keep_peers_known, voter.member)],
+            control_handlers=[ControlCluster(voter, parts.events), ControlRaft(voter)],
+        )
+
+
+def joining(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is None:
+        return
+
+    def place() -> LeaderPlace | None:
+        leader = voter.leader()
+        node = voter.store.get(objects.Node, leader.node_id) if leader is not None else None
+        return None if node is None else LeaderPlace(node.meta.id, node.address, node.join_port)
+
+    registration = Registration(parts.identity, lambda: voter.leading().writer, tunnel_mac)
+    server = JoinServer(parts.identity, registration.register, place)
+    yield Feature(starts=[partial(server.run, parts.config.join.listen_address, parts.config.join.port)])
+
+
+def description(parts: Parts) -> Iterator[Feature]:
+    config, runtime, reports = parts.config, parts.runtime, parts.reports
+    devices = DeviceAgent(runtime.cdi, config.resources.shared_devices, reports)
+
+    async def find_devices(task_status: trio.TaskStatus[None]) -> None:
+        await devices.look()  # before the host is described: it would be one without devices for a while
+        task_status.started()
+
+    yield Feature(
+        starts=[find_devices],
+        side_loops={
+            "devices": devices.run,
+            "host conditions": ConditionAgent(config, lambda: runtime.error, reports).run,
+            "host description": DescriptionAgent(config, runtime, parts.network, reports).run,
+        },
+    )
+
+
+def tasks(parts: Parts) -> Iterator[Feature]:
+    runtime, view = parts.runtime, parts.view
+    debugging = DebugContainers(runtime, parts.images, view, parts.task_folders)
+    yield Feature(
+        side_loops={"debug containers": debugging.run},
+        host_handlers=[
+            TasksApi(runtime, view, parts.attachments, debugging),
+            TaskAccessApi(runtime, parts.agent.stop_task),
+        ],
+    )
+    if (voter := parts.voter) is not None:
+        yield Feature(control_handlers=[ControlTasks(voter), ControlTaskAccess(voter)])
+
+
+def apps(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None:
+        handlers = ControlApps, ControlJobs, ControlShipped, ControlBudgets, ControlPermissions, ControlStandalone
+        yield Feature(control_handlers=[make(voter) for make in (*handlers, ControlObjects)])
+
+
+def networks(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None:
+        yield Feature(control_handlers=[ControlEncryption(voter), ControlPolicies(voter, parts.doctor)])
+
+
+def secrets(parts: Parts) -> Iterator[Feature]:
+    yield Feature(host_handlers=[SecretsApi(parts.voter)])
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlFiles(parts.voter)])
+
+
+def images(parts: Parts) -> Iterator[Feature]:
+    config, store, voter, pulls = parts.config, parts.runtime.images, parts.voter, parts.pulls
+
+    def may_read_files(node_id: str, digest: str) -> bool:
+        if voter is not None:
+            return project_file_access.may_read(voter.store, node_id, digest)
+        return project_file_access.votes(parts.view.node(node_id))
+
+    blobs = BlobSending(store, config.images.send_bytes_per_second_max, may_read_files)
+    yield Feature(host_handlers=[ImagesApi(blobs, parts.images)])
+    if voter is not None and pulls is not None:
+        # A deploy by the command line has pulled already; what else comes may be loaded in the next moment.
+        wakes = changes_to("services", "images", "registries")
+        yield Feature(
+            starts=[pulls.offers.run],
+            leader_loops=[Loop("image pulls", 2, WantedPulls(voter.store, pulls).work, wakes=wakes, settle_s=2)],
+            control_handlers=[
+                ControlImages(voter, store, config.host.state_folder / "incoming", parts.images.changed, pulls),
+                ControlRegistries(voter, pulls),
+            ],
+        )
+
+
+def volumes(parts: Parts) -> Iterator[Feature]:
+    keeper, presence, local = parts.keeper, parts.presence, parts.volumes
+    serving = VolumeServing(keeper.host, presence)
+    yield Feature(
+        vital_loops=[keeper.run],
+        side_loops={
+            "unchanged volumes": partial(watch_unchanged, local, parts.view, parts.reports),
+            "presence of volumes": presence.run,
+        },
+        followers=[keeper.changed, presence.changed],
+        host_handlers=[VolumesApi(parts.voter, local, serving, VolumeImports(local, parts.view, serving))],
+        metrics=[partial(volume_metrics, keeper.host)],
+    )
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlVolumes(parts.voter)])
+
+
+def routes(parts: Parts) -> Iterator[Feature]:
+    proxy = parts.proxy
+    yield Feature(
+        vital_loops=[proxy.run],
+        followers=[proxy.changed],
+        host_handlers=[RoutesApi(parts.voter, proxy.traffic)],
+        metrics=[lambda: http_metrics(proxy.traffic.counts)],
+    )
+    if (voter := parts.voter) is not None:
+        yield Feature(leader_loops=IngressKeeper(voter).loops(), control_handlers=[ControlRoutes(voter)])
+
+
+def maintenance(parts: Parts) -> Iterator[Feature]:
+    packages = PackageFetcher(parts.images, parts.runtime.images, parts.config.host.state_folder)
+    steps = HostMaintenance(parts.config, parts.subject, parts.reports, packages)
+    yield Feature(
+        vital_loops=[packages.run],
+        side_loops={"pending updates": steps.run},
+        host_handlers=[MaintenanceApi(parts.link.leader, steps)],
+    )
+    if (voter := parts.voter) is not None:
+        yield Feature(leader_loops=Maintainer(voter).loops(), control_handlers=[ControlMaintenance(voter)])
+
+
+def doctor(parts: Parts) -> Iterator[Feature]:
+    yield Feature(
+        side_loops={"path probes": parts.doctor.run},
+        host_handlers=[DoctorApi(parts.doctor)],
+        metrics=[HostMetrics(parts.config, parts.subject)],
+    )
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlDoctor(parts.voter, parts.doctor)])
+
+
+def garbage(parts: Parts) -> Iterator[Feature]:
+    yield Feature(side_loops={"garbage collection": parts.garbage.run}, host_handlers=[GarbageApi(parts.garbage)])
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlGarbage(parts.voter)])
+
+
+def chaos(parts: Parts) -> Iterator[Feature]:
+    yield Feature(host_handlers=[ChaosApi(HostFaults(parts.runtime, parts.config.garbage.low_percent))])
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlChaos(parts.voter)])
+
+
+def events(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None:
+        log = parts.events
+        yield Feature(side_loops={"events": partial(log.run, voter.store), "webhooks": WebhookSender(voter, log).run})
+
+
+def backups(parts: Parts) -> Iterator[Feature]:
+    if parts.voter is not None and parts.backups is not None:
+        yield Feature(
+            side_loops={"scheduled backups": parts.backups.run},
+            control_handlers=[ControlBackup(parts.voter, parts.file_archives)],
+        )
+
+
+FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
+    membership,
+    description,
+    tasks,
+    apps,
+    networks,
+    secrets,
+    images,
+    volumes,
+    routes,
+    maintenance,
+    doctor,
+    garbage,
+    chaos,
+    events,
+    backups,
+    joining,
+)

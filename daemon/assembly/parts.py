@@ -1,0 +1,172 @@
+"""The parts of a host in a cluster that several features use."""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+
+import trio
+
+from daemon.agent.agent import Agent
+from daemon.agent.attachments import Attachments
+from daemon.agent.file_agent import FileAgent
+from daemon.agent.floating_agent import FloatingAgent
+from daemon.agent.floating_failsafe import Failsafe, leader_of
+from daemon.agent.image_agent import ImageAgent
+from daemon.agent.network_agent import NetworkAgent
+from daemon.agent.permissions import HostGuard
+from daemon.agent.reports import Reports
+from daemon.agent.shipped_agent import ShippedAgent
+from daemon.agent.task_files import TaskFolders
+from daemon.agent.task_host import ContainerHost
+from daemon.agent.task_notes import TaskNotes
+from daemon.agent.volume_agent import VolumeAgent
+from daemon.api.event_log import EventLog
+from daemon.api.task_file_contents import read_contents
+from daemon.assembly.leader_link import LeaderLink
+from daemon.assembly.places import Places
+from daemon.backup.project_files import FileArchives
+from daemon.backup.schedule import ScheduledBackups
+from daemon.clock import now_unix_ms
+from daemon.config.sections import Config
+from daemon.config.settings import proxy_settings
+from daemon.context import VoterContext, require_voter
+from daemon.doctor.host_doctor import HostDoctor
+from daemon.doctor.metrics import Registry
+from daemon.doctor.subject import Subject
+from daemon.garbage.collector import Collector
+from daemon.host.description import own_permissions
+from daemon.host.disk_space import Room
+from daemon.host.view import HostView
+from daemon.identity.identity import Identity
+from daemon.identity.own_renewal import has_expired, sign_own
+from daemon.identity.renewal import Renewal
+from daemon.ingress.given_secrets import secret_sources
+from daemon.ingress.proxy_agent import ProxyAgent
+from daemon.joining.join_client import renew_by_join_port
+from daemon.machine import Machine
+from daemon.pulling.pulls import ImagePulls
+from daemon.rpc.peers import Peers
+from daemon.volumes.disks import Disks, holds_of
+from daemon.volumes.keeper import VolumeKeeper
+from daemon.volumes.presence import Presence
+from daemon.volumes.role import Host
+from proto.host_pb2 import ReadTaskFilesReply, RenewCertificateReply, RenewCertificateRequest
+from proto.process.grpc_trio import call
+
+
+class Parts:
+    """Builds them and starts nothing. `voter`, `pulls` and `backups` are None on a host without a part in consensus."""
+
+    def __init__(
+        self,
+        config: Config,
+        machine: Machine,
+        identity: Identity,
+        view: HostView,
+        places: Places,
+        peers: Peers,
+        voter: VoterContext | None,
+    ) -> None:
+        self.config, self.machine, self.identity = config, machine, identity
+        self.view, self.places, self.peers, self.voter = view, places, peers, voter
+        self.reports = reports = Reports()
+        self.metrics = Registry()
+        self.events = EventLog()
+        self.attachments = Attachments()
+        self.task_folders = TaskFolders(config.host.run_folder / "tasks", config.host.state_folder / "task-files")
+        self.runtime = runtime = machine.runtime()
+        self.network = network = machine.network(voter.leadership.answer_pulse if voter is not None else None)
+        self.volumes = volumes = machine.volumes()
+        node_id = identity.node_id
+
+        room = Room(config.garbage.high_percent, config.garbage.low_percent)
+        self.images = images = ImageAgent(runtime.images, runtime.spaces, view, peers, reports, room, node_id)
+        self.pulls = ImagePulls(voter, runtime.images, images.changed) if voter is not None else None
+
+        network_agent = NetworkAgent(network, node_id, view, reports, config.network.metadata_service_allowed)
+        failsafe = Failsafe(partial(leader_of, peers))
+        self.agent = agent = Agent(
+            runtime,
+            network_agent,
+            images,
+            VolumeAgent(volumes, view, reports),
+            FloatingAgent(view, node_id, config.timing.host_down_ms / 1000, failsafe),
+            view,
+            reports,
+            config.host.state_folder / "host-state.pb",
+            TaskNotes(self.task_folders.notes),
+            places.own_address,
+            now_unix_ms,
+            config.timing.withdraw_wait_ms_max,
+        )
+        self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter)
+        self.renewal = Renewal(identity, self._ask_renewal, now_unix_ms, random.SystemRandom().random, peers.renew)
+
+        self.file_archives = FileArchives(images, runtime.images, config.host.state_folder / "incoming")
+        self.backups: ScheduledBackups | None = None
+        if voter is not None:
+            self.backups = ScheduledBackups(config.backup, voter.member, identity, self.file_archives, now_unix_ms)
+
+        self.subject = subject = Subject(
+            identity,
+            runtime,
+            network,
+            network_agent,
+            view,
+            self.renewal,
+            self.backups,
+            voter.member if voter is not None else None,
+            voter.leadership if voter is not None else None,
+            places.own_address,
+            lambda: link.connection.connected,
+        )
+        self.garbage = Collector(config, subject, volumes, images, reports, agent, self.metrics, now_unix_ms)
+        self.doctor = HostDoctor(config, subject, reports, self.metrics, self.garbage.may_go)
+
+        sources = partial(secret_sources, voter, peers, link.leader, places.voters)
+        self.proxy = ProxyAgent(proxy_settings(config), node_id, view, reports, sources)
+
+        holds = holds_of(config)
+        self.keeper = keeper = VolumeKeeper(
+            Host(node_id, view, reports, peers, Disks(config, holds, reports), holds, agent.may_have), link.leader
+        )
+        self.presence = Presence(keeper.host, volumes, keeper.open)
+
+    def container_host(self) -> ContainerHost:
+        """What the agent starts and stops containers by."""
+        config, runtime, images, view = self.config, self.runtime, self.images, self.view
+        own_files = self._read_own_files if self.voter is not None else None
+        return ContainerHost(
+            runtime,
+            self.network,
+            self.volumes,
+            images,
+            FileAgent(config.host.run_folder, view, self.peers, self.places.voters, own_files),
+            ShippedAgent(runtime, images, self.volumes, view, config.host.state_folder),
+            view,
+            self.task_folders,
+            self.agent.withdrawn,
+            self.agent.withdrawals_changed,
+            self.attachments,
+            HostGuard(view, own_permissions(config)),
+            self.proxy.routes_ready,
+            self.presence.open,
+            self.keeper.fence_kill,
+        )
+
+    def _read_own_files(self, task_id: str) -> ReadTaskFilesReply:
+        identity, store = self.identity, require_voter(self.voter).store
+        return read_contents(store, identity.cluster_id, identity.cluster_key, identity.node_id, task_id)
+
+    async def _ask_renewal(self, request: RenewCertificateRequest) -> RenewCertificateReply:
+        identity = self.identity
+        if has_expired(identity, now_unix_ms()):
+            if self.voter is not None:
+                own = await trio.to_thread.run_sync(sign_own, identity, self.voter.store, now_unix_ms())
+                return RenewCertificateReply(certificate_pem=own)
+            return await renew_by_join_port(identity, request, self.config.join.port, now_unix_ms())
+        to = self.link.leader()
+        if to is None:
+            raise ConnectionError("no leader is known")
+        return await call(self.peers.host(to.node_id, to.address, to.api_port).RenewCertificate(request))  # type: ignore[arg-type]

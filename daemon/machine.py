@@ -1,0 +1,62 @@
+"""Everything through which a daemon reaches the world. A simulated cluster gives each of its daemons another."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from daemon.config.sections import Config
+from daemon.config.settings import runtime_settings
+from daemon.identity.tls import NodeTls
+from daemon.process.systemd import DescriptorStore
+from daemon.rpc.peers import Peers
+from net.network import Network
+from net.probes.socket import OnNote
+from proto.process.clock import Clock
+from raft.member import Member
+from raft.settings import Peer, RaftSettings
+from runtime.runtime import Runtime
+from storage.volumes import LocalVolumes
+
+
+class Machine:
+    """The machine that this process runs on. Make one per process."""
+
+    def __init__(self, config: Config) -> None:
+        self.clock = Clock()
+        self._config = config
+        self._descriptors = DescriptorStore()
+
+    # ---- containerd ----------------------------------------------------------------------------------
+
+    def runtime(self) -> Runtime:
+        return Runtime(runtime_settings(self._config), self._descriptors)
+
+    # ---- the kernel ----------------------------------------------------------------------------------
+
+    def network(self, on_note: OnNote | None) -> Network:
+        config = self._config
+        return Network(
+            config.host.state_folder,
+            config.host.run_folder,
+            config.network.interface_prefix,
+            config.network.dns_upstreams or None,
+            (config.api.port, config.raft.port, config.join.port),
+            on_note,
+        )
+
+    # ---- disks ---------------------------------------------------------------------------------------
+
+    def volumes(self) -> LocalVolumes:
+        storage = self._config.storage
+        return LocalVolumes(storage.volumes_folder, tuple(map(Path, storage.allowed_bind_mounts)))
+
+    # ---- consensus -----------------------------------------------------------------------------------
+
+    def consensus(self, settings: RaftSettings, known: Sequence[Peer], tls: NodeTls) -> Member:
+        return Member(settings, known, tls)
+
+    # ---- other hosts ---------------------------------------------------------------------------------
+
+    def peers(self, tls: NodeTls) -> Peers:
+        return Peers(tls.channel_credentials)

@@ -1,0 +1,47 @@
+"""The clocks of the machine that a trio task runs on. Each host of a simulated cluster has its own."""
+
+from __future__ import annotations
+
+import time
+from contextvars import ContextVar
+
+
+class Clock:
+    """The kernel's clocks."""
+
+    def unix_ns(self) -> int:
+        return time.time_ns()
+
+    def monotonic_s(self) -> float:
+        return time.monotonic()
+
+    def boot_s(self) -> float:
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+_KERNEL = Clock()
+_current = ContextVar("clock", default=_KERNEL)
+
+
+def use(clock: Clock) -> None:
+    """For this task, and the tasks and thread calls that it starts from now on."""
+    _current.set(clock)
+
+
+def unix_ms() -> int:
+    """The time of day, which may jump."""
+    return _current.get().unix_ns() // 1_000_000
+
+
+def unix_s() -> float:
+    return _current.get().unix_ns() / 1e9
+
+
+def monotonic_s() -> float:
+    """Never jumps, and can be compared between threads."""
+    return _current.get().monotonic_s()
+
+
+def boot_s() -> float:
+    """The clock of leases: it never jumps, and runs while the host is suspended."""
+    return _current.get().boot_s()
