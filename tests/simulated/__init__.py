@@ -1,0 +1,1 @@
+"""Whole clusters in one process, on simulated time: see docs/development/simulation.md."""

@@ -1,0 +1,75 @@
+"""Simulated time and processes."""
+
+from __future__ import annotations
+
+import secrets
+
+import pytest
+import trio
+
+from tests.simulated.world.simulation import Process, Simulation, Stuck, simulated
+
+
+def ticking(simulation: Simulation, name: str) -> Process:
+    async def tick() -> None:
+        try:
+            while True:
+                await trio.sleep(1)
+                simulation.note(name, "tick")
+        finally:
+            simulation.note(name, "finally")
+
+    process = simulation.process(name)
+    process.start(tick)
+    return process
+
+
+def test_a_frozen_process_does_what_is_due_when_it_is_thawed() -> None:
+    with simulated(1) as simulation:
+        process = ticking(simulation, "a")
+        simulation.later(1.5, process.freeze)
+        simulation.later(10.25, process.thaw)
+        simulation.sleep(12)
+        assert [at_s for at_s, _, _ in simulation.trace] == [1, 10.25, 11.25]
+
+
+def test_a_killed_process_runs_no_clean_up_and_its_files_are_closed() -> None:
+    with simulated(1) as simulation:
+        process = ticking(simulation, "a")
+        process.at_exit(lambda: simulation.note("a", "closed"))
+        simulation.sleep(1.5)
+        process.kill()
+        process.thaw()
+        simulation.sleep(10)
+        assert [what for _, _, what in simulation.trace] == ["tick", "closed"]
+
+
+def test_the_seed_decides_the_order_of_tasks_and_all_randomness() -> None:
+    def digest(seed: int) -> str:
+        with simulated(seed) as simulation:
+            for name in "abcdef":
+                ticking(simulation, name)
+            simulation.sleep(3)
+            simulation.note("token", simulation.call(trio.to_thread.run_sync, secrets.token_hex))
+            return simulation.digest()
+
+    assert digest(1) == digest(1) != digest(2)
+
+
+def test_a_crash_fails_the_test_with_its_seed() -> None:
+    async def crash() -> None:
+        await trio.sleep(2)
+        raise KeyError
+
+    with pytest.raises(AssertionError, match=r"seed 7: at 2\.000 s: a crashed"), simulated(7) as simulation:
+        simulation.process("a").start(crash)
+        simulation.sleep(5)
+
+
+def test_a_wait_ends_at_its_limit() -> None:
+    with simulated(1) as simulation:
+        ticking(simulation, "a")
+        assert simulation.wait(lambda: len(simulation.trace) == 3, "three ticks") == 3
+        with pytest.raises(Stuck, match="not within 5 simulated seconds: never"):
+            simulation.wait(lambda: False, "never", 5)
+        assert simulation.now_s == 8

@@ -1,0 +1,64 @@
+"""Which host reaches which, and how fast. Everything that travels between hosts asks here."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
+
+from tests.simulated.world.simulation import Simulation
+
+if TYPE_CHECKING:
+    from tests.simulated.world.host import Host
+
+LATENCY_S = (0.0002, 0.001)
+
+
+class Links:
+    """`on_change`: called after each cut, repair, power cut or new address, for connections that wait for a path."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        self.hosts: list[Host] = []
+        self.on_change: list[Callable[[], None]] = []
+        self._simulation = simulation
+        self._random = simulation.random("links")
+        self._cut: set[tuple[str, str]] = set()
+        self._slow_s: dict[str, float] = {}
+
+    def host_at(self, address: str) -> Host | None:
+        return next((host for host in self.hosts if host.address == address), None)
+
+    def passes(self, source: Host, target: Host) -> bool:
+        """In this direction."""
+        return source.powered and target.powered and (source.name, target.name) not in self._cut
+
+    def latency_s(self, source: Host, target: Host) -> float:
+        """Of one packet; drawn again each time."""
+        usual_s = self._random.uniform(*LATENCY_S)
+        if source is target or not self._slow_s:
+            return usual_s
+        slow_s = max(self._slow_s.get(source.name, 0.0), self._slow_s.get(target.name, 0.0))
+        return usual_s + slow_s * self._random.uniform(0.75, 1.25)
+
+    def partition(self, side: Iterable[Host], other: Iterable[Host] | None = None, *, one_way: bool = False) -> None:
+        """Drops packets from `side` to `other` (default: all other hosts), and back unless `one_way`."""
+        names = [host.name for host in side]
+        others = [host.name for host in (self.hosts if other is None else other) if host.name not in names]
+        self._cut |= {(name, far) for name in names for far in others}
+        if not one_way:
+            self._cut |= {(far, name) for name in names for far in others}
+        self.changed(f"cut {' '.join(names)} {'->' if one_way else '<->'} {' '.join(others)}")
+
+    def slow_down(self, host: Host, seconds: float) -> None:
+        """Each packet to or from the host takes about so much longer."""
+        self._slow_s[host.name] = seconds
+        self.changed(f"{host.name} has a latency of {seconds:.3f} s")
+
+    def heal(self) -> None:
+        self._cut.clear()
+        self._slow_s.clear()
+        self.changed("healed")
+
+    def changed(self, what: str) -> None:
+        self._simulation.note("links", what)
+        for changed in list(self.on_change):
+            changed()
