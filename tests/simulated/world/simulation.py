@@ -195,7 +195,7 @@ class Simulation:
         return results[0].unwrap()
 
     def _step(self, until_s: float) -> bool:
-        """Goes to the next instant at which something is due, and runs all of it. False: nothing is before `until_s`."""
+        """Runs all that is due at the next instant. False: nothing is due before `until_s`."""
         assert not trio.lowlevel.in_trio_task(), "a task must await; only the test's own code lets time pass"
         runner, timers, time = self._runner, self._timers, self._time
         if not runner.runq and not runner.entry_queue.size():
