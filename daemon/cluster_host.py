@@ -14,7 +14,6 @@ from daemon.assembly.feature import Feature
 from daemon.assembly.features import FEATURES
 from daemon.assembly.parts import Parts
 from daemon.assembly.places import Places
-from daemon.clock import now_unix_ms
 from daemon.config.sections import Config
 from daemon.config.settings import raft_settings
 from daemon.context import VoterContext
@@ -27,6 +26,7 @@ from daemon.machine import Machine
 from daemon.rpc.peers import Peers
 from daemon.rpc.service import CONTROL, HOST, methods_of
 from daemon.volumes.disks import unmount_all
+from proto.process import clock
 from proto.process.side_loops import keep_running
 from proto.store_pb2 import Transaction
 from raft.settings import Peer
@@ -98,7 +98,7 @@ class ClusterHost:
             if node.node_id != identity.node_id
         ]
         settings = raft_settings(config, identity, first is not None, self._places.own_address())
-        await trio.to_thread.run_sync(renew_from_disk, identity, settings.state_folder, now_unix_ms())
+        await trio.to_thread.run_sync(renew_from_disk, identity, settings.state_folder, clock.unix_ms())
         member = self._machine.consensus(settings, known, self._tls)
         await nursery.start(member.run)
         if first is not None:

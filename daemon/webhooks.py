@@ -20,12 +20,12 @@ import trio
 
 from daemon.api.event_log import EventLog
 from daemon.api.events_plan import RECOVERED
-from daemon.clock import now_unix_ms
 from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.identity.field_sealing import opened_field
 from daemon.state import permissions
 from proto import objects_pb2 as objects
+from proto.process import clock
 from proto.process.own_addresses import reaches_this_host
 from proto.webhooks_pb2 import Webhook
 from raft.store import Store
@@ -192,7 +192,7 @@ class WebhookSender:
         cluster = next((each.meta.name for each in self._context.store.table(objects.Cluster)), "")
         guard = functools.partial(refusal, self._context.store, url.decode())
         for wait_s in (*RETRY_WAITS_S, 0.0):
-            answer = await post(url.decode(), content(cluster, events, now_unix_ms()), secret, guard)
+            answer = await post(url.decode(), content(cluster, events, clock.unix_ms()), secret, guard)
             await self._note(webhook, answer.problem)
             if not answer.again or self._context.store.get(Webhook, webhook.meta.id) is None:
                 return

@@ -10,13 +10,14 @@ functions themselves are taken out, so that a path that was overlooked fails ins
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 from typing import Any, NoReturn
 
 import pysyncobj.journal
 import pysyncobj.pickle
 import pysyncobj.syncobj
+
+from proto.process import clock
 
 _Seen = tuple[float | None, Callable[[], float] | None]
 
@@ -40,7 +41,7 @@ class _NoRandom:
 
 
 def _monotonic() -> float:
-    return time.monotonic() if _ambient.now is None else _ambient.now
+    return clock.monotonic_s() if _ambient.now is None else _ambient.now
 
 
 def _refuse(*_arguments: Any, **_options: Any) -> NoReturn:

@@ -11,11 +11,11 @@ Everything here runs in the main trio loop. Consensus itself has a thread and a 
 
 from __future__ import annotations
 
-import time
 from collections.abc import AsyncIterator, Callable, Sequence
 
 import trio
 
+from proto.process import clock
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.cluster_level import too_early
 from raft.entry import transaction_command
@@ -200,7 +200,7 @@ class Member:
         """This member now."""
         if self._worker is None:
             return RaftStatus()
-        seen, now = self._worker.seen, time.monotonic()
+        seen, now = self._worker.seen, clock.monotonic_s()
         stuck = len(seen.voters) > 1 and now - seen.at > LATE_MS_MAX / 1000
         return RaftStatus(
             role=seen.role,
@@ -229,7 +229,7 @@ class Member:
         """Since the last turn of consensus; 0 where none is due: after a fault, or without other voters."""
         if self._worker is None or len((seen := self._worker.seen).voters) <= 1:
             return 0.0
-        return time.monotonic() - seen.at
+        return clock.monotonic_s() - seen.at
 
     def role_changes(self) -> AsyncIterator[RaftStatus]:
         """The status now and after every change of role, term, leader, quorum, voters or error.

@@ -7,10 +7,11 @@ pass of the scheduler. So while writes follow each other the raft thread waits h
 from __future__ import annotations
 
 import select
-import time
 from collections.abc import Callable
 
 import trio
+
+from proto.process import clock
 
 STAY_SECONDS_MAX = 0.02  # until trio's other tasks run again
 
@@ -54,11 +55,11 @@ class Readiness:
             raise errors.pop()
 
     async def run(self, stay_until: Callable[[], float]) -> None:
-        """Until cancelled. `stay_until`: until when, by time.monotonic(), more is expected and no timer is due."""
+        """Until cancelled. `stay_until`: until when, by clock.monotonic_s(), more is expected and no timer is due."""
         while True:
             await trio.lowlevel.wait_readable(self._epoll)
-            latest, wait = time.monotonic() + STAY_SECONDS_MAX, 0.0
+            latest, wait = clock.monotonic_s() + STAY_SECONDS_MAX, 0.0
             while wait >= 0:
                 for descriptor, _ in self._epoll.poll(wait, len(self._calls) + 1):
                     self._calls[descriptor]()
-                wait = min(stay_until(), latest) - time.monotonic()
+                wait = min(stay_until(), latest) - clock.monotonic_s()

@@ -30,7 +30,7 @@ class RaftStatus:
     quorum: bool = False  # it leads and heard a majority recently, or it follows a live leader
     voters: tuple[str, ...] = ()
     peers: tuple[PeerStatus, ...] = ()
-    last_leader_heard: float = 0.0  # time.monotonic() seconds; 0: never
+    last_leader_heard: float = 0.0  # clock.monotonic_s() seconds; 0: never
     lost_logs: tuple[str, ...] = ()  # voters that have lost their disk, as a leader sees it: remove and add them again
     error: str = ""  # why it stopped taking part; empty while all is well
     disk_full: bool = False  # that is why; it takes part again by itself when there is room

@@ -11,13 +11,13 @@ import contextlib
 import logging
 import math
 import ssl
-import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 
 import trio
 
+from proto.process import clock
 from raft.codec import decode, decode_hello, encode, encode_hello, framed
 from raft.link import Frames, Line, TlsSource, closing, dial, secured
 from raft.messages import Message
@@ -36,7 +36,7 @@ class _Way:
     def __init__(self) -> None:
         self.line: Line | None = None
         self.stuck = trio.Event()  # the kernel takes nothing more: a task has to wait and send the rest
-        self.used_at = time.monotonic()
+        self.used_at = clock.monotonic_s()
         self.scope = trio.CancelScope()
 
 
@@ -78,7 +78,7 @@ class Transport:
         way = self._ways.get(member) or self._open_way(member)
         if way is None:
             return
-        way.used_at = time.monotonic()
+        way.used_at = clock.monotonic_s()
         line = way.line
         if line is None:
             return
@@ -212,7 +212,7 @@ class Transport:
                 del self._ways[member]
 
     def _wanted(self, member: str, way: _Way) -> bool:
-        idle = time.monotonic() - way.used_at
+        idle = clock.monotonic_s() - way.used_at
         return member in self._voting or idle < self._settings.dial_idle_ms_max / 1000
 
     async def _use_way(self, member: str, way: _Way, line: Line) -> None:
@@ -291,7 +291,7 @@ class Transport:
         return None
 
     def _refused(self, who: str, why: str) -> None:
-        self._refusals.note(who, why, time.monotonic())
+        self._refusals.note(who, why, clock.monotonic_s())
 
     async def _inbound_connection(self, line: Line, address: str) -> None:
         member = self._tls.peer_node_id(line.certificate_der())

@@ -11,7 +11,6 @@ import logging
 import os
 import random
 import sqlite3
-import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Collection
@@ -21,6 +20,7 @@ from typing import Any
 
 import trio
 
+from proto.process import clock
 from raft.database import FILE_NAME, open_database
 from raft.driver import NEVER, Driver, Turn
 from raft.errors import DiskFull, MemberFault, NotWritten
@@ -46,7 +46,7 @@ CALM_MS = 60_000  # a life longer than this makes the next pause short again
 
 @dataclass(frozen=True)
 class PeerSeen:
-    """Another member, with times as time.monotonic() gives them."""
+    """Another member, with times as clock.monotonic_s() gives them."""
 
     node_id: str
     heard_at: float  # 0: never
@@ -190,16 +190,16 @@ class Worker:
     async def _lives(self) -> None:
         pause_ms = RESTART_MS_MIN
         while True:
-            began = time.monotonic()
+            began = clock.monotonic_s()
             end = await self._life()
-            self.seen = Seen(at=time.monotonic(), error=end.reason, disk_full=end.disk_full)
+            self.seen = Seen(at=clock.monotonic_s(), error=end.reason, disk_full=end.disk_full)
             self._handover.ship(Store(), (), ())
             self._started()
             if end.final:
                 log.critical("this host takes no part in consensus any more: %s", end.reason)
                 await trio.sleep_forever()
             log.error("consensus starts again from disk: %s", end.reason)
-            if time.monotonic() - began > CALM_MS / 1000:
+            if clock.monotonic_s() - began > CALM_MS / 1000:
                 pause_ms = RESTART_MS_MIN
             await trio.sleep(pause_ms / 1000)
             pause_ms = min(2 * pause_ms, RESTART_MS_MAX)
@@ -209,7 +209,7 @@ class Worker:
         database: sqlite3.Connection | None = None
         try:
             database = open_database(self._settings.state_folder / FILE_NAME)
-            driver = Driver(self._settings, database, time.monotonic(), random.random)
+            driver = Driver(self._settings, database, clock.monotonic_s(), random.random)
             with closing(Readiness()) as readiness:
                 return await self._connected_life(driver, readiness)
         except NotWritten as fault:
@@ -262,7 +262,7 @@ class Worker:
 
     async def _turn_forever(self, driver: Driver, transport: Transport) -> None:
         def pause() -> float:
-            now = time.monotonic()
+            now = clock.monotonic_s()
             waiting = self.requests or transport.inbox or transport.events
             self._turn_due = now if waiting else min(driver.wake_at(now), self._show_due)
             return self._turn_due - now
@@ -274,7 +274,7 @@ class Worker:
             self._turning = None
 
     def _one_turn(self, driver: Driver, transport: Transport) -> None:
-        now = time.monotonic()
+        now = clock.monotonic_s()
         messages_only = not transport.events
         while transport.events:
             driver.connected(*transport.events.popleft())

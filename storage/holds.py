@@ -41,7 +41,7 @@ class Terms(NamedTuple):
 class Hold:
     mounts: list[str] = field(default_factory=list)
     tasks: list[str] = field(default_factory=list)
-    until_s: float | None = None  # by `fence.now_s`; None: it has no lease
+    until_s: float | None = None  # by `clock.boot_s`; None: it has no lease
     terms: Terms | None = None  # None below feature level 5
 
     def leased(self, claim: int, now_s: float) -> bool:
@@ -55,7 +55,7 @@ class Hold:
 
 
 class Fencing(NamedTuple):
-    at_s: float  # by `fence.now_s`
+    at_s: float  # by `clock.boot_s`
     tasks: list[str]  # that it has killed, if they were running
 
 

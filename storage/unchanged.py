@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from proto.process import clock
 from proto.shipped_pb2 import ShippedEntry
 from storage import following
 from storage.beneath import opened_folder
@@ -34,7 +34,7 @@ class Unchanged:
 
     def look(self, data: Path, now_s: float | None = None) -> bool:
         """Blocks. False where that is not known, too."""
-        now_s = time.monotonic() if now_s is None else now_s
+        now_s = clock.monotonic_s() if now_s is None else now_s
         try:
             record = data.with_name(following.RECORD).stat()
         except OSError:  # it was given nothing, or is gone

@@ -3,7 +3,6 @@ tasks of that."""
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 
 import trio
@@ -17,7 +16,7 @@ from net.errors import NetworkError
 from net.tasks.sockets import TaskSockets
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
-from proto.process import beat
+from proto.process import beat, clock
 from runtime.cgroups import Groups
 from runtime.inside import usage
 
@@ -105,11 +104,11 @@ class LoadAgent:
 
     def _measure(self, tasks: list[_Measured]) -> tuple[list[TaskLoad], float]:
         """(loads, CPU seconds that it took)."""
-        began_s = time.thread_time()
+        began_s = clock.thread_cpu_s()
         loads = []
         before, self._cpu = self._cpu, {}
         for task in tasks:
-            now_s = time.monotonic()
+            now_s = clock.monotonic_s()
             connections = connections_of(task.process_id)
             if connections is None:
                 continue
@@ -122,7 +121,7 @@ class LoadAgent:
                     load.cpu_known = True
             _measure_more(task, self._groups, load)
             loads.append(load)
-        return loads, time.thread_time() - began_s
+        return loads, clock.thread_cpu_s() - began_s
 
 
 def _measure_more(task: _Measured, groups: Groups, load: TaskLoad) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -22,6 +21,7 @@ from daemon.state.tasks import ended
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
+from proto.process import clock
 from proto.process.grpc_trio import call
 from proto.rules.log_place import LogPlace
 from raft.store import Store
@@ -70,7 +70,7 @@ class LogRelay:
                     if task.meta.id not in following:
                         following.add(task.meta.id)
                         nursery.start_soon(partial(self._log, task, tail_lines, self._pass_on, follow=True))
-                if 0 < self._request.until_unix_ms < time.time_ns() // 1_000_000:
+                if 0 < self._request.until_unix_ms < clock.unix_ms():
                     return
                 await trio.sleep(FOLLOW_LOOK_S)
                 try:  # tasks that replace the first ones are followed too, each from its first line

@@ -27,7 +27,6 @@ from daemon.assembly.leader_link import LeaderLink
 from daemon.assembly.places import Places
 from daemon.backup.project_files import FileArchives
 from daemon.backup.schedule import ScheduledBackups
-from daemon.clock import now_unix_ms
 from daemon.config.sections import Config
 from daemon.config.settings import proxy_settings
 from daemon.context import VoterContext, require_voter
@@ -52,6 +51,7 @@ from daemon.volumes.keeper import VolumeKeeper
 from daemon.volumes.presence import Presence
 from daemon.volumes.role import Host
 from proto.host_pb2 import ReadTaskFilesReply, RenewCertificateReply, RenewCertificateRequest
+from proto.process import clock
 from proto.process.grpc_trio import call
 
 
@@ -97,16 +97,16 @@ class Parts:
             config.host.state_folder / "host-state.pb",
             TaskNotes(self.task_folders.notes),
             places.own_address,
-            now_unix_ms,
+            clock.unix_ms,
             config.timing.withdraw_wait_ms_max,
         )
         self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter)
-        self.renewal = Renewal(identity, self._ask_renewal, now_unix_ms, random.SystemRandom().random, peers.renew)
+        self.renewal = Renewal(identity, self._ask_renewal, clock.unix_ms, random.SystemRandom().random, peers.renew)
 
         self.file_archives = FileArchives(images, runtime.images, config.host.state_folder / "incoming")
         self.backups: ScheduledBackups | None = None
         if voter is not None:
-            self.backups = ScheduledBackups(config.backup, voter.member, identity, self.file_archives, now_unix_ms)
+            self.backups = ScheduledBackups(config.backup, voter.member, identity, self.file_archives, clock.unix_ms)
 
         self.subject = subject = Subject(
             identity,
@@ -121,7 +121,7 @@ class Parts:
             places.own_address,
             lambda: link.connection.connected,
         )
-        self.garbage = Collector(config, subject, volumes, images, reports, agent, self.metrics, now_unix_ms)
+        self.garbage = Collector(config, subject, volumes, images, reports, agent, self.metrics, clock.unix_ms)
         self.doctor = HostDoctor(config, subject, reports, self.metrics, self.garbage.may_go)
 
         sources = partial(secret_sources, voter, peers, link.leader, places.voters)
@@ -161,11 +161,11 @@ class Parts:
 
     async def _ask_renewal(self, request: RenewCertificateRequest) -> RenewCertificateReply:
         identity = self.identity
-        if has_expired(identity, now_unix_ms()):
+        if has_expired(identity, clock.unix_ms()):
             if self.voter is not None:
-                own = await trio.to_thread.run_sync(sign_own, identity, self.voter.store, now_unix_ms())
+                own = await trio.to_thread.run_sync(sign_own, identity, self.voter.store, clock.unix_ms())
                 return RenewCertificateReply(certificate_pem=own)
-            return await renew_by_join_port(identity, request, self.config.join.port, now_unix_ms())
+            return await renew_by_join_port(identity, request, self.config.join.port, clock.unix_ms())
         to = self.link.leader()
         if to is None:
             raise ConnectionError("no leader is known")

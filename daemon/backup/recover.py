@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from daemon.errors import Kind, Refused
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
+from proto.process import clock
 from proto.process.grpc_trio import call
 from raft.errors import MemberFault
 from raft.recovery import StoredMember, begin_anew, keep_copy, read_member
@@ -69,7 +69,7 @@ async def plan_recovery(context: VoterContext) -> control.DisasterPlan:
         raise Refused(f"cannot recover: {error}", Kind.NOT_POSSIBLE) from error
     answers = await _ask_all(context, stored)
     own_id = context.identity.node_id
-    heard_ms = int((time.monotonic() - status.last_leader_heard) * 1000) if status.last_leader_heard else -1
+    heard_ms = int((clock.monotonic_s() - status.last_leader_heard) * 1000) if status.last_leader_heard else -1
     plan = recover_plan(stored, own_id, answers, heard_ms)
     names = {node.meta.id: node.meta.name for node in stored.store.table(objects.Node)}
     require_best_survivor(stored, answers, names)

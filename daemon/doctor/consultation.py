@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import grpc
 import trio
 
@@ -20,6 +18,7 @@ from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
+from proto.process import clock
 from proto.process.grpc_trio import call
 from proto.webhooks_pb2 import Webhook
 
@@ -60,7 +59,7 @@ class Consultation:
             raft,
             list(store.table(objects.Service)),
             list(store.table(objects.Task)),
-            time.time_ns() // 1_000_000,
+            clock.unix_ms(),
             self._ca_left_ms(),
             {
                 lease.meta.name.partition("/")[2]
@@ -82,7 +81,7 @@ class Consultation:
 
     async def _ask_host(self, node: objects.Node, answers: dict[str, Answer | str]) -> None:
         stub = self._context.host(node)
-        began = time.time()
+        began = clock.unix_s()
         try:
             reply: doctor.ExamineReply = await call(
                 stub.Examine(doctor.ExamineRequest(), timeout=HOST_S_MAX)  # type: ignore[arg-type]
@@ -90,14 +89,14 @@ class Consultation:
         except grpc.aio.AioRpcError as error:
             answers[node.meta.id] = why(node, error)
             return
-        ended = time.time()
+        ended = clock.unix_s()
         # Its clock was read at the end of its examination, somewhere before its answer arrived.
         answers[node.meta.id] = Answer(reply, reply.clock_unix_ms - ended * 1000, min(250.0, (ended - began) * 500))
 
     def _ca_left_ms(self) -> int | None:
         for cluster in self._context.store.table(objects.Cluster):
             expires = validity_unix_ms(load_certificate(cluster.ca_certificate_pem))[1]
-            return expires - time.time_ns() // 1_000_000
+            return expires - clock.unix_ms()
         return None
 
 

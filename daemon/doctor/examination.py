@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -27,7 +26,7 @@ from net.overlay.address_conflict import interface_of, who_else_has
 from net.probes.observer import connection_count
 from proto.doctor_pb2 import ExamineReply
 from proto.objects_pb2 import NodeCondition
-from proto.process import side_loops
+from proto.process import clock, side_loops
 
 
 @dataclass(frozen=True)
@@ -67,7 +66,7 @@ class Examiner:
         return ExamineReply(
             findings=[*host_findings(facts), *await trio.to_thread.run_sync(host_facts.runtime_holes)],
             checks=CHECKS if self._subject is not None else MACHINE_CHECKS,
-            clock_unix_ms=time.time_ns() // 1_000_000,
+            clock_unix_ms=clock.unix_ms(),
             fairway_version=fairway_version(),
             containerd_version=self._subject.runtime.version if self._subject is not None else "",
         )
@@ -120,11 +119,11 @@ class Examiner:
         )
 
     async def _facts_of_member(self, subject: Subject) -> dict[str, Any]:
-        network, now_s = subject.network, time.time()
+        network, now_s = subject.network, clock.unix_s()
         upstreams = network.upstream_servers()
         expires = validity_unix_ms(subject.identity.certificate)[1]
         found: dict[str, Any] = {
-            "certificate_left_ms": expires - time.time_ns() // 1_000_000,
+            "certificate_left_ms": expires - clock.unix_ms(),
             "renewal_problem": subject.renewal.problem,
             "containerd_error": subject.runtime.error,
             "network_error": subject.network_agent.error,
@@ -162,4 +161,4 @@ def _loops_failing(leadership: Leadership | None) -> list[tuple[str, float, str]
     if leadership is None or leadership.current is None:
         return []
     failing = leadership.current.failing
-    return [(name, time.time() - each.since_unix_ms / 1000, each.error) for name, each in sorted(failing.items())]
+    return [(name, clock.unix_s() - each.since_unix_ms / 1000, each.error) for name, each in sorted(failing.items())]

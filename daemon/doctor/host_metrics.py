@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import os
-import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
@@ -18,6 +17,7 @@ from net.differences import KINDS
 from net.errors import NetworkError
 from net.probes.observer import connection_count
 from proto import objects_pb2 as objects
+from proto.process import clock
 from raft.member import Member
 
 RAFT_ROLES = ("leader", "follower", "candidate", "learner", "stopped")
@@ -29,7 +29,7 @@ class HostMetrics:
     def __init__(self, config: Config, subject: Subject) -> None:
         self._config = config
         self._subject = subject
-        self._started_s = time.monotonic()
+        self._started_s = clock.monotonic_s()
 
     def __call__(self) -> Iterator[Family]:
         membership = self._subject.identity.membership
@@ -47,7 +47,7 @@ class HostMetrics:
     def _process(self) -> Iterator[Family]:
         times = os.times()
         own, own_max, _, _ = host_facts.descriptors()
-        yield _gauge("fairway_uptime_seconds", "Since the daemon took part.", time.monotonic() - self._started_s)
+        yield _gauge("fairway_uptime_seconds", "Since the daemon took part.", clock.monotonic_s() - self._started_s)
         yield _counter("fairway_process_cpu_seconds_total", "CPU time of fairwayd.", times.user + times.system)
         yield _gauge("fairway_process_memory_bytes", "Resident memory of fairwayd.", host_facts.process_memory_bytes())
         yield _gauge("fairway_process_descriptors", "Open file descriptors of fairwayd.", own)
@@ -71,7 +71,7 @@ class HostMetrics:
         yield _gauge(
             "fairway_leader_connected", "1 while the session with a leader is there.", self._subject.connected()
         )
-        left_s = validity_unix_ms(self._subject.identity.certificate)[1] / 1000 - time.time()
+        left_s = validity_unix_ms(self._subject.identity.certificate)[1] / 1000 - clock.unix_s()
         yield _gauge("fairway_certificate_left_seconds", "Until this host's certificate expires.", left_s)
 
     def _network(self) -> Iterator[Family]:

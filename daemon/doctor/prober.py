@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Iterable
 
 import trio
@@ -14,7 +13,7 @@ from net.model import DesiredNetwork, Host
 from net.network import Network
 from net.probes.plan import PEERS_PER_PERIOD_MAX, PERIOD_SECONDS, PathState, ring, sample
 from proto import objects_pb2 as objects
-from proto.process import beat
+from proto.process import beat, clock
 
 logger = logging.getLogger(__name__)
 
@@ -56,7 +55,7 @@ class Prober:
         """Probes until cancelled."""
         repeat_at = trio.current_time() + REPEAT_CONDITIONS_SECONDS
         while True:
-            period = int(time.time() / self._period_s)
+            period = int(clock.unix_s() / self._period_s)
             desired = self._network.desired
             if desired is not None:
                 await self._round(desired, period)

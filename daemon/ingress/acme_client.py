@@ -48,7 +48,8 @@ def order(issuer: Issuer, account_key: bytes, host: str, publish: Publish) -> tu
             else:
                 publish(kind, proof)
             server.answer_challenge(challenge, challenges.HTTP01Response(key_authorization=proof))  # {} for every kind
-        deadline = datetime.datetime.now() + datetime.timedelta(seconds=VALIDATION_S_MAX)  # the library's is local
+        # The library compares it with the kernel's local time.
+        deadline = datetime.datetime.now() + datetime.timedelta(seconds=VALIDATION_S_MAX)  # noqa: TID251
         return server.poll_and_finalize(placed, deadline).fullchain_pem.encode(), key
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import Awaitable, Callable, Sequence
 
 import grpc
@@ -13,7 +12,7 @@ import trio
 from daemon.errors import Refused
 from net.proxy.model import ProxySettings, SecretName
 from proto.http_pb2 import ProxySecret, ReadProxySecretsReply, ReadProxySecretsRequest
-from proto.process import durable
+from proto.process import clock, durable
 
 logger = logging.getLogger(__name__)
 
@@ -86,5 +85,5 @@ class HeldSecrets:
     def _is_current(self, name: SecretName) -> bool:
         held = self._held.get(name[:2])
         if held is not None and name.kind == ProxySecret.KIND_IDENTITY:  # its version is the time of issue
-            return time.time() < int(held.version) / 1000 + IDENTITY_RENEWED_AFTER_S
+            return clock.unix_s() < int(held.version) / 1000 + IDENTITY_RENEWED_AFTER_S
         return held is not None and held.version == name.version

@@ -11,6 +11,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from daemon.identity.certificates import CertificateAuthority, certificate_pem
 from daemon.identity.keys import new_private_key, private_key_pem
+from proto.process import clock
 
 IDENTITY_LIFETIME_DAYS = 7  # so long the mesh works without any daemon
 SERVER_LIFETIME_DAYS = 90
@@ -35,7 +36,7 @@ def server_certificate(authority: CertificateAuthority, host: str, now_unix_ms: 
 def challenge_certificate(host: str, key_authorization: str) -> bytes:
     """The answer to TLS-ALPN-01 with its key (RFC 8737, section 3)."""
     key, name = new_private_key(), x509.Name.from_rfc4514_string("CN=ACME challenge")
-    now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
+    now, day = datetime.datetime.fromtimestamp(clock.unix_s(), datetime.UTC), datetime.timedelta(days=1)
     proof = b"\x04\x20" + hashlib.sha256(key_authorization.encode()).digest()  # an OCTET STRING in DER
     certificate = (
         x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())

@@ -10,7 +10,6 @@ from typing import Any, TypeVar
 
 import trio
 
-from daemon.clock import now_unix_ms
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of, open_authority
@@ -20,6 +19,7 @@ from daemon.ingress import certificates_plan as plan
 from daemon.ingress.issuing import server_certificate
 from daemon.leader.loops import Loop, changes_to
 from proto.http_pb2 import Certificate, ChallengeKind, Fault, Issuer
+from proto.process import clock
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.http.routes import CLUSTER_ISSUER
@@ -55,7 +55,7 @@ class IngressKeeper:
 
     async def _renew(self, own: bool) -> float | None:
         """Orders come before questions."""
-        store, now = self._context.store, now_unix_ms()
+        store, now = self._context.store, clock.unix_ms()
         orders, questions = [], []
         for each in store.table(Certificate):
             if each.issuer and (each.issuer == CLUSTER_ISSUER) == own:
@@ -75,7 +75,7 @@ class IngressKeeper:
         key_epoch = cluster_of(self._context.store).route_key_epoch
 
         def issued(latest: Certificate) -> None:
-            plan.note_issued(latest, chain, plan.origin(certificate, issuer), now_unix_ms())
+            plan.note_issued(latest, chain, plan.origin(certificate, issuer), clock.unix_ms())
             latest.sealed_key, latest.key_epoch = key, key_epoch
             seal_fields(identity, latest)
 
@@ -85,7 +85,7 @@ class IngressKeeper:
         try:
             if certificate.issuer == CLUSTER_ISSUER:
                 authority = open_authority(cluster_of(self._context.store), identity.cluster_key)
-                chain, key = server_certificate(authority, host, now_unix_ms())
+                chain, key = server_certificate(authority, host, clock.unix_ms())
             else:
                 account = await self._account_key(_present(issuer, certificate.issuer))
                 chain, key = await _with_acme(lambda acme: acme.order(issuer, account, host, publish))
@@ -94,17 +94,17 @@ class IngressKeeper:
         except Exception as error:  # of any kind: an order that is repeated at once gets the account banned
             problem = error.message if isinstance(error, Refused) else f"unexpected {type(error).__name__}"
             logger.warning("no certificate for %s: %s", host, problem, exc_info=not isinstance(error, Refused))
-            await self._change(certificate, lambda latest: plan.note_failure(latest, problem, now_unix_ms()))
+            await self._change(certificate, lambda latest: plan.note_failure(latest, problem, clock.unix_ms()))
 
     async def _ask(self, certificate: Certificate, issuer: Issuer | None) -> None:
-        renew, again, problem = None, now_unix_ms() + plan.RETRY_MS_MAX, ""
+        renew, again, problem = None, clock.unix_ms() + plan.RETRY_MS_MAX, ""
         self._advice_unix_ms[certificate.meta.id] = again
         try:
             asked = _present(issuer, certificate.issuer)
             renew, again = await _with_acme(lambda acme: acme.advice(asked, certificate.chain_pem))
         except Refused as refused:
             problem = refused.message
-        now, half = now_unix_ms(), plan.moment_of(certificate, 0.5)
+        now, half = clock.unix_ms(), plan.moment_of(certificate, 0.5)
         again = min(again, now + ADVICE_MS_MAX, half if half > now else again)
         self._advice_unix_ms[certificate.meta.id] = max(again, now + ADVICE_MS_MIN)
         await self._change(certificate, lambda latest: plan.note_advice(latest, renew, problem, now))

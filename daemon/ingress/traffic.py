@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Iterator
 
@@ -15,6 +14,7 @@ from net.proxy.process import Envoy
 from net.proxy.traffic import Counts, Flow, is_below, last_lines, read_counts, rotate_logs
 from proto.http_pb2 import ReadTrafficReply, ReadTrafficRequest, RouteTraffic
 from proto.objects_pb2 import NodeCondition
+from proto.process import clock
 from spec.words import names_text
 
 SAMPLE_INTERVAL_S = 5.0  # Envoy merges its histograms no more often
@@ -37,9 +37,9 @@ class Traffic:
         """Where it is time to. Raises NetworkError, OSError."""
         if envoy is None:
             self._samples.clear()
-        elif not self._samples or time.monotonic() >= self._samples[-1][0] + SAMPLE_INTERVAL_S:
+        elif not self._samples or clock.monotonic_s() >= self._samples[-1][0] + SAMPLE_INTERVAL_S:
             await trio.to_thread.run_sync(rotate_logs, self._settings.log_folder)
-            self._samples.append((time.monotonic(), await trio.to_thread.run_sync(read_counts, envoy)))
+            self._samples.append((clock.monotonic_s(), await trio.to_thread.run_sync(read_counts, envoy)))
         else:
             return
         failing = sorted(

@@ -6,14 +6,13 @@ It starts after a read barrier, begins with a full reconcile, and ends at once w
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
 import trio
 
-from daemon.clock import TICK_S, WakingTime, now_unix_ms
+from daemon.clock import TICK_S, WakingTime
 from daemon.config.sections import TimingConfig
 from daemon.ids import new_id
 from daemon.leader.autoscaler import Autoscaler, scaled
@@ -36,6 +35,7 @@ from daemon.leader.writer import Writer
 from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, relevant
 from daemon.state.services import is_checked
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node, Service
+from proto.process import clock
 from raft.errors import NotServed
 from raft.member import Member
 
@@ -133,18 +133,18 @@ class Leadership:
                 await trio.sleep(RESTART_BACK_OFF_S)
 
     async def _hold_office(self, former: tuple[str, float] | None, of_features: Sequence[Loop]) -> None:
-        writer = Writer(self._member, now_unix_ms, new_id)
+        writer = Writer(self._member, clock.unix_ms, new_id)
         waking = WakingTime(tick_s=min(TICK_S, self._limits.down_s / 3))
-        sessions = Sessions(writer, waking.now, now_unix_ms)
+        sessions = Sessions(writer, waking.now, clock.unix_ms)
         if former is not None:
-            sessions.last_heard_s[former[0]] = waking.now() - (time.monotonic() - former[1])
+            sessions.last_heard_s[former[0]] = waking.now() - (clock.monotonic_s() - former[1])
         # The only voter of a cluster with other hosts that could vote has recovered or restored it: those are lost.
         able = sum(node.role == NODE_ROLE_VOTER for node in writer.store.table(Node))
         recovered = len(self._member.status().voters) == 1 < wanted_count(able)
         first = former is None and not self._has_led and not recovered
         self._has_led, self._former = True, None
         logger.info("this host leads the cluster now")
-        loops = Loops(writer.store, now_unix_ms)
+        loops = Loops(writer.store, clock.unix_ms)
         leases = VolumeLeases(writer, waking.now, sessions.last_heard_s)
         self.current = leading = Leading(sessions, writer, loops.failing, leases)
         self._notify()
@@ -159,19 +159,19 @@ class Leadership:
                 self.current = None
                 self._notify()
 
-    def _loops(self, leading: Leading, clock: Callable[[], float], first: bool, nursery: trio.Nursery) -> list[Loop]:
+    def _loops(self, leading: Leading, waking_s: Callable[[], float], first: bool, nursery: trio.Nursery) -> list[Loop]:
         """Everything that a leader does by itself."""
         writer, sessions = leading.writer, leading.sessions
         commit, loads = writer.carry_out, sessions.loads
-        rebalancer = Rebalancer(writer, now_unix_ms)
-        voters = Voters(self._member, writer, now_unix_ms, self._voter_replace_ms)
-        orchestrator = Orchestrator(writer, now_unix_ms)
-        problems = VolumeProblems(writer, clock)
-        liveness = Liveness(writer, self._limits, clock, nursery, sessions.last_heard_s, sessions.too_old, first)
+        rebalancer = Rebalancer(writer, clock.unix_ms)
+        voters = Voters(self._member, writer, clock.unix_ms, self._voter_replace_ms)
+        orchestrator = Orchestrator(writer, clock.unix_ms)
+        problems = VolumeProblems(writer, waking_s)
+        liveness = Liveness(writer, self._limits, waking_s, nursery, sessions.last_heard_s, sessions.too_old, first)
 
         async def encrypt() -> float | None:
             await commit(lambda store, now: plan_encryption(store, sessions.cluster_network_revision(), now))
-            return None if is_settled(writer.store, now_unix_ms()) else CLOSE_LOOK_S
+            return None if is_settled(writer.store, clock.unix_ms()) else CLOSE_LOOK_S
 
         async def drain_for_shutdowns() -> None:
             await commit(plan_shutdowns)
@@ -192,8 +192,8 @@ class Leadership:
             Loop("encryption", 10, encrypt, wakes=changes_to("clusters")),
             Loop("feature level", 1, partial(raise_feature_level, self._member, writer), needed=may_rise),
             Loop("load balancing", 3, weigh, needed=any_of(Service, is_weighed)),
-            Loop("autoscaling", 2, Autoscaler(writer, loads, clock).work, needed=any_of(Service, scaled)),
-            Loop("canaries", 2, RolloutChecks(writer, loads, clock).work, needed=any_of(Service, is_checked)),
+            Loop("autoscaling", 2, Autoscaler(writer, loads, waking_s).work, needed=any_of(Service, scaled)),
+            Loop("canaries", 2, RolloutChecks(writer, loads, waking_s).work, needed=any_of(Service, is_checked)),
             Loop("rebalancing", 10, rebalancer.work, wakes=changes_to("clusters"), settle_s=0.25),
             Loop("hosts in trouble", 5, rebalancer.relieve, needed=any_of(Node, in_trouble)),
             Loop("unused images", 0, partial(keep_image_ages, writer, self._image_keep_days)),

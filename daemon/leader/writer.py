@@ -13,7 +13,6 @@ before it is committed.
 from __future__ import annotations
 
 import logging
-import time
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar, cast
@@ -21,6 +20,7 @@ from typing import Any, Generic, TypeVar, cast
 import trio
 
 from daemon.errors import Kind, NotLeading, Refused
+from proto.process import clock
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.cluster_level import too_early
 from raft.errors import Ambiguous, NotLeader, NotServed, Unavailable
@@ -138,7 +138,7 @@ class Writer:
         """Plans and proposes what waits, unless something is under way."""
         if self._under_way or not self._waiting:
             return
-        until_s, size = time.monotonic() + TOGETHER_PLANNING_S, 0
+        until_s, size = clock.monotonic_s() + TOGETHER_PLANNING_S, 0
         chain: list[_Change[Any]] = []
         with self.store.rehearsal() as rehearse:
             while self._waiting and len(self._under_way) < TOGETHER_MAX:
@@ -159,7 +159,7 @@ class Writer:
                 self._waiting.popleft()
                 self._under_way.add(change)
                 change.planned.set()
-                if not self._waiting or time.monotonic() >= until_s:
+                if not self._waiting or clock.monotonic_s() >= until_s:
                     break
                 if transaction is not None and not rehearse(transaction, chained_version(len(chain) - 1)):
                     break  # it will be refused: nothing can be planned upon it

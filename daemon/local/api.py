@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import shutil
 import socket
-import time
 from collections.abc import Awaitable, Callable, Collection
 from typing import Protocol
 
 import trio
 
 from daemon.assembly.parts import Parts
-from daemon.clock import now_unix_ms
 from daemon.config.sections import Config
 from daemon.doctor.consultation import Consultation, alone
 from daemon.doctor.examination import Examiner
@@ -38,7 +36,7 @@ from proto import doctor_pb2 as doctor
 from proto import garbage_pb2 as garbage
 from proto import leaving_pb2 as leaving
 from proto import objects_pb2 as objects
-from proto.process import side_loops
+from proto.process import clock, side_loops
 from proto.store_pb2 import Transaction
 from raft.features import FEATURE_LEVEL, level
 
@@ -78,7 +76,7 @@ class LocalApi:
         self._config = config
         self._membership = membership
         self._changing = trio.Lock()
-        self._started_s = time.monotonic()
+        self._started_s = clock.monotonic_s()
         self._disaster = LocalDisaster(config, membership)
 
     async def initialise(self, request: control.InitialiseRequest, caller: Caller) -> control.InitialiseReply:
@@ -88,7 +86,7 @@ class LocalApi:
             await self._require_free_ports("initialise")
             await self._require_overlay_port(request.network.vxlan_port or VXLAN_PORT)
             description = await trio.to_thread.run_sync(_describe_newcomer, self._config)
-            new = initialise(self._config, request, description, now_unix_ms(), tunnel_mac)
+            new = initialise(self._config, request, description, clock.unix_ms(), tunnel_mac)
             # A try that failed half-way may have left a log that belongs to no cluster.
             await trio.to_thread.run_sync(shutil.rmtree, self._config.host.state_folder / "raft", True)
             new.identity.write_keys()
@@ -111,7 +109,7 @@ class LocalApi:
 
     async def _join(self, request: control.JoinClusterRequest) -> tuple[Identity, list[str]]:
         description = await trio.to_thread.run_sync(_describe_newcomer, self._config)
-        return await join_cluster(self._config, request, description, now_unix_ms())
+        return await join_cluster(self._config, request, description, clock.unix_ms())
 
     def _may_join_again(self, token: str) -> bool:
         """A host of this very cluster that no leader hears any more: the cluster was restored elsewhere."""
@@ -252,7 +250,7 @@ class LocalApi:
         reply = control.LocalStatusReply(
             phase=self._membership.phase,
             fairway_version=fairway_version(),
-            uptime_ms=int((time.monotonic() - self._started_s) * 1000),
+            uptime_ms=int((clock.monotonic_s() - self._started_s) * 1000),
             raft_role="none",
             feature_level=FEATURE_LEVEL,
         )

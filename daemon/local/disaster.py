@@ -14,7 +14,6 @@ import trio
 from daemon.assembly.parts import Parts
 from daemon.backup.recover import plan_recovery, survivor
 from daemon.backup.restore import restored
-from daemon.clock import now_unix_ms
 from daemon.config.sections import Config
 from daemon.errors import Kind, Refused
 from daemon.host.description import describe_host
@@ -23,7 +22,7 @@ from daemon.rpc.service import Receive
 from net.addresses import tunnel_mac
 from proto import control_pb2 as control
 from proto.formats.backup_file import DATA_BYTES_MAX
-from proto.process import durable
+from proto.process import clock, durable
 from raft.errors import MemberFault
 from runtime.errors import RuntimeFailure
 
@@ -57,7 +56,7 @@ class LocalDisaster:
                 request = await _received(receive, file)
                 file.seek(0)
                 made = await trio.to_thread.run_sync(
-                    restored, self._config, file, request, description, now_unix_ms(), tunnel_mac
+                    restored, self._config, file, request, description, clock.unix_ms(), tunnel_mac
                 )
                 if request.plan_only:
                     return control.RestoreReply(plan=made.reply.plan, cluster_name=made.reply.cluster_name)
@@ -78,7 +77,7 @@ class LocalDisaster:
         plan = await plan_recovery(parts.voter)
         if request.plan_only:
             return control.RecoverReply(plan=plan)
-        alone = survivor(parts.voter, now_unix_ms())
+        alone = survivor(parts.voter, clock.unix_ms())
         try:
             await self._membership.reenter(lambda: trio.to_thread.run_sync(alone.go_on_alone, request.last_index))
         except (OSError, MemberFault) as error:

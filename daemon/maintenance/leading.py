@@ -7,7 +7,6 @@ from typing import TypeVar
 
 import grpc
 
-from daemon.clock import now_unix_ms
 from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.identity.field_sealing import opened_field, seal_fields
@@ -26,6 +25,7 @@ from proto.maintenance_pb2 import (
     RunProgramRequest,
     VerifyHostRequest,
 )
+from proto.process import clock
 from raft.status import RaftStatus
 from raft.store import Store
 from raft.transaction import TransactionBuilder
@@ -115,7 +115,7 @@ class Maintainer:
             run_id=run.meta.id,
             run_name=run.meta.name,
             number=steps.program_number(host),
-            timeout_ms=steps.deadline_unix_ms(run, host) - now_unix_ms(),
+            timeout_ms=steps.deadline_unix_ms(run, host) - clock.unix_ms(),
         )
         if step_of(host) == steps.REBOOT:
             request.reboot = True
@@ -134,7 +134,7 @@ class Maintainer:
         if schedule is None:
             return None
         await commit_draft(self._context, lambda draft: plan_window(draft, self._copy_script))
-        return min(max(schedule.next_start_unix_ms - now_unix_ms(), 0) / 1000, IDLE_LOOK_S)
+        return min(max(schedule.next_start_unix_ms - clock.unix_ms(), 0) / 1000, IDLE_LOOK_S)
 
     def _copy_script(self, schedule: MaintenanceSchedule, run: Maintenance) -> None:
         run.sealed_script = opened_field(self._context.identity, schedule, "sealed_script")

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from daemon.clock import now_unix_ms
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity.registry_sealing import opened_password
@@ -22,6 +21,7 @@ from daemon.runtime_failures import refused
 from daemon.state.images import find_image
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.process import clock
 from runtime.errors import InvalidRequest, RuntimeFailure
 from runtime.images.manifests import Blob, host_architecture
 from runtime.images.names import normalise_reference
@@ -122,7 +122,7 @@ class ImagePulls:
                     progress.note(layer, done_bytes, here)
 
                 pulled = await puller.fetch(self._images, resolved, note, unpack=alone)
-                arrived = Arrived(pulled.image, pulled.digest, now_unix_ms())
+                arrived = Arrived(pulled.image, pulled.digest, clock.unix_ms())
                 node_id = self._context.identity.node_id
                 images, _ = await self._context.leading().writer.commit(
                     lambda store, _now, new_id: plan_arrival(store, [arrived], node_id, new_id), actor

@@ -15,8 +15,8 @@ from daemon.volumes.primary import LOOK_S, Primary, usable
 from daemon.volumes.renewing import Renewer
 from daemon.volumes.role import RETRY_S, Copy, Host, Role, Signal, words
 from proto.objects_pb2 import Volume
+from proto.process import clock
 from proto.storage_pb2 import Claim
-from storage import fence
 from storage.errors import StorageFailure
 from storage.holds import Hold, Terms
 
@@ -103,7 +103,7 @@ class VolumeKeeper:
         for volume in leased:
             hold = self.host.holds.get(volume.meta.id, Hold())
             covered = all(hold.covers(each.node_id) for each in live_copies(volume))
-            if not covered or not hold.leased(volume.claim.number, fence.now_s()):
+            if not covered or not hold.leased(volume.claim.number, clock.boot_s()):
                 self.renewer.renew_now()
 
     def _key(self, volume: Volume) -> tuple[object, ...]:

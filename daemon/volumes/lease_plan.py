@@ -1,4 +1,4 @@
-"""How long this host may write to its volumes, and whom it asks for more time. Pure: `now_s` is `fence.now_s`.
+"""How long this host may write to its volumes, and whom it asks for more time. Pure: `now_s` is `clock.boot_s`.
 
 The leader starts a lease, and names the *successors*: the hosts that could take the volume over. While the leader does
 not answer, the lease is extended as far as every successor has promised to wait (promises.py). Three rules keep one

@@ -5,11 +5,11 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from daemon.clock import now_unix_ms
 from daemon.doctor.metrics import Family, Sample
 from daemon.state.claims import live_copies
 from daemon.volumes.primary import Primary
 from daemon.volumes.role import Host
+from proto.process import clock
 from spec.volumes.storage import IMAGE, MEMORY, full_name, lag_ms
 from storage.errors import StorageFailure
 
@@ -21,8 +21,8 @@ def volume_metrics(host: Host) -> Iterator[Family]:
             continue
         volume, labels = role.volume, {"volume": full_name(role.volume)}
         for copy in live_copies(volume):
-            node, lag = host.view.node(copy.node_id), lag_ms(copy, now_unix_ms())
-            lag = now_unix_ms() - volume.meta.created_unix_ms if lag is None else lag
+            node, lag = host.view.node(copy.node_id), lag_ms(copy, clock.unix_ms())
+            lag = clock.unix_ms() - volume.meta.created_unix_ms if lag is None else lag
             lags.append(Sample({**labels, "copy": node.meta.name if node else copy.node_id}, lag / 1000))
         if volume.size_bytes:
             sizes.append(Sample(labels, volume.size_bytes))

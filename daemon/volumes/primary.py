@@ -9,7 +9,6 @@ from functools import partial
 
 import trio
 
-from daemon.clock import now_unix_ms
 from daemon.ids import new_id
 from daemon.state.claims import DELETE, GROW, is_lost, live_copies
 from daemon.state.volumes import uses
@@ -17,10 +16,10 @@ from daemon.volumes import converting, space
 from daemon.volumes.role import Host, Role, words
 from daemon.volumes.sending import Point, Sending
 from proto.objects_pb2 import Volume
-from proto.process import beat
+from proto.process import beat, clock
 from proto.storage_pb2 import Claim, CopyHeader, VolumeCopy
 from spec.volumes.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
-from storage import fence, volume_import
+from storage import volume_import
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
 from storage.mounting import running
@@ -50,7 +49,7 @@ class Primary(Role):
 
     @property
     def leased(self) -> bool:
-        return not self.volume.claim.lease_ms or self.hold.leased(self.report.claim, fence.now_s())
+        return not self.volume.claim.lease_ms or self.hold.leased(self.report.claim, clock.boot_s())
 
     @property
     def usable(self) -> bool:
@@ -88,7 +87,7 @@ class Primary(Role):
                 if task_id and task_id not in self.hold.tasks:
                     self.hold.tasks.append(task_id)
                     self.host.holds.save()
-                self._dirty, began_s = True, fence.now_s()
+                self._dirty, began_s = True, clock.boot_s()
                 try:
                     await self._mount()
                 except (StorageFailure, OSError) as error:
@@ -123,7 +122,7 @@ class Primary(Role):
                 return math.inf
         if volume.discard:
             return await self._discard()
-        self.waits_for_lease, began_s = not self.leased, fence.now_s()
+        self.waits_for_lease, began_s = not self.leased, clock.boot_s()
         if self.waits_for_lease:
             self._sending.follow(())
             return math.inf
@@ -141,7 +140,7 @@ class Primary(Role):
 
     async def _promised_s(self) -> float:
         """For how long the previous holder may still write, because this host has promised it."""
-        wait_s = self.host.promises.wait_s(self.volume, fence.now_s())
+        wait_s = self.host.promises.wait_s(self.volume, clock.boot_s())
         if not wait_s or self.report.active:
             return 0
         record = await self.replica.record()
@@ -295,7 +294,7 @@ class Primary(Role):
     async def _mark(self) -> None:
         await self._readable()
         await self._sending.prune()
-        in_use, taken = self._in_use, now_unix_ms()
+        in_use, taken = self._in_use, clock.unix_ms()
         name = f"{COPY_PREFIX}{self.report.claim:010}-{taken:014}-{new_id()[:8]}"
         await self.driver.mark(name)
         self._sending.newest, self._dirty = Point(name, taken), in_use

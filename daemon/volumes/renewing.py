@@ -17,8 +17,8 @@ from daemon.agent.session.connection import Leader
 from daemon.rpc.peers import Peers
 from daemon.volumes.lease_plan import LeasePlan
 from proto.host_pb2_grpc import HostStub
+from proto.process import clock
 from proto.storage_pb2 import Claim, PromiseReply, PromiseRequest, RenewClaimsReply, RenewClaimsRequest
-from storage import fence
 from storage.holds import Holds, Successor
 
 logger = logging.getLogger(__name__)
@@ -38,11 +38,11 @@ class Renewer:
         self._holds = holds
         self._peers = peers
         self._find_leader = leader
-        self._plan = LeasePlan(holds, fence.now_s())
+        self._plan = LeasePlan(holds, clock.boot_s())
         if self._plan.period_s is not None:
             holds.save()
         self._leader: Leader | None = None
-        self._looked_s = fence.now_s()  # by the main thread
+        self._looked_s = clock.boot_s()  # by the main thread
         self._failed = False  # the last call to the leader
         self._asks_successors = self._stopped = False
         self._due = threading.Event()
@@ -62,7 +62,7 @@ class Renewer:
     def why_ended(self, volume_id: str) -> str:
         """See LeasePlan."""
         with self._holds.lock:
-            return self._plan.why_ended(volume_id, fence.now_s())
+            return self._plan.why_ended(volume_id, clock.boot_s())
 
     async def answered(self) -> None:
         """Returns when a lease may have changed since the last call. For one caller."""
@@ -86,7 +86,7 @@ class Renewer:
                 if (period_s := self._plan.period_s) is None:
                     await self._followed.wait()
                     continue
-                before, self._leader, self._looked_s = self._leader, self._find_leader(), fence.now_s()
+                before, self._leader, self._looked_s = self._leader, self._find_leader(), clock.boot_s()
                 if thread.ident is None:
                     thread.start()
                 if self._leader is not None and (self._failed or self._leader != before):
@@ -104,19 +104,19 @@ class Renewer:
         while not self._stopped:
             self._due.clear()
             try:
-                if fence.now_s() - self._looked_s < STALL_S_MAX:
+                if clock.boot_s() - self._looked_s < STALL_S_MAX:
                     self._round()
-                self._close_channels(fence.now_s() - UNUSED_S_MAX)
+                self._close_channels(clock.boot_s() - UNUSED_S_MAX)
             except Exception as error:
                 logger.warning("leases of volumes cannot be renewed: %s", error)
             with self._holds.lock:
                 period_s = self._plan.period_s
             self._due.wait(period_s or (UNUSED_S_MAX if self._channels else None))
-        self._close_channels(fence.now_s())
+        self._close_channels(clock.boot_s())
 
     def _round(self) -> None:
         with self._changing():
-            sent_s = fence.now_s()
+            sent_s = clock.boot_s()
             request, successors = self._plan.request(), self._plan.to_ask(sent_s)
         if successors and not self._asks_successors:
             names = ", ".join(sorted({each.name for each in successors}))
@@ -137,14 +137,14 @@ class Renewer:
             self._failed = True
             return
         with self._changing():
-            self._plan.granted(request, call.result(), sent_s, fence.now_s())
+            self._plan.granted(request, call.result(), sent_s, clock.boot_s())
         if request.stop_id:
             self._tell(self._extended.set)
 
     def _promised(self, successor: Successor, sent_s: float, call: grpc.Future[PromiseReply]) -> None:
         if not call.cancelled() and call.exception() is None:
             with self._changing():
-                self._plan.promised(successor.node_id, call.result().volume_ids, sent_s, fence.now_s())
+                self._plan.promised(successor.node_id, call.result().volume_ids, sent_s, clock.boot_s())
 
     @contextlib.contextmanager
     def _changing(self) -> Iterator[None]:
@@ -163,7 +163,7 @@ class Renewer:
     def _stub(self, host: Leader | Successor) -> Any:
         key = host.node_id, host.address, host.api_port, self._peers.generation
         channel = self._channels[key][0] if key in self._channels else self._peers.blocking_channel(*key[:3])
-        self._channels[key] = channel, fence.now_s()
+        self._channels[key] = channel, clock.boot_s()
         return HostStub(channel)
 
     def _close_channels(self, unused_since_s: float) -> None:

@@ -21,9 +21,9 @@ from daemon.state.claims import copy_on
 from daemon.volumes.disks import Disks
 from daemon.volumes.promises import Promises
 from proto.objects_pb2 import Volume
+from proto.process import clock
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, VolumeReport
 from spec.volumes.storage import IMAGE, LOCAL, SEARCHING, driver_of, full_name
-from storage import fence
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
 from storage.holds import Hold, Holds
@@ -66,7 +66,7 @@ class Host:
     disks: Disks
     holds: Holds
     has_task: Callable[[str], bool]  # whether something of it may still be here
-    promises: Promises = field(default_factory=lambda: Promises(fence.now_s()))
+    promises: Promises = field(default_factory=lambda: Promises(clock.boot_s()))
     roles: dict[str, Role] = field(default_factory=dict)
     visits: Counter[str] = field(default_factory=Counter)  # by volume id: imports, exports and clones under way
     steps: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(STEPS_AT_ONCE_MAX))
@@ -167,7 +167,7 @@ class Role:
     def limit_operations(self) -> None:
         if self._operations and (until_s := self.hold.until_s) is not None:
             for scope in self._operations:
-                scope.relative_deadline = max(until_s - fence.now_s(), 0)
+                scope.relative_deadline = max(until_s - clock.boot_s(), 0)
 
     async def end_operations(self) -> None:
         for scope in self._operations:

@@ -16,8 +16,9 @@ from daemon.volumes.primary import LOOK_S, visit
 from daemon.volumes.role import Copy, Host
 from proto import storage_pb2 as messages
 from proto.formats.tar_out import Packing
+from proto.process import clock
 from proto.rules.copy_rules import CopyRefused
-from storage import fence, population
+from storage import population
 from storage.errors import NoSpace, StorageFailure
 from storage.mount_sources import checked_folder
 
@@ -30,7 +31,7 @@ class VolumeServing:
         self._presence = presence
 
     def promise(self, request: messages.PromiseRequest, node_id: str) -> messages.PromiseReply:
-        given = self._host.promises.give(node_id, {*request.volume_ids}, self._host.view.copies, fence.now_s())
+        given = self._host.promises.give(node_id, {*request.volume_ids}, self._host.view.copies, clock.boot_s())
         return messages.PromiseReply(volume_ids=given)
 
     async def list_points(self, header: messages.CopyHeader, node_id: str) -> messages.ListPointsReply:

@@ -18,6 +18,9 @@ class Clock:
     def boot_s(self) -> float:
         return time.clock_gettime(time.CLOCK_BOOTTIME)
 
+    def thread_cpu_s(self) -> float:
+        return time.thread_time()
+
 
 _KERNEL = Clock()
 _current = ContextVar("clock", default=_KERNEL)
@@ -45,3 +48,8 @@ def monotonic_s() -> float:
 def boot_s() -> float:
     """The clock of leases: it never jumps, and runs while the host is suspended."""
     return _current.get().boot_s()
+
+
+def thread_cpu_s() -> float:
+    """CPU time that the calling thread has used."""
+    return _current.get().thread_cpu_s()

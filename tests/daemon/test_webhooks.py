@@ -21,12 +21,12 @@ from daemon.api.control.objects import ControlObjects
 from daemon.api.event_log import EventLog
 from daemon.api.events_plan import events_of
 from daemon.api.inspecting import inspect
-from daemon.clock import now_unix_ms
 from daemon.errors import Refused
 from daemon.rpc.caller import Caller
 from daemon.webhooks import Answer, WebhookSender, post, wants
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.process import clock
 from proto.webhooks_pb2 import Webhook
 from raft.transaction import TransactionBuilder
 from spec.webhooks import WEBHOOK, address_problem
@@ -130,7 +130,7 @@ async def _send_events(receiver: Receiver) -> None:
         headers, body = receiver.got.pop()
         assert json.loads(body)["text"] == "webhook team created"
         assert headers["X-Fairway-Signature"] == "sha256=" + hmac.new(b"s3", body, hashlib.sha256).hexdigest()
-        assert abs(json.loads(body)["sent_unix_ms"] - now_unix_ms()) < 3_600_000
+        assert abs(json.loads(body)["sent_unix_ms"] - clock.unix_ms()) < 3_600_000
         assert headers["Host"] == receiver.url.split("/")[2]
 
         receiver.statuses = [503, 200]

@@ -17,18 +17,18 @@ import threading
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from daemon.clock import now_unix_ms
 from daemon.identity.certificates import CertificateAuthority
 from daemon.identity.keys import new_private_key, private_key_pem
 from daemon.ingress.issuing import server_certificate
+from proto.process import clock
 
-OWN = CertificateAuthority.create("of the tests", now_unix_ms())
+OWN = CertificateAuthority.create("of the tests", clock.unix_ms())
 TRUST_OWN = ssl.create_default_context(cadata=OWN.certificate_pem().decode())
 LIFETIME_SECONDS = 6 * 86_400
 
 
 def own_pem(host):
-    return b"".join(server_certificate(OWN, host, now_unix_ms())).decode()
+    return b"".join(server_certificate(OWN, host, clock.unix_ms())).decode()
 
 
 class Pebble:
@@ -38,7 +38,7 @@ class Pebble:
         self.edge, self.address, self.advice = edge, edge.lab.address("client"), []
         key, names = new_private_key(), (x509.IPAddress(ipaddress.ip_address(self.address)),)
         self.pem, settings = edge.folder / "pebble.pem", edge.folder / "pebble.json"
-        leaf = OWN.sign_leaf("pebble", key.public_key(), names, (ExtendedKeyUsageOID.SERVER_AUTH,), now_unix_ms(), 1)
+        leaf = OWN.sign_leaf("pebble", key.public_key(), names, (ExtendedKeyUsageOID.SERVER_AUTH,), clock.unix_ms(), 1)
         self.pem.write_bytes(leaf + private_key_pem(key))
         own = {"certificate": str(self.pem), "privateKey": str(self.pem), "certificateValidityPeriod": LIFETIME_SECONDS}
         ports = {"listenAddress": ":14000", "managementListenAddress": ":15000", "httpPort": 80, "tlsPort": 443}

@@ -8,7 +8,6 @@ from daemon import lookup
 from daemon.api.control import views
 from daemon.api.control.part import ControlPart
 from daemon.api.control.secrets import prepared_files
-from daemon.clock import now_unix_ms
 from daemon.commands.rollouts import plan_steer
 from daemon.commands.services import plan_remove_app, plan_remove_service, plan_scale
 from daemon.deploying.deploy import plan_deploy
@@ -22,6 +21,7 @@ from daemon.state.data_changes import service_data_warnings
 from daemon.state.services import is_job
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.process import clock
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 
@@ -35,7 +35,13 @@ class ControlApps(ControlPart):
         store = await self._context.current_store()
         files = prepared_files(request.app, self._context.identity)
         plan, _, _ = plan_deploy(
-            store, request.app, now_unix_ms(), new_id, files, _origin(request), images_to_build=request.images_to_build
+            store,
+            request.app,
+            clock.unix_ms(),
+            new_id,
+            files,
+            _origin(request),
+            images_to_build=request.images_to_build,
         )
         await validate_app(self._context, request.app)
         return plan

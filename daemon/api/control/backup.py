@@ -7,11 +7,11 @@ import contextlib
 from daemon.api.control.part import ControlPart
 from daemon.backup.project_files import FileArchives
 from daemon.backup.writing import backup_pieces
-from daemon.clock import now_unix_ms
 from daemon.context import VoterContext
 from daemon.rpc.caller import Caller
 from daemon.rpc.service import Send
 from proto import control_pb2 as control
+from proto.process import clock
 
 
 class ControlBackup(ControlPart):
@@ -25,7 +25,7 @@ class ControlBackup(ControlPart):
         await self._context.current_store()
         context = self._context
         seal, key = request.seal, request.sealing_key
-        made = backup_pieces(context.member, context.identity, self._archives, seal, key, now_unix_ms())
+        made = backup_pieces(context.member, context.identity, self._archives, seal, key, clock.unix_ms())
         async with contextlib.aclosing(made) as pieces:
             async for piece in pieces:
                 await send(control.BackupChunk(data=piece))

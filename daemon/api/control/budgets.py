@@ -5,11 +5,11 @@ from __future__ import annotations
 import trio
 
 from daemon.api.control.part import ControlPart
-from daemon.clock import now_unix_ms
 from daemon.commands.quotas import plan_remove_quota, plan_set_quota, quota_views
 from daemon.ids import new_id
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
+from proto.process import clock
 
 LOOK_S_MAX = 0.3  # for moves, while nothing else is done
 
@@ -40,7 +40,7 @@ class ControlBudgets(ControlPart):
             return trio.current_time() > ends_s
 
         if request.plan_only or request.status_only:
-            return plan_rebalance(store, request, now_unix_ms(), new_id, out_of_time)[0]
+            return plan_rebalance(store, request, clock.unix_ms(), new_id, out_of_time)[0]
         return await self._commit(
             caller, lambda store, now, make_id: plan_rebalance(store, request, now, make_id, out_of_time)
         )

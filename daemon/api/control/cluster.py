@@ -10,7 +10,6 @@ from daemon import lookup
 from daemon.api.control import views
 from daemon.api.control.part import ControlPart
 from daemon.api.event_log import EventLog
-from daemon.clock import now_unix_ms
 from daemon.commands.nodes import plan_remove_node, plan_update_node
 from daemon.commands.tokens import token_terms
 from daemon.context import VoterContext
@@ -24,6 +23,7 @@ from daemon.rpc.caller import Caller
 from daemon.rpc.service import Send
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.process import clock
 from raft.errors import NotServed
 from raft.features import COMPOSE_LEVEL
 from raft.schema import without_secrets
@@ -96,7 +96,7 @@ class ControlCluster(ControlPart):
 
     async def create_token(self, request: control.CreateTokenRequest, caller: Caller) -> control.CreateTokenReply:
         cluster = next(iter(self._context.store.table(objects.Cluster)))
-        now = now_unix_ms()
+        now = clock.unix_ms()
         terms = token_terms(cluster, request, now)
         fingerprint = ca_fingerprint(load_certificate(cluster.ca_certificate_pem))
         token, text = tokens.create(new_id(), request.name, request.role, terms.expires_unix_ms, fingerprint)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from daemon.api.control.part import ControlPart
-from daemon.clock import now_unix_ms
 from daemon.commands.encryption import plan_update_encryption
 from daemon.leader.encryption_words_plan import encryption_reply
 from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
+from proto.process import clock
 from raft.store import Store
 
 
@@ -25,4 +25,6 @@ class ControlEncryption(ControlPart):
 
     def _reply(self, store: Store) -> control.EncryptionReply:
         sessions = self._context.leading().sessions
-        return encryption_reply(store, sessions.cluster_network_revision(), sessions.network_revisions(), now_unix_ms())
+        return encryption_reply(
+            store, sessions.cluster_network_revision(), sessions.network_revisions(), clock.unix_ms()
+        )

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 import trio
 
 from daemon.api.control.part import ControlPart
-from daemon.clock import now_unix_ms
 from daemon.errors import Refused
 from daemon.identity.field_sealing import seal_fields
 from daemon.ids import id_of, new_id
@@ -20,6 +19,7 @@ from daemon.state.draft import Draft
 from daemon.upgrade.admission_plan import admit_package
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
+from proto.process import clock
 from raft.schema import without_secrets
 from raft.store import Store
 from spec.maintenance import run_problems, schedule_problems
@@ -59,7 +59,7 @@ class ControlMaintenance(ControlPart):
         store = Store()  # a copy: the leader goes on working between hosts
         store.take_over(self._context.store.tables(), (), self._context.store.revision)
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
-        forecaster, consensus = Forecaster(store, nodes, now_unix_ms()), consensus_of(self._context.member.status())
+        forecaster, consensus = Forecaster(store, nodes, clock.unix_ms()), consensus_of(self._context.member.status())
         found = []
         for node in sorted(chosen, key=lambda node: node.meta.id == consensus.leader_id):
             forecast = Forecast() if spec.no_drain else forecaster.of(node, spec.allow_downtime)

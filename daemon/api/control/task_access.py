@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from daemon import lookup
 from daemon.api.control.part import ControlPart
 from daemon.api.inspecting import inspect
-from daemon.clock import now_unix_ms
 from daemon.commands.restart import plan_restart
 from daemon.errors import Kind, Refused
 from daemon.leader.writer import swapped
@@ -19,6 +18,7 @@ from daemon.state.services import is_job
 from daemon.state.tasks import after_end, after_failure, serving, succeeded
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.process import clock
 from raft.store import Store
 from spec.words import duration_text
 
@@ -54,7 +54,7 @@ class ControlTaskAccess(ControlPart):
         ended.CopyFrom(task)
         ended.status.CopyFrom(answer.task.status)
         service = store.get(objects.Service, task.service_id)
-        return control.StopTaskReply(task=ended, message=what_follows(ended, service, now_unix_ms()))
+        return control.StopTaskReply(task=ended, message=what_follows(ended, service, clock.unix_ms()))
 
     async def signal_tasks(self, request: control.SignalTasksRequest, _caller: Caller) -> control.SignalTasksReply:
         store = self._context.store

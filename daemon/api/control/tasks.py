@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import trio
 
 from daemon import lookup
@@ -21,6 +19,7 @@ from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto import why_pb2
+from proto.process import clock
 from raft.store import Store
 
 WATCH_INTERVAL_S_MIN = 0.1
@@ -36,7 +35,7 @@ class ControlTasks(ControlPart):
     async def why(self, request: why_pb2.WhyRequest, _caller: Caller) -> why_pb2.WhyReply:
         from daemon.orchestration.placement.explain import why  # loads the scheduler, as being the leader does
 
-        return why(await self._context.current_store(), request, time.time_ns() // 1_000_000)
+        return why(await self._context.current_store(), request, clock.unix_ms())
 
     async def watch_tasks(self, request: control.ListTasksRequest, _caller: Caller, send: Send) -> None:
         store = await self._context.current_store()

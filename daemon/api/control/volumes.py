@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from daemon.clock import now_unix_ms
 from daemon.commands.volume_import import plan_import
 from daemon.context import VoterContext
 from daemon.errors import Refused
@@ -12,6 +11,7 @@ from daemon.rpc.relay import begun
 from daemon.rpc.service import Receive, Send
 from proto import storage_pb2 as storage
 from proto import volume_data_pb2 as messages
+from proto.process import clock
 
 
 class ControlVolumes:
@@ -53,4 +53,4 @@ class ControlVolumes:
         from daemon.commands.volumes import explain
 
         store = await self._context.current_store()
-        return storage.ExplainVolumeReply(lines=explain(store, request.volume, now_unix_ms()))
+        return storage.ExplainVolumeReply(lines=explain(store, request.volume, clock.unix_ms()))

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from daemon.clock import now_unix_ms
 from daemon.context import VoterContext, require_voter
 from daemon.ingress.given_secrets import give_secrets
 from daemon.ingress.traffic import Traffic
 from daemon.rpc.caller import Caller, require_node
 from proto import http_pb2 as http
+from proto.process import clock
 
 
 class RoutesApi:
@@ -19,7 +19,7 @@ class RoutesApi:
         self, request: http.ReadProxySecretsRequest, caller: Caller
     ) -> http.ReadProxySecretsReply:
         voter = require_voter(self._voter)
-        return give_secrets(voter.store, voter.identity, require_node(caller), request, now_unix_ms())
+        return give_secrets(voter.store, voter.identity, require_node(caller), request, clock.unix_ms())
 
     async def read_traffic(self, request: http.ReadTrafficRequest, caller: Caller) -> http.ReadTrafficReply:
         return await self._traffic.read(request)

@@ -34,6 +34,9 @@ class HostClock(clock.Clock):
 
     boot_s = monotonic_s
 
+    def thread_cpu_s(self) -> float:
+        return 0.0
+
 
 class Host:
     """Begins with power and without a daemon. Faults are injected by the test's own code or by `Simulation.later`."""

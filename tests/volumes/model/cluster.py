@@ -13,7 +13,6 @@ import pytest
 import trio
 
 from daemon.backup.disaster_plan import as_restored
-from daemon.clock import now_unix_ms
 from daemon.commands.volume_import import plan_import
 from daemon.commands.volumes import explain, plan_change, plan_export
 from daemon.errors import Refused
@@ -27,6 +26,7 @@ from daemon.state.tasks import alive, gone, named_volumes, serving
 from daemon.volumes import keeper, presence, primary, role, sending
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostState
+from proto.process import clock
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest
 from proto.volume_data_pb2 import VolumeTarget
 from raft.features import FEATURE_LEVEL
@@ -51,7 +51,7 @@ class VolumeCluster(ClusterModel):
         self._last_heard_s: dict[str, float] = {}
         self._heard: dict[str, dict[str, object]] = {}  # by node id: the items that it has
         self._told_revision = 0
-        self.now_unix_ms = now_unix_ms()
+        self.now_unix_ms = clock.unix_ms()
         cluster = objects.Cluster()
         cluster.CopyFrom(self.store.get(objects.Cluster, "cluster"))
         cluster.feature_level = FEATURE_LEVEL
