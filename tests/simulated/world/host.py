@@ -12,6 +12,7 @@ import trio
 from daemon.config.sections import Config, HostConfig, StorageConfig
 from daemon.fairwayd import Fairwayd
 from proto.process import clock
+from raft.store import Store
 from tests.simulated.world.links import Links
 from tests.simulated.world.machine import SimulatedMachine
 from tests.simulated.world.simulation import Process, Simulation
@@ -57,6 +58,7 @@ class Host:
         storage = StorageConfig(volumes_folder=self.folder / "volumes")
         self.config = Config(**{"host": own, "storage": storage, **settings})
         self.on_power_cut: list[Callable[[], None]] = []  # of the fakes: each forgets what it held in memory
+        self.on_consensus: list[Callable[[Store, Process], None]] = []  # a daemon begins its part in it
         self._processes: list[Process] = []
         self._stop = trio.Event()
         links.hosts.append(self)

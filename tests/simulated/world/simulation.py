@@ -15,12 +15,13 @@ import math
 import os
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any, TypeVar
 from unittest import mock
 
 import outcome
 import trio
+from cryptography.hazmat.primitives.asymmetric import ec
 from trio._core import _run as trio_run  # trio has no public way to seed its scheduler or to hold a task back
 
 T = TypeVar("T")
@@ -36,6 +37,10 @@ _process: contextvars.ContextVar[Process | None] = contextvars.ContextVar("proce
 def current_process() -> Process | None:
     """Of the task that runs; None in the test's own code."""
     return _process.get()
+
+
+def as_lines(events: Iterable[tuple[float, str, str]]) -> list[str]:
+    return [f"{at_s:9.4f} {who:<10} {what}" for at_s, who, what in events]
 
 
 class Stuck(AssertionError):
@@ -148,6 +153,17 @@ class Simulation:
         self._processes.append(Process(self, name))
         return self._processes[-1]
 
+    def start(self, function: Callable[..., Awaitable[object]], *arguments: Any) -> None:
+        """Runs a trio function in the background, outside any process. An error in it is a problem."""
+
+        async def run() -> None:
+            try:
+                await function(*arguments)
+            except Exception as error:
+                self.fail(f"{getattr(function, '__qualname__', function)} failed", error)
+
+        contextvars.Context().run(self.nursery.start_soon, run)
+
     def later(self, seconds: float, act: Callable[[], object]) -> None:
         """Calls `act` between two steps, outside any task and process. Far cheaper than a task that sleeps."""
         heapq.heappush(self._timers, (self._time.now_s + seconds, next(self._order), act))
@@ -163,7 +179,7 @@ class Simulation:
             self._cause = self._cause or cause
 
     def lines(self) -> list[str]:
-        return [f"{at_s:9.4f} {who:<10} {what}" for at_s, who, what in self.trace]
+        return as_lines(self.trace)
 
     def digest(self) -> str:
         return hashlib.sha256("\n".join(self.lines()).encode()).hexdigest()[:16]
@@ -300,6 +316,7 @@ def simulated(seed: int) -> Iterator[Simulation]:
         (trio._path, "run_sync", simulation._in_thread),
         (os, "urandom", entropy),
         (random, "_urandom", entropy),
+        (ec, "generate_private_key", lambda curve: ec.derive_private_key(1 + int.from_bytes(entropy(31)), curve)),
         (os, "fsync", lambda _: None),
     )
     with contextlib.ExitStack() as stack:

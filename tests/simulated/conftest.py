@@ -1,0 +1,45 @@
+"""Simulated clusters for tests. `SEEDS=A..B` runs each test with these seeds in place of its own."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import zlib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.simulated.world.cluster import STORY_LINES_MAX, Cluster, simulated_cluster
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if "seed" in metafunc.fixturenames and (seeds := os.environ.get("SEEDS")):
+        first, _, last = seeds.partition("..")
+        metafunc.parametrize("seed", range(int(first), int(last or first) + 1))
+
+
+@pytest.fixture
+def seed(request: pytest.FixtureRequest) -> int:
+    return zlib.crc32(request.node.name.encode()) % 1_000_000
+
+
+@pytest.fixture
+def make_cluster(seed: int, tmp_path: Path) -> Iterator[Callable[..., Cluster]]:
+    """Takes the arguments of `simulated_cluster`. Once a test."""
+    with contextlib.ExitStack() as stack:
+        made: list[Cluster] = []
+
+        def make(hosts: int = 3, workers: int = 0, **settings: object) -> Cluster:
+            made.append(stack.enter_context(simulated_cluster(seed, tmp_path, hosts, workers, **settings)))
+            return made[0]
+
+        yield make
+        for cluster in made:  # pytest shows it where the test has failed
+            print(f"SEEDS={seed} replays this", *cluster.story()[-STORY_LINES_MAX:], sep="\n")  # noqa: T201
+
+
+@pytest.fixture
+def cluster(make_cluster: Callable[..., Cluster]) -> Cluster:
+    """Three voters."""
+    return make_cluster()
