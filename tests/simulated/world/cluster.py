@@ -195,7 +195,7 @@ class Cluster:
         host = host or self._operator_host()
         shown = " ".join(arguments).replace(str(self.folder), "")
         self.simulation.note("operator", f"on {host.name}: fairway {shown}")
-        done = run_cli(host, *arguments, stdin=stdin)
+        done = host.wires.run_cli(*arguments, stdin=stdin)
         self.simulation.note("operator", f"exit {done.returncode}")
         assert not ok or done.returncode == 0, f"fairway {shown}: exit {done.returncode}\n{done.stdout}{done.stderr}"
         return done
