@@ -54,7 +54,7 @@ class ClusterHost:
         self._machine = machine
         self._tls = NodeTls(identity)
         self._view = HostView()
-        self._places = Places(config, identity, self._view)
+        self._places = Places(config, identity, self._view, machine.sockets)
 
     async def run(
         self, first: Transaction | None, *, task_status: trio.TaskStatus[Running] = trio.TASK_STATUS_IGNORED
@@ -107,7 +107,9 @@ class ClusterHost:
                     if status.role == "leader":
                         break
                 await member.propose(first, FIRST_LEADERSHIP_S_MAX)
-        leadership = Leadership(member, identity.node_id, config.timing, config.garbage.image_keep_days)
+        leadership = Leadership(
+            member, identity.node_id, config.timing, config.garbage.image_keep_days, self._machine.sockets
+        )
         return VoterContext(config, identity, member, leadership, peers, partial(self._places.leader_of, member))
 
 

@@ -25,7 +25,6 @@ from daemon.machine import Machine
 from daemon.process.only_daemon import only_daemon
 from daemon.rpc.access import Gate, Standing
 from daemon.rpc.caller import Caller
-from daemon.rpc.server import port_server, unix_server
 from daemon.rpc.service import CONTROL, HOST, LOCAL, Context, Method, Receive, Send, service_handler
 from daemon.stopping import say_goodbye
 from proto import objects_pb2 as objects
@@ -73,13 +72,13 @@ class Fairwayd:
         await trio.to_thread.run_sync(self.life.begin)
         identity = await trio.to_thread.run_sync(Identity.load, self._config.identity_folder)
         async with trio.open_nursery() as nursery:
-            self._nursery, self._portal = nursery, Portal(nursery)
+            self._nursery, self._portal = nursery, self._machine.portal(nursery)
             handlers = [
-                service_handler(LOCAL, LocalApi(self._config, self), self._portal),
+                service_handler(LOCAL, LocalApi(self._config, self, self._machine), self._portal),
                 service_handler(CONTROL, _Control(self), self._portal, self._redirect),
             ]
             names = [LOCAL.full_name, CONTROL.full_name]
-            async with unix_server(self._config.socket_path, Gate(self.local_standing), handlers, names):
+            async with self._machine.unix_server(self._config.socket_path, Gate(self.local_standing), handlers, names):
                 if identity is not None:
                     self._belongs = True
                     with self._start_under_way():
@@ -204,10 +203,10 @@ class Fairwayd:
                 service_handler(CONTROL, _Control(self), self._portal, self._redirect),
                 service_handler(HOST, SimpleNamespace(**running.host_methods), self._portal),
             ]
-            async with port_server(
+            async with self._machine.port_server(
                 self._config.api.listen_address,
                 self._config.api.port,
-                NodeTls(identity).server_credentials(),
+                NodeTls(identity),
                 Gate(self.standing),
                 handlers,
                 [CONTROL.full_name, HOST.full_name],

@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
+
+import grpc
+import trio
 
 from daemon.config.sections import Config
 from daemon.config.settings import runtime_settings
 from daemon.identity.tls import NodeTls
 from daemon.process.systemd import DescriptorStore
+from daemon.rpc.access import Gate
 from daemon.rpc.peers import Peers
+from daemon.rpc.server import port_server, unix_server
+from daemon.sockets import Sockets
 from net.network import Network
 from net.probes.socket import OnNote
 from proto.process.clock import Clock
+from proto.process.grpc_trio import Portal
 from raft.member import Member
 from raft.settings import Peer, RaftSettings
 from runtime.runtime import Runtime
@@ -24,6 +32,7 @@ class Machine:
 
     def __init__(self, config: Config) -> None:
         self.clock = Clock()
+        self.sockets = Sockets()
         self._config = config
         self._descriptors = DescriptorStore()
 
@@ -60,3 +69,22 @@ class Machine:
 
     def peers(self, tls: NodeTls) -> Peers:
         return Peers(tls.channel_credentials)
+
+    def portal(self, nursery: trio.Nursery) -> Portal:
+        return Portal(nursery)
+
+    def unix_server(
+        self, path: Path, gate: Gate, handlers: Sequence[grpc.GenericRpcHandler], names: Sequence[str]
+    ) -> AbstractAsyncContextManager[None]:
+        return unix_server(path, gate, handlers, names)
+
+    def port_server(
+        self,
+        address: str,
+        port: int,
+        tls: NodeTls,
+        gate: Gate,
+        handlers: Sequence[grpc.GenericRpcHandler],
+        names: Sequence[str],
+    ) -> AbstractAsyncContextManager[None]:
+        return port_server(address, port, tls.server_credentials(), gate, handlers, names)

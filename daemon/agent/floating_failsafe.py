@@ -13,7 +13,7 @@ import grpc
 import trio
 
 from daemon.rpc.peers import Peers
-from daemon.rpc.reachability import answers
+from daemon.sockets import Sockets
 from proto import objects_pb2 as objects
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest
 from proto.process.grpc_trio import call
@@ -31,7 +31,8 @@ class Failsafe:
     """Asks the voters. `leader_of` returns the id of the leader that a voter follows, empty for none, and None where
     its daemon fails to answer."""
 
-    def __init__(self, leader_of: Callable[[objects.Node], Awaitable[str | None]]) -> None:
+    def __init__(self, leader_of: Callable[[objects.Node], Awaitable[str | None]], sockets: Sockets) -> None:
+        self._sockets = sockets
         self._leader_of = leader_of
         self._leaders: dict[str, str] = {}  # by voter: its last answer counts while it is too slow for another
 
@@ -43,7 +44,7 @@ class Failsafe:
         reached: set[str] = set()
 
         async def knock(voter: objects.Node) -> None:
-            if await answers(voter.address, voter.api_port, timeout_s):
+            if await self._sockets.answers(voter.address, voter.api_port, timeout_s):
                 reached.add(voter.meta.id)
 
         async def ask(voter: objects.Node) -> None:

@@ -85,7 +85,7 @@ class Parts:
         self.pulls = ImagePulls(voter, runtime.images, images.changed) if voter is not None else None
 
         network_agent = NetworkAgent(network, node_id, view, reports, config.network.metadata_service_allowed)
-        failsafe = Failsafe(partial(leader_of, peers))
+        failsafe = Failsafe(partial(leader_of, peers), machine.sockets)
         self.agent = agent = Agent(
             runtime,
             network_agent,
@@ -165,7 +165,9 @@ class Parts:
             if self.voter is not None:
                 own = await trio.to_thread.run_sync(sign_own, identity, self.voter.store, clock.unix_ms())
                 return RenewCertificateReply(certificate_pem=own)
-            return await renew_by_join_port(identity, request, self.config.join.port, clock.unix_ms())
+            return await renew_by_join_port(
+                identity, request, self.config.join.port, clock.unix_ms(), self.machine.sockets
+            )
         to = self.link.leader()
         if to is None:
             raise ConnectionError("no leader is known")

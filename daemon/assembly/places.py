@@ -13,6 +13,7 @@ from daemon.identity.identity import Identity, KnownNode
 from daemon.identity.own_address import present_address
 from daemon.joining.join_client import known_node
 from daemon.known_peers import believe_session
+from daemon.sockets import Sockets
 from proto import objects_pb2 as objects
 from proto.process import beat
 from raft.member import Member
@@ -26,7 +27,8 @@ logger = logging.getLogger(__name__)
 class Places:
     """By the newest state that this host has, else as it remembers them."""
 
-    def __init__(self, config: Config, identity: Identity, view: HostView) -> None:
+    def __init__(self, config: Config, identity: Identity, view: HostView, sockets: Sockets) -> None:
+        self._sockets = sockets
         self._config = config
         self._identity = identity
         self._view = view
@@ -36,7 +38,7 @@ class Places:
         membership, own = self._identity.membership, self._identity.node_id
         others = [node.address for node in self._view.nodes if node.meta.id != own]
         others += [known.address for known in membership.nodes if known.node_id != own]
-        return present_address(self._config.host.advertise_address, membership.address, others)
+        return present_address(self._sockets, self._config.host.advertise_address, membership.address, others)
 
     def leader_of(self, member: Member) -> Leader | None:
         """As consensus knows it."""

@@ -19,6 +19,7 @@ from daemon.identity.places import place_text
 from daemon.ids import new_id
 from daemon.joining.initialise import first_address, first_node, first_operator
 from daemon.joining.join_plan import host_network
+from daemon.sockets import Sockets
 from daemon.state.leases import LeasePool
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -62,6 +63,7 @@ def restored(
     description: objects.NodeDescription,
     now_unix_ms: int,
     tunnel_mac: Callable[[str], str],
+    sockets: Sockets,
 ) -> Restored:
     """Reads, checks and plans everything. Raises Refused: a damaged file, a wrong passphrase, a setting that
     cannot work; IdentityBroken; OSError. Only this host's own key may be new on disk."""
@@ -69,7 +71,7 @@ def restored(
     problem = node_name_error(name) or labels_error(request.labels)
     if problem is not None:
         raise Refused(f"cannot restore: {problem}")
-    address = first_address(config, request.address)
+    address = first_address(config, request.address, sockets)
     try:
         header, snapshot = read_backup(file)
         cluster_key = unsealed(header.seal, request.sealing_key, header.cluster_id)

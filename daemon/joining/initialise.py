@@ -19,12 +19,13 @@ from daemon.identity.certificates import (
 from daemon.identity.identity import Identity, Membership
 from daemon.identity.network_settings import complete
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
-from daemon.identity.own_address import is_own_address, own_address
+from daemon.identity.own_address import own_address
 from daemon.identity.places import place_text
 from daemon.identity.sealing import new_key
 from daemon.ids import new_id
 from daemon.joining.join_plan import host_network
 from daemon.leader.encryption_plan import state_at_start
+from daemon.sockets import Sockets
 from daemon.state.leases import LeasePool
 from daemon.state.permissions import LIMITED
 from proto import control_pb2
@@ -54,10 +55,11 @@ def initialise(
     description: objects.NodeDescription,
     now_unix_ms: int,
     tunnel_mac: Callable[[str], str],
+    sockets: Sockets,
 ) -> NewCluster:
     """A new cluster with this host as its only node. Raises Refused: a setting that cannot work, in words."""
     node_name = request.node_name or config.host.name or node_name_from_hostname(description.hostname)
-    address = first_address(config, request.address)
+    address = first_address(config, request.address, sockets)
     cluster_name = request.cluster_name or "fairway"
     problem = node_name_error(node_name) or labels_error(request.labels) or _cluster_name_error(cluster_name)
     if problem is not None:
@@ -169,15 +171,15 @@ def _store_of(cluster: objects.Cluster, now_unix_ms: int) -> Store:
     return store
 
 
-def first_address(config: Config, wanted: str) -> str:
+def first_address(config: Config, wanted: str, sockets: Sockets) -> str:
     """The address of a host that no other has seen yet. Raises Refused."""
     address = wanted or config.host.advertise_address
     if not address:
-        return own_address()
+        return own_address(sockets)
     problem = unicast_address_error(address)
     if problem is not None:
         raise Refused(f"cannot initialise: {problem}")
-    if not is_own_address(address):
+    if not sockets.is_own_address(address):
         raise Refused(
             f"cannot initialise: {address} is not an address of this host; give one that `ip address` shows",
             Kind.NOT_POSSIBLE,

@@ -17,6 +17,7 @@ from daemon.identity.keys import certificate_request_pem
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
 from daemon.identity.places import parse_place, place_text
 from daemon.joining.join_frames import REPLY_BYTES_MAX, FrameError, receive_frame, send_frame
+from daemon.sockets import Sockets
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
 
@@ -29,6 +30,7 @@ async def join_cluster(
     request: control_pb2.JoinClusterRequest,
     description: objects.NodeDescription,
     now_unix_ms: int,
+    sockets: Sockets = Sockets(),  # noqa: B008
 ) -> tuple[Identity, list[str]]:
     """Asks the voter at `request.address` to let this host in; when it returns, the identity is on disk. Also returns
     what the cluster warns of, in words.
@@ -42,7 +44,7 @@ async def join_cluster(
     key = load_or_create_key(config.identity_folder)
     message.token_id, message.token_secret = token.token_id, token.secret
     message.certificate_request_pem = certificate_request_pem(key)
-    reply, ca = await ask(host, port, token, message, now_unix_ms)
+    reply, ca = await ask(host, port, token, message, now_unix_ms, sockets)
     try:
         certificate = certificates.load_certificate(reply.certificate_pem)
         certificates.check_issued_by(certificate, ca, now_unix_ms)
@@ -56,7 +58,7 @@ async def join_cluster(
 
 
 async def renew_by_join_port(
-    identity: Identity, request: host_pb2.RenewCertificateRequest, usual_port: int, now_unix_ms: int
+    identity: Identity, request: host_pb2.RenewCertificateRequest, usual_port: int, now_unix_ms: int, sockets: Sockets
 ) -> host_pb2.RenewCertificateReply:
     """For a host whose certificate has expired: asks the voters that it knows, one after the other. It shows no
     certificate, and the request is signed by its key. `usual_port`: of voters whose join port an earlier version
@@ -68,7 +70,7 @@ async def renew_by_join_port(
     for node in identity.membership.nodes:
         message = host_pb2.JoinRequest(certificate_request_pem=request.request_pem, name=identity.membership.node_name)
         try:
-            reply, _ = await ask(node.address, node.join_port or usual_port, trusted, message, now_unix_ms)
+            reply, _ = await ask(node.address, node.join_port or usual_port, trusted, message, now_unix_ms, sockets)
         except Refused as refused:
             problem = refused
             continue
@@ -77,7 +79,7 @@ async def renew_by_join_port(
 
 
 async def ask(
-    host: str, port: int, token: tokens.ParsedToken, request: host_pb2.JoinRequest, now_unix_ms: int
+    host: str, port: int, token: tokens.ParsedToken, request: host_pb2.JoinRequest, now_unix_ms: int, sockets: Sockets
 ) -> tuple[host_pb2.JoinReply, x509.Certificate]:
     """One exchange with a join port: the reply and the cluster's CA, which is the token's.
 
@@ -87,7 +89,7 @@ async def ask(
     place = place_text(host, port)
     try:
         with trio.fail_after(CONNECT_MS_MAX / 1000):
-            stream = await trio.open_tcp_stream(host, port)
+            stream = await sockets.connect(host, port)
     except (OSError, trio.TooSlowError) as error:
         reason = "no answer" if isinstance(error, trio.TooSlowError) else _reason(error)
         raise Refused(

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 import logging
-import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -21,13 +20,13 @@ from daemon.identity.tls import NodeTls
 from daemon.joining.join_frames import REQUEST_BYTES_MAX, FrameError, receive_frame, send_frame
 from daemon.joining.join_limits import JoinLimits, WrongTokens
 from daemon.joining.join_relay import relay
+from daemon.sockets import Sockets
 from proto import host_pb2
 
 logger = logging.getLogger(__name__)
 
 _ACCEPT_BACK_OFF_S = 0.2
 _CLOSE_S_MAX = 1.0
-_BACKLOG = 64
 
 # On the leader: adds the host to the cluster. Raises Refused; DENIED for a token that is wrong.
 Register = Callable[[host_pb2.JoinRequest, str], Awaitable[host_pb2.JoinReply]]
@@ -55,7 +54,9 @@ class JoinServer:
         register: Register,
         leader: Callable[[], LeaderPlace | None],
         limits: JoinLimits | None = None,
+        sockets: Sockets = Sockets(),  # noqa: B008
     ) -> None:
+        self._sockets = sockets
         self._identity = identity
         self._tls = NodeTls(identity)
         self._register = register
@@ -71,7 +72,7 @@ class JoinServer:
 
         Raises Refused (NOT_POSSIBLE) where the port cannot be opened.
         """
-        listener = await _listen(listen_address, port)
+        listener = await _listen(self._sockets, listen_address, port)
         async with trio.open_nursery() as nursery, listener:
             task_status.started(listener.socket.getsockname()[1])
             while True:
@@ -118,7 +119,7 @@ class JoinServer:
         else:
             try:
                 with trio.fail_after(self._limits.relay_connect_ms_max / 1000):
-                    upstream = await trio.open_tcp_stream(place.address, place.join_port)
+                    upstream = await self._sockets.connect(place.address, place.join_port)
             except (OSError, trio.TooSlowError) as error:
                 logger.warning("cannot relay a join to the leader at %s: %s", place.address, error)
                 where = f"{place.address} port {place.join_port}"
@@ -159,20 +160,15 @@ class JoinServer:
             return host_pb2.JoinReply(error="the cluster did not commit the new host in time; try again")
 
 
-async def _listen(address: str, port: int) -> trio.SocketListener:
+async def _listen(sockets: Sockets, address: str, port: int) -> trio.SocketListener:
     try:
-        if address == "::" and socket.has_dualstack_ipv6():
-            both = socket.create_server((address, port), family=socket.AF_INET6, backlog=_BACKLOG, dualstack_ipv6=True)
-            return trio.SocketListener(trio.socket.from_stdlib_socket(both))
-        anywhere = None if address == "::" else address
-        listeners = await trio.open_tcp_listeners(port, host=anywhere, backlog=_BACKLOG)
+        return await sockets.listen(address, port)
     except OSError as error:
         reason = "another program has it" if error.errno == errno.EADDRINUSE else str(error)
         raise Refused(
             f"the join port {port} cannot be opened on {address}: {reason}; set [join] port in the configuration",
             Kind.NOT_POSSIBLE,
         ) from error
-    return listeners[0]
 
 
 def _cause(error: BaseException) -> str:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 
 import trio
 
-from daemon.rpc.reachability import answers
+from daemon.sockets import Sockets
 from proto import objects_pb2 as objects
 
 ANSWER_TIMEOUT_S_MAX = 1.0
@@ -22,10 +22,11 @@ class Knocking:
     """`answered_s`, `unanswered_s`: node id -> when its kernel last did so, by the clock. A host that is asked after
     half of `down_s` has answered or failed to before `down_s` is over."""
 
-    def __init__(self, clock: Callable[[], float], down_s: float) -> None:
+    def __init__(self, clock: Callable[[], float], down_s: float, sockets: Sockets) -> None:
         self.answered_s: dict[str, float] = {}
         self.unanswered_s: dict[str, float] = {}
         self._clock = clock
+        self._sockets = sockets
         self._timeout_s = min(down_s / 3, ANSWER_TIMEOUT_S_MAX)
         self._asked_s: dict[str, float] = {}
         self._under_way: set[str] = set()
@@ -45,7 +46,8 @@ class Knocking:
 
     async def _ask(self, node_id: str, address: str, port: int) -> None:
         try:
-            outcome = self.answered_s if await answers(address, port, self._timeout_s) else self.unanswered_s
+            answered = await self._sockets.answers(address, port, self._timeout_s)
+            outcome = self.answered_s if answered else self.unanswered_s
             outcome[node_id] = self._clock()
         finally:
             self._under_way.discard(node_id)

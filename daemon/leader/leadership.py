@@ -33,6 +33,7 @@ from daemon.leader.voters import Voters
 from daemon.leader.voters_plan import wanted_count
 from daemon.leader.writer import Writer
 from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, relevant
+from daemon.sockets import Sockets
 from daemon.state.services import is_checked
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node, Service
 from proto.process import clock
@@ -58,9 +59,12 @@ class Leading:
 class Leadership:
     """Watches this host's part in consensus; `current` is there while it leads."""
 
-    def __init__(self, member: Member, node_id: str, timing: TimingConfig, image_keep_days: int) -> None:
+    def __init__(
+        self, member: Member, node_id: str, timing: TimingConfig, image_keep_days: int, sockets: Sockets
+    ) -> None:
         self.current: Leading | None = None
         self._member = member
+        self._sockets = sockets
         self._node_id = node_id
         self._limits = Limits(timing.host_down_ms / 1000, timing.host_restart_ms / 1000, timing.host_return_s)
         self._voter_replace_ms = timing.voter_replace_ms
@@ -167,7 +171,9 @@ class Leadership:
         voters = Voters(self._member, writer, clock.unix_ms, self._voter_replace_ms)
         orchestrator = Orchestrator(writer, clock.unix_ms)
         problems = VolumeProblems(writer, waking_s)
-        liveness = Liveness(writer, self._limits, waking_s, nursery, sessions.last_heard_s, sessions.too_old, first)
+        liveness = Liveness(
+            writer, self._limits, waking_s, nursery, sessions.last_heard_s, sessions.too_old, first, self._sockets
+        )
 
         async def encrypt() -> float | None:
             await commit(lambda store, now: plan_encryption(store, sessions.cluster_network_revision(), now))

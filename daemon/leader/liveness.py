@@ -11,6 +11,7 @@ from daemon.leader.host_probe import Knocking
 from daemon.leader.liveness_plan import Limits, Signs, calm_s, falling_silent, plan_liveness
 from daemon.leader.loops import CLOSE_LOOK_S
 from daemon.leader.writer import Writer
+from daemon.sockets import Sockets
 from proto.objects_pb2 import NODE_STATE_DOWN, Node
 
 logger = logging.getLogger(__name__)
@@ -28,9 +29,10 @@ class Liveness:
         last_heard_s: Mapping[str, float],
         kept_out: Mapping[str, str],
         first: bool,
+        sockets: Sockets,
     ) -> None:
         self._writer, self._limits, self._clock, self._nursery = writer, limits, clock, nursery
-        self._knocking = knocking = Knocking(clock, limits.down_s)
+        self._knocking = knocking = Knocking(clock, limits.down_s, sockets)
         self._signs = Signs(last_heard_s, clock(), knocking.answered_s, kept_out, first, knocking.unanswered_s)
         self._judged = -1  # the store's revision at the last plan
 

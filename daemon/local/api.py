@@ -26,6 +26,7 @@ from daemon.joining.join_client import join_cluster
 from daemon.local.disaster import LocalDisaster, set_aside
 from daemon.local.leaving import ask_to_leave
 from daemon.local.own_images import own_images
+from daemon.machine import Machine
 from daemon.rpc.caller import Caller
 from daemon.rpc.service import Receive
 from net.addresses import tunnel_mac
@@ -72,12 +73,13 @@ START_S_MAX = 20.0  # for a start or a removal that is under way, before one is 
 class LocalApi:
     """The Local service."""
 
-    def __init__(self, config: Config, membership: Membership) -> None:
+    def __init__(self, config: Config, membership: Membership, machine: Machine) -> None:
+        self._machine = machine
         self._config = config
         self._membership = membership
         self._changing = trio.Lock()
         self._started_s = clock.monotonic_s()
-        self._disaster = LocalDisaster(config, membership)
+        self._disaster = LocalDisaster(config, membership, machine)
 
     async def initialise(self, request: control.InitialiseRequest, caller: Caller) -> control.InitialiseReply:
         async with self._changing:
@@ -86,7 +88,7 @@ class LocalApi:
             await self._require_free_ports("initialise")
             await self._require_overlay_port(request.network.vxlan_port or VXLAN_PORT)
             description = await trio.to_thread.run_sync(_describe_newcomer, self._config)
-            new = initialise(self._config, request, description, clock.unix_ms(), tunnel_mac)
+            new = initialise(self._config, request, description, clock.unix_ms(), tunnel_mac, self._machine.sockets)
             # A try that failed half-way may have left a log that belongs to no cluster.
             await trio.to_thread.run_sync(shutil.rmtree, self._config.host.state_folder / "raft", True)
             new.identity.write_keys()
@@ -109,7 +111,7 @@ class LocalApi:
 
     async def _join(self, request: control.JoinClusterRequest) -> tuple[Identity, list[str]]:
         description = await trio.to_thread.run_sync(_describe_newcomer, self._config)
-        return await join_cluster(self._config, request, description, clock.unix_ms())
+        return await join_cluster(self._config, request, description, clock.unix_ms(), self._machine.sockets)
 
     def _may_join_again(self, token: str) -> bool:
         """A host of this very cluster that no leader hears any more: the cluster was restored elsewhere."""

@@ -18,6 +18,7 @@ from daemon.config.sections import Config
 from daemon.errors import Kind, Refused
 from daemon.host.description import describe_host
 from daemon.identity.identity import IdentityBroken
+from daemon.machine import Machine
 from daemon.rpc.service import Receive
 from net.addresses import tunnel_mac
 from proto import control_pb2 as control
@@ -42,7 +43,8 @@ class Reentry(Protocol):
 class LocalDisaster:
     """Part of the Local service; the caller makes sure that one call runs at a time."""
 
-    def __init__(self, config: Config, membership: Reentry) -> None:
+    def __init__(self, config: Config, membership: Reentry, machine: Machine) -> None:
+        self._machine = machine
         self._config = config
         self._membership = membership
 
@@ -56,7 +58,14 @@ class LocalDisaster:
                 request = await _received(receive, file)
                 file.seek(0)
                 made = await trio.to_thread.run_sync(
-                    restored, self._config, file, request, description, clock.unix_ms(), tunnel_mac
+                    restored,
+                    self._config,
+                    file,
+                    request,
+                    description,
+                    clock.unix_ms(),
+                    tunnel_mac,
+                    self._machine.sockets,
                 )
                 if request.plan_only:
                     return control.RestoreReply(plan=made.reply.plan, cluster_name=made.reply.cluster_name)

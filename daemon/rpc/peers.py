@@ -54,7 +54,7 @@ def target(address: str, port: int) -> str:
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
-def _options(node_id: str) -> list[tuple[str, int | str]]:
+def channel_options(node_id: str) -> list[tuple[str, int | str]]:
     return [*OPTIONS, ("grpc.ssl_target_name_override", f"{node_id}.node.fairway")]
 
 
@@ -73,13 +73,16 @@ class Peers:
         known = self._channels.get(node_id)
         if known is not None and known[0] == where:
             return known[1]
-        channel = grpc.aio.secure_channel(where, self._credentials(), options=_options(node_id))
+        channel = self._open(where, channel_options(node_id))
         self._channels[node_id] = (where, channel)
         return channel
 
+    def _open(self, where: str, options: list[tuple[str, int | str]]) -> grpc.aio.Channel:
+        return grpc.aio.secure_channel(where, self._credentials(), options=options)
+
     def blocking_channel(self, node_id: str, address: str, port: int) -> grpc.Channel:
         """A new channel for another thread, which closes it. Good for the present `generation`."""
-        return grpc.secure_channel(target(address, port), self._credentials(), options=_options(node_id))
+        return grpc.secure_channel(target(address, port), self._credentials(), options=channel_options(node_id))
 
     def host(self, node_id: str, address: str, port: int) -> HostStub:
         """The host-to-host service of a host."""

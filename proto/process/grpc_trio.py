@@ -58,7 +58,11 @@ async def call(awaitable: Awaitable[T]) -> T:
 
     When the trio side is cancelled the asyncio side is cancelled too, and its end is waited for. Raises Aborted, and
     ConnectionAbortedError where a stream had ended before it was written to.
+
+    Where trio runs without asyncio, so do the channels (a simulated cluster has such), and `awaitable` is trio's own.
     """
+    if not _asyncio_runs():
+        return await awaitable
     future = asyncio.ensure_future(awaitable)
     task = trio.lowlevel.current_task()
     raise_cancel: Callable[[], Any] | None = None
@@ -82,6 +86,14 @@ async def call(awaitable: Awaitable[T]) -> T:
         return future.result()
     except asyncio.InvalidStateError as error:  # of a write to a stream that has ended since it was made
         raise ConnectionAbortedError(f"this call is over: {error}") from error
+
+
+def _asyncio_runs() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
 
 
 class Portal:

@@ -16,6 +16,7 @@ from daemon.identity.tokens import create
 from daemon.ids import new_id
 from daemon.joining.initialise import initialise
 from daemon.joining.join_registration import Registration
+from daemon.sockets import Sockets
 from net.addresses import tunnel_mac
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
@@ -46,7 +47,7 @@ class SmallCluster:
         self.store = Store()
         request = control_pb2.InitialiseRequest(cluster_name="test", address=ADDRESS, strict=strict)
         begun = begun_unix_ms if begun_unix_ms is not None else now_unix_ms()
-        new = initialise(self.config, request, objects.NodeDescription(hostname=name), begun, tunnel_mac)
+        new = initialise(self.config, request, objects.NodeDescription(hostname=name), begun, tunnel_mac, Sockets())
         self.reply = new.reply
         self.identity: Identity = new.identity
         self.identity.save()

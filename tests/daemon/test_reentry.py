@@ -79,7 +79,7 @@ def test_a_member_that_is_just_starting_is_no_new_host(tmp_path: Path, identity:
     async def main() -> None:
         async with trio.open_nursery() as nursery:
             host = Entered(tmp_path, nursery)
-            api = LocalApi(host._config, host)
+            api = LocalApi(host._config, host, host._machine)
             state = tmp_path / "state" / "raft" / "log"
             state.parent.mkdir(parents=True)
             state.write_text("all that was agreed on")

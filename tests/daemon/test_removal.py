@@ -33,9 +33,9 @@ class Removal:
         self.parts.link.connection.run = trio.sleep_forever
         config = Config(host=HostConfig(state_folder=folder / "state", run_folder=folder / "run"))
         self.daemon = fairwayd.Fairwayd(config, Machine(config))
-        self.api = LocalApi(config, self.daemon)
+        self.api = LocalApi(config, self.daemon, Machine(config))
         monkeypatch.setattr(fairwayd, "ClusterHost", lambda *_: self)
-        monkeypatch.setattr(fairwayd, "port_server", self._port)
+        monkeypatch.setattr(Machine, "port_server", self._port)
         for name in ("NodeTls", "service_handler"):
             monkeypatch.setattr(fairwayd, name, MagicMock())
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from daemon.agent import floating_agent, floating_failsafe
+from daemon.agent import floating_agent
 from daemon.agent.floating_agent import FloatingAgent
 from daemon.agent.floating_failsafe import Failsafe, is_cut_off
 from daemon.host.view import HostView
@@ -165,17 +165,16 @@ class Voters:
 Story = Callable[[FloatingAgent, Voters], Awaitable[None]]
 
 
-def with_voters(monkeypatch: pytest.MonkeyPatch, story: Story, names: tuple[str, ...] = ("a", "b", "c")) -> None:
+def with_voters(story: Story, names: tuple[str, ...] = ("a", "b", "c")) -> None:
     view, voters = view_of("me"), Voters()
     nodes = [
         objects.Node(meta=objects.Meta(id=each), address="192.0.2.1" if each == "me" else each, voter=True)
         for each in names
     ]
     view.apply(HostState(revision=2, put=[HostItem(key=f"node/{each.meta.id}", node=each) for each in nodes]))
-    monkeypatch.setattr(floating_failsafe, "answers", voters.answers)
 
     async def main() -> None:
-        agent = FloatingAgent(view, "me", LEASE_S, Failsafe(voters.leader_of))
+        agent = FloatingAgent(view, "me", LEASE_S, Failsafe(voters.leader_of, voters))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(agent.run)
             await trio.sleep(0.01)
@@ -191,7 +190,7 @@ async def stays(kernel: Kernel, there: bool, seconds: float) -> None:
         assert kernel.has() == there
 
 
-def test_it_stays_while_only_the_leader_is_silent(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_stays_while_only_the_leader_is_silent(kernel: Kernel) -> None:
     async def story(agent: FloatingAgent, voters: Voters) -> None:
         await stays(kernel, False, 5)  # it never had it
         agent.acknowledged(trio.current_time())
@@ -208,10 +207,10 @@ def test_it_stays_while_only_the_leader_is_silent(kernel: Kernel, monkeypatch: p
         voters.leader = ""  # too slow to say it again
         await stays(kernel, False, 10)
 
-    with_voters(monkeypatch, story)
+    with_voters(story)
 
 
-def test_it_yields_to_another_holder_until_the_leader_answers(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_yields_to_another_holder_until_the_leader_answers(kernel: Kernel) -> None:
     async def story(agent: FloatingAgent, voters: Voters) -> None:
         agent.acknowledged(trio.current_time())
         await stays(kernel, True, 10)
@@ -223,21 +222,21 @@ def test_it_yields_to_another_holder_until_the_leader_answers(kernel: Kernel, mo
         agent.acknowledged(trio.current_time())
         await stays(kernel, True, 10)
 
-    with_voters(monkeypatch, story)
+    with_voters(story)
 
 
-def test_a_restarted_daemon_keeps_what_is_still_there(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_restarted_daemon_keeps_what_is_still_there(kernel: Kernel) -> None:
     async def story(agent: FloatingAgent, voters: Voters) -> None:
         await stays(kernel, True, 10)
 
     kernel.until_s[ADDRESS] = 1.0
-    with_voters(monkeypatch, story)
+    with_voters(story)
 
 
-def test_on_the_only_voter_it_outlasts_the_daemon(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_on_the_only_voter_it_outlasts_the_daemon(kernel: Kernel) -> None:
     async def story(agent: FloatingAgent, voters: Voters) -> None:
         agent.acknowledged(trio.current_time())
         await trio.sleep(0.1)
         assert kernel.until_s[ADDRESS] > trio.current_time() + 20
 
-    with_voters(monkeypatch, story, ("me",))
+    with_voters(story, ("me",))

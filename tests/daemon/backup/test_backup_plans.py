@@ -16,6 +16,7 @@ from daemon.doctor.raft_status_plan import if_lost, raft_status
 from daemon.errors import Refused
 from daemon.identity.authority import open_authority
 from daemon.identity.identity import Identity
+from daemon.sockets import Sockets
 from net.addresses import tunnel_mac
 from proto import control_pb2 as control
 from proto import host_pb2 as host
@@ -140,7 +141,7 @@ def test_a_backup_becomes_a_cluster_with_this_host_as_its_only_voter(tmp_path: P
     config = config_in(tmp_path / "new", "second")
     request = control.RestoreRequest(sealing_key=key, node_name="second", address=ADDRESS)
     description = objects.NodeDescription(hostname="second")
-    made = restored(config, io.BytesIO(content), request, description, now_unix_ms(), tunnel_mac)
+    made = restored(config, io.BytesIO(content), request, description, now_unix_ms(), tunnel_mac, Sockets())
     made.write()
     identity = Identity.load(config.identity_folder)
     assert identity is not None
@@ -157,9 +158,9 @@ def test_a_backup_becomes_a_cluster_with_this_host_as_its_only_voter(tmp_path: P
 
     request.sealing_key = b"x" * 32
     with pytest.raises(Refused, match="passphrase"):
-        restored(config, io.BytesIO(content), request, description, now_unix_ms(), tunnel_mac)
+        restored(config, io.BytesIO(content), request, description, now_unix_ms(), tunnel_mac, Sockets())
     with pytest.raises(Refused, match="cannot be used"):
-        restored(config, io.BytesIO(content[:-1]), request, description, now_unix_ms(), tunnel_mac)
+        restored(config, io.BytesIO(content[:-1]), request, description, now_unix_ms(), tunnel_mac, Sockets())
 
 
 @pytest.mark.parametrize(

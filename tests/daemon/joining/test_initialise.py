@@ -29,10 +29,10 @@ from daemon.identity.certificates import (
 )
 from daemon.identity.network_settings import complete, unique_local_prefix
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
-from daemon.identity.own_address import is_own_address
 from daemon.identity.places import parse_place
 from daemon.identity.sealing import new_key
 from daemon.joining.initialise import initialise
+from daemon.sockets import Sockets
 from net.addresses import tunnel_mac
 from proto import control_pb2
 from proto import objects_pb2 as objects
@@ -104,7 +104,7 @@ def test_the_ca_opens_with_the_cluster_key_only(tmp_path: Path) -> None:
 )
 def test_bad_requests_are_refused(tmp_path: Path, request_: control_pb2.InitialiseRequest, words: str) -> None:
     with pytest.raises(Refused, match=words):
-        initialise(config_in(tmp_path), request_, objects.NodeDescription(), now_unix_ms(), tunnel_mac)
+        initialise(config_in(tmp_path), request_, objects.NodeDescription(), now_unix_ms(), tunnel_mac, Sockets())
     assert not list(tmp_path.iterdir())
 
 
@@ -199,8 +199,8 @@ def test_two_clusters_have_two_ipv6_prefixes_and_each_keeps_its_own() -> None:
 
 
 def test_own_addresses_are_known() -> None:
-    assert is_own_address("127.0.0.1")
-    assert not is_own_address("192.0.2.77")
+    assert Sockets().is_own_address("127.0.0.1")
+    assert not Sockets().is_own_address("192.0.2.77")
 
 
 @pytest.mark.parametrize(

@@ -7,10 +7,11 @@ import socket
 import trio
 
 from daemon.leader.host_probe import KNOCKS_AT_ONCE_MAX, Knocking
-from daemon.rpc.reachability import answers
+from daemon.sockets import Sockets
 from proto import objects_pb2 as objects
 
 PATIENT_S = 60.0
+answers = Sockets().answers
 
 
 def test_a_port_that_nobody_serves_answers_for_its_kernel() -> None:
@@ -49,7 +50,7 @@ async def many_silent_hosts() -> None:
             objects.Node(meta=objects.Meta(id=f"n{i}"), address="127.0.0.1", api_port=nobody.getsockname()[1])
             for i in range(KNOCKS_AT_ONCE_MAX + 5)
         ]
-        knocking = Knocking(lambda: 7.0, 3.0)
+        knocking = Knocking(lambda: 7.0, 3.0, Sockets())
         async with trio.open_nursery() as nursery:
             knocking.knock(nursery, nodes)
             knocking.knock(nursery, nodes)

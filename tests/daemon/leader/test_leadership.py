@@ -12,6 +12,7 @@ import trio.testing
 from daemon.config.sections import TimingConfig
 from daemon.leader.leadership import Leadership
 from daemon.leader.loops import Loop
+from daemon.sockets import Sockets
 from raft.store import Store
 
 
@@ -45,7 +46,7 @@ def test_the_end_of_one_time_in_office_leaves_the_next_one_alone(
                 await trio.sleep(ending_s)
 
     async def main() -> None:
-        leadership = Leadership(ElectedTwice(), "a", TimingConfig(), 7)
+        leadership = Leadership(ElectedTwice(), "a", TimingConfig(), 7, Sockets())
         monkeypatch.setattr(leadership, "_loops", lambda *_: [Loop("slow", 0.1, slow_to_end)])
         async with trio.open_nursery() as nursery:
             nursery.start_soon(leadership.run)

@@ -11,6 +11,7 @@ import trio
 
 from daemon.leader.liveness import Liveness
 from daemon.leader.liveness_plan import Limits
+from daemon.sockets import Sockets
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel
 
@@ -33,7 +34,7 @@ def states_at(times_s: list[float], address: str, heard_s: float, count: int = 1
             model.change_node(f"n{n}", address=address, api_port=port)
         writer, found = SimpleNamespace(store=model.store, carry_out=carry_out), []
         async with trio.open_nursery() as nursery:
-            liveness = Liveness(writer, Limits(3.0, 10.0), lambda: now_s, nursery, heard, {}, False)
+            liveness = Liveness(writer, Limits(3.0, 10.0), lambda: now_s, nursery, heard, {}, False, Sockets())
             for time_s in times_s:
                 now_s = time_s
                 await liveness.work()

@@ -1,0 +1,68 @@
+"""The host's plain sockets: TCP connections, and what the kernel knows of addresses and routes."""
+
+from __future__ import annotations
+
+import errno
+import ipaddress
+import socket
+
+import trio
+
+_BACKLOG = 64
+_DISCARD_PORT = 9
+
+
+class Sockets:
+    """Those of the machine that this process runs on."""
+
+    async def connect(self, host: str, port: int) -> trio.SocketStream:
+        """Raises OSError."""
+        return await trio.open_tcp_stream(host, port)
+
+    async def listen(self, address: str, port: int) -> trio.SocketListener:
+        """ "::" means all addresses of both families. Raises OSError."""
+        if address == "::" and socket.has_dualstack_ipv6():
+            both = socket.create_server((address, port), family=socket.AF_INET6, backlog=_BACKLOG, dualstack_ipv6=True)
+            return trio.SocketListener(trio.socket.from_stdlib_socket(both))
+        anywhere = None if address == "::" else address
+        return (await trio.open_tcp_listeners(port, host=anywhere, backlog=_BACKLOG))[0]
+
+    async def answers(self, address: str, port: int, timeout_s: float) -> bool:
+        """Whether a kernel at the IP address accepts or refuses a connection in time, whatever its daemon does. The
+        socket is asked for the outcome after the wait: an answer counts even if this process got no processor until
+        then."""
+        try:
+            with socket.socket(_family(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as connection:
+                code = connection.connect_ex((address, port))
+                if code == errno.EINPROGRESS:
+                    with trio.move_on_after(timeout_s):
+                        await trio.lowlevel.wait_writable(connection)
+                    code = connection.connect_ex((address, port))
+        except (ValueError, OSError):
+            return False
+        return code in (0, errno.ECONNREFUSED, errno.ECONNRESET)
+
+    def is_own_address(self, address: str) -> bool:
+        """Whether a socket can be bound to `address` here. Where any may be (ip_nonlocal_bind), it says yes."""
+        with socket.socket(_family(address), socket.SOCK_DGRAM) as probe:
+            try:
+                probe.bind((address, 0))
+            except OSError:
+                return False
+        return True
+
+    def address_towards(self, place: str) -> str | None:
+        """The source address of packets to the IP address `place`; None where no route leads there from an address
+        that other hosts can use. Nothing is sent."""
+        with socket.socket(_family(place), socket.SOCK_DGRAM) as probe:
+            try:
+                probe.connect((place, _DISCARD_PORT))  # of a datagram socket: only looks up the route (udp(7))
+            except OSError:
+                return None
+            address = str(probe.getsockname()[0])
+        value = ipaddress.ip_address(address)
+        return None if value.is_unspecified or value.is_loopback or value.is_link_local else address
+
+
+def _family(address: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ipaddress.ip_address(address).version == 6 else socket.AF_INET
