@@ -1,18 +1,20 @@
-"""Which tests may run beside each other. `./run test` has four processes. Two begin with a shared cluster each;
-whichever is done takes the next group of ORDER, and in the end the modules that are in none."""
+"""pytest's hooks for all tests: tiers (tiers.py), processes (scheduling.py) and cleaning up (cleanup.py)."""
 
 from __future__ import annotations
 
+import atexit
+import contextlib
 import gc
 import os
-import re
+import signal
 from collections.abc import Generator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
-from xdist.scheduler import LoadScopeScheduling
 
 from raft.interpreter import YOUNG_OBJECTS_MAX
+from tests import cleanup, scheduling, tiers
 
 # The same examples each time, however slow the machine is; `--hypothesis-profile=default` looks at others.
 settings.register_profile("repeatable", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -21,42 +23,44 @@ settings.load_profile("repeatable")
 os.environ["FAIRWAY_BUILDER"] = "buildah"  # a test never asks a Docker of this machine
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of a thousand processes compiles what it imports
 
-# Modules of tests/system; the first cluster has all others. The two should take equally long.
-SECOND_CLUSTER = """
-    churn compose_language isolation kinds logging migration placement precedence promises pulling reaching
-    rollouts secrets sessions steady_traffic survival workloads
-"""
-# `minutes` takes the shared cluster of any process, which stays up until a test of another folder follows.
-ALONE = "disaster growth mixed_versions released_state life_of_a_cluster host_trouble upgrade garbage minutes"
-GROUPS = dict.fromkeys(SECOND_CLUSTER.split(), "second") | {name: name for name in ALONE.split()}
-# These folders of tests/ keep one process away from clusters, so that at most three labs run at once.
-PARTS = ("cli", "daemon", "lab", "net", "packaging")
-ORDER = f"first second parts ingress runtime volumes torture {ALONE}".split()
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    tiers.enforce_marks()
+    if not _is_worker(config):
+        stack = contextlib.ExitStack()
+        atexit.register(stack.close)  # later than pytest's own clean-up: libraries remove temporary files at exit
+        folder = stack.enter_context(cleanup.run_folder())
+        config.option.basetemp = config.option.basetemp or folder / "pytest"
 
 
-def group(test: str) -> str:
-    """The tests of one group run one after the other in one process."""
-    if module := re.match(r"tests/system/[a-z]+_(\w+)\.py", test):
-        return GROUPS.get(module[1], "first")
-    folder = test.split("/")[1]
-    if folder in PARTS:
-        return "parts"
-    return folder if folder in ORDER else test.partition("::")[0]
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """SIGTERM and SIGHUP end a run as Ctrl-C does."""
+
+    def interrupt(number: int, _frame: object) -> None:
+        if os.getpid() != process_id:  # forked by a test
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+        session.shouldstop = signal.Signals(number).name  # a test may catch the exception
+        raise KeyboardInterrupt
+
+    process_id = os.getpid()
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        if not _is_worker(session.config) and signal.getsignal(number) == signal.SIG_DFL:
+            signal.signal(number, interrupt)
 
 
-class Scheduler(LoadScopeScheduling):
-    """As `--dist loadgroup`, whose marks have no effect under pytest 9.2, without a word."""
+def pytest_report_header() -> str:
+    return f"tier: {tiers.TIER}"
 
-    _split_scope = staticmethod(group)
 
-    def _assign_work_unit(self, node: object) -> None:
-        if waiting := [name for name in ORDER if name in self.workqueue]:
-            self.workqueue.move_to_end(waiting[0], last=False)
-        super()._assign_work_unit(node)
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    alone = tiers.named_files(config) or config.option.capture == "no" or "FAIRWAY_TEST_LAB" in os.environ
+    return 0 if alone else scheduling.process_count()
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
-    return Scheduler(config, log)
+    return scheduling.Scheduler(config, log)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -70,3 +74,26 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.freeze()
         gc.set_threshold(YOUNG_OBJECTS_MAX)
         gc.enable()
+
+
+def pytest_ignore_collect(collection_path: Path) -> bool | None:
+    """pytest does not ask this for files that are named on the command line."""
+    return (collection_path.match("test_*.py") and tiers.module_excluded(collection_path)) or None
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    named = tiers.named_files(config)
+    config.hook.pytest_deselected(items=[item for item in items if not tiers.selected(item, named)])
+    items[:] = [item for item in items if tiers.selected(item, named)]
+    if _is_worker(config):
+        scheduling.put_shared_labs_last(items)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    with tiers.running(item):
+        return (yield)
+
+
+def _is_worker(config: pytest.Config) -> bool:
+    return hasattr(config, "workerinput")

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import subprocess
 
+import pytest
+
 from lab.cluster import Lab
 from tests.lab.lab_fixtures import STAND_IN, unique_name
+
+pytestmark = pytest.mark.lab
 
 WRITE = """set -e; cd /var/lib/fairway; mkdir -p /run/fairway-volumes/v; mount -o loop image /run/fairway-volumes/v
 for folder in . /run/fairway-volumes/v; do

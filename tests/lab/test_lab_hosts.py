@@ -65,6 +65,7 @@ def _all_processes(lab: Lab, host: str) -> list[ProcessMark]:
     return found
 
 
+@pytest.mark.lab
 def test_a_host_has_namespaces_name_and_address_of_its_own(lab: Lab) -> None:
     assert lab.run_in("host-2", ["hostname"]).stdout == "host-2\n"
     assert lab.address("host-2") in lab.run_in("host-2", ["ip", "-br", "address"]).stdout
@@ -73,17 +74,20 @@ def test_a_host_has_namespaces_name_and_address_of_its_own(lab: Lab) -> None:
         assert Path(f"/proc/{init.pid}/ns/{kind}").readlink() != Path(f"/proc/self/ns/{kind}").readlink()
 
 
+@pytest.mark.lab
 def test_the_machine_itself_gets_no_interface_address_or_route(lab: Lab) -> None:
     for query in (["ip", "address"], ["ip", "route", "show", "table", "all"]):
         assert "10.99.0." not in subprocess.run(query, capture_output=True, text=True, check=True).stdout
 
 
+@pytest.mark.lab
 def test_what_a_host_writes_below_etc_and_var_stays_on_it(lab: Lab) -> None:
     lab.run_in("host-1", ["sh", "-c", "echo mine > /etc/lab-test; echo mine > /var/lib/lab-test"])
     assert not Path("/etc/lab-test").exists() and not Path("/var/lib/lab-test").exists()
     assert lab.run_in("host-2", ["cat", "/etc/lab-test"], check=False).returncode != 0
 
 
+@pytest.mark.lab
 def test_a_power_cut_ends_daemons_shims_and_containers_at_once_and_keeps_the_disk(whole_lab: Lab) -> None:
     lab = whole_lab
     run_container(lab, "host-1", "page")
@@ -121,6 +125,7 @@ def _runs_anew(lab: Lab, program: str, old_id: int) -> bool:
     return lab.process_ids("host-2").get(program, old_id) != old_id
 
 
+@pytest.mark.lab
 def test_a_killed_daemon_is_started_again_and_the_container_goes_on(whole_lab: Lab) -> None:
     lab = whole_lab
     run_container(lab, "host-2", "steady")
@@ -134,6 +139,7 @@ def test_a_killed_daemon_is_started_again_and_the_container_goes_on(whole_lab: L
     wait_until(lambda: len(lab.run_in("host-2", starts).stdout.split()) >= 2, "the new daemon says that it began")
 
 
+@pytest.mark.lab
 def test_a_partition_cuts_hosts_from_others_and_not_from_each_other(whole_lab: Lab) -> None:
     lab = whole_lab
     lab.client("watcher", via=["host-1"])
@@ -161,6 +167,7 @@ def test_a_partition_cuts_hosts_from_others_and_not_from_each_other(whole_lab: L
             server.wait()
 
 
+@pytest.mark.lab
 def test_a_client_routes_the_clusters_addresses_through_the_hosts_named(lab: Lab) -> None:
     lab.client("loader", via=["host-2"])
     routes = lab.run_in("loader", ["ip", "route"]).stdout
@@ -169,12 +176,14 @@ def test_a_client_routes_the_clusters_addresses_through_the_hosts_named(lab: Lab
     assert lab.run_in("loader", ["ip", "route"]).stdout.count("nexthop") == 6
 
 
+@pytest.mark.lab
 def test_nothing_leaves_the_lab(lab: Lab) -> None:
     program = "import socket; socket.create_connection(('192.0.2.1', 80), 5)"
     answer = lab.run_in("host-1", [sys.executable, "-c", program], check=False)
     assert "unreachable" in answer.stderr.lower() or "No route to host" in answer.stderr
 
 
+@pytest.mark.lab
 def test_status_and_listing_are_readable(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["status", "--name", lab.name]) == 0
     assert main(["ls"]) == 0
@@ -184,6 +193,7 @@ def test_status_and_listing_are_readable(lab: Lab, capsys: pytest.CaptureFixture
     assert lab.name in output and "host-3" in output
 
 
+@pytest.mark.lab
 def test_mistakes_are_answered_with_what_to_do(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["kill", "--name", lab.name, "host-9"]) == 1
     assert "it has: host-1, host-2, host-3" in capsys.readouterr().err
@@ -212,6 +222,7 @@ def test_log_lines_are_printed_once_and_whole(tmp_path: Path, capsys: pytest.Cap
     assert commands._print_new("x", log, offset) == offset
 
 
+@pytest.mark.lab
 def test_a_lab_leaves_nothing_behind_and_two_do_not_disturb_each_other(tmp_path: Path) -> None:
     with mechanical_lab(tmp_path, 1) as first:
         with mechanical_lab(tmp_path, 1) as second:
@@ -230,6 +241,7 @@ def test_a_lab_leaves_nothing_behind_and_two_do_not_disturb_each_other(tmp_path:
     assert not [line for line in mounts if any(each in line for each in ours)]
 
 
+@pytest.mark.lab
 def test_a_lab_that_cannot_be_made_leaves_nothing_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     name = unique_name()
 
@@ -255,6 +267,7 @@ def test_the_only_lab_is_meant_where_none_is_named(
     assert default_name(verb) == meant
 
 
+@pytest.mark.lab
 def test_an_unknown_neighbour_is_refused_before_anything_is_made(capsys: pytest.CaptureFixture[str]) -> None:
     name = unique_name()
     assert main(["up", "--name", name, "--beside", "docker,nginx"]) == 1

@@ -77,6 +77,7 @@ def test_an_unknown_image_is_refused_with_those_there_are() -> None:
         images.build("no-such")
 
 
+@pytest.mark.root
 def test_a_second_build_is_the_cached_file() -> None:
     path = images.build("busybox")
     assert images.build("busybox") == path
@@ -99,6 +100,7 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
         yield made
 
 
+@pytest.mark.lab
 @pytest.mark.parametrize(
     ("image", "command", "expected"),
     [

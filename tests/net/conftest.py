@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests import tiers
 from tests.net.world import World, running_world
 
 
@@ -18,5 +19,6 @@ def shared_world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 @pytest.fixture
 def world(shared_world: World) -> World:
     """As it was made, whatever a test before has applied."""
+    tiers.require("root", "uses network namespaces")  # which an earlier test may have made
     shared_world.apply()
     return shared_world

@@ -34,6 +34,8 @@ from tests.net.world import (
     wait_until,
 )
 
+pytestmark = pytest.mark.root
+
 MEND_SECONDS_MAX = 2.0
 BETWEEN_STEPS_SECONDS = 0.15
 

@@ -14,6 +14,8 @@ from net.model import DesiredNetwork, LocalTask, NetworkConfig
 from net.network import Network
 from tests.net.world import CONFIG, ENDPOINTS, FRONTENDS, HOSTS, NETWORKS, HostProcess, shell, wait_until
 
+pytestmark = pytest.mark.root
+
 DESIRED = DesiredNetwork(
     CONFIG, HOSTS[0], HOSTS, FRONTENDS, ENDPOINTS, NETWORKS, (LocalTask("web1", "10.112.1.11", ("A",)),)
 )

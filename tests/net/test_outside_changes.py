@@ -102,6 +102,7 @@ def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HostProcess]:
         process.stop()
 
 
+@pytest.mark.root
 @pytest.mark.parametrize(
     ("damage", "whole"),
     [

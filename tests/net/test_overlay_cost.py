@@ -15,6 +15,8 @@ from net.netlink.socket import Netlink, Request
 from net.overlay.device import OverlayDevice
 from tests.net.world import CONFIG
 
+pytestmark = pytest.mark.root
+
 THOUSAND = tuple(
     Host(
         f"node{number}",

@@ -33,6 +33,8 @@ from tests.net.world import (
     wait_until,
 )
 
+pytestmark = pytest.mark.root
+
 SHOP, BLOG, GUEST = (
     NetworkInfo("A", 1, "default", "shop", "default"),
     NetworkInfo("B", 2, "default", "blog", "default"),

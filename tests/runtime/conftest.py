@@ -23,6 +23,7 @@ from proto.process import grpc_trio
 from runtime.containerd.fifos import FifoKeeper
 from runtime.model import ContainerRequest, LoadedImage, RuntimeSettings
 from runtime.runtime import Runtime
+from tests import tiers
 from tests.runtime import image_builder
 
 T = TypeVar("T")
@@ -134,6 +135,7 @@ def remove_mounts(folder: Path) -> None:
 
 @pytest.fixture
 def settings(containerd: Containerd, tmp_path: Path) -> RuntimeSettings:
+    tiers.require("root", "uses containerd")  # which an earlier test may have started
     return settings_for(containerd, tmp_path)
 
 

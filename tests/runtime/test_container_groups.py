@@ -22,6 +22,8 @@ from runtime.model import LoadedImage, RuntimeSettings
 from runtime.runtime import Runtime
 from tests.runtime.conftest import drive, request_for, running, until
 
+pytestmark = pytest.mark.root
+
 MIB = 1 << 20
 V2 = cgroups.detect().version == "v2"
 # As systemd and Docker do in a container: process 1 moves to a group of its own, and the work happens in another.

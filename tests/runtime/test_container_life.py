@@ -19,6 +19,8 @@ from runtime.runtime import Runtime
 from tests.control_groups import control_groups
 from tests.runtime.conftest import Containerd, drive, mounts, request_for, shims, until
 
+pytestmark = pytest.mark.root
+
 
 def test_a_stop_sends_the_signal_and_then_kills(settings: RuntimeSettings, image: LoadedImage) -> None:
     async def body(runtime: Runtime) -> None:

@@ -22,6 +22,8 @@ from storage.population import populate
 from tests.runtime.conftest import drive, output_of, request_for
 from tests.spec.reading import read
 
+pytestmark = pytest.mark.root
+
 EPERM, ENOSYS, ESOCKTNOSUPPORT = 1, 38, 94
 CLONE_NEWUSER, CLONE_NEWNET = 0x1000_0000, 0x4000_0000
 # name -> (number on amd64, number on arm64, first argument, errno); numbers from the kernel's unistd.h.

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from proto.objects_pb2 import ContainerSpec, Resources
 from runtime.model import LoadedImage, RuntimeSettings
 from runtime.runtime import Runtime
 from tests.runtime.conftest import drive, output_of, request_for
+
+pytestmark = pytest.mark.root
 
 
 def run(settings: RuntimeSettings, image: LoadedImage, *command: str, **more: object) -> tuple[int, str]:

@@ -17,6 +17,8 @@ from runtime.runtime import Runtime
 from tests.runtime import image_builder
 from tests.runtime.conftest import Containerd, drive, end_leftovers, remove_mounts, until
 
+pytestmark = pytest.mark.root
+
 DISK_BYTES = 24 << 20
 BIG_BYTES = 32 << 20
 

@@ -19,6 +19,8 @@ from runtime.runtime import Runtime
 from tests.runtime import image_builder
 from tests.runtime.conftest import drive
 
+pytestmark = pytest.mark.root
+
 # Not the layers of the session's image, which stays.
 LAYERS = [*image_builder.busybox_layers(), image_builder.layer({"own": (b"1", 0o644)}, {}, {})]
 BUILDERS = {

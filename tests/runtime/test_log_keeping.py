@@ -6,9 +6,13 @@ import os
 from collections.abc import Collection
 from pathlib import Path
 
+import pytest
+
 from runtime.model import LoadedImage, RuntimeSettings
 from runtime.runtime import Runtime
 from tests.runtime.conftest import drive, request_for, until
+
+pytestmark = pytest.mark.root
 
 
 class Keeper:

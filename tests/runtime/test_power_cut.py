@@ -5,11 +5,15 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from runtime.model import RuntimeSettings
 from runtime.runtime import Runtime
 from tests.runtime import image_builder
 from tests.runtime.conftest import drive
 from tests.runtime.test_disk_full import DISK_BYTES, small_containerd
+
+pytestmark = pytest.mark.root
 
 
 def test_an_unpacked_layer_is_on_the_disk(tmp_path: Path) -> None:

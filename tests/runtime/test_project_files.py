@@ -17,6 +17,8 @@ from runtime.runtime import Runtime
 from storage.project_files import Owner, ProjectFiles
 from tests.runtime.conftest import drive
 
+pytestmark = pytest.mark.root
+
 
 def test_files_go_through_containerd_into_a_container(settings: RuntimeSettings, tmp_path: Path) -> None:
     (tmp_path / "conf").mkdir()

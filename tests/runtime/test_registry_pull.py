@@ -36,6 +36,8 @@ from tests.registry_servers import (
 from tests.runtime import image_builder
 from tests.runtime.conftest import drive, leaf, output_of, request_for
 
+pytestmark = pytest.mark.root
+
 T = TypeVar("T")
 _numbers = itertools.count()
 

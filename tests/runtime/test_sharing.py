@@ -22,6 +22,8 @@ from runtime.oci import mount_trees as trees
 from runtime.runtime import Runtime
 from tests.runtime.conftest import Containerd, drive, mounts, request_for, running, until
 
+pytestmark = pytest.mark.root
+
 # Passes a signal on to what shows that it came, and ends by none that it is not sent.
 OWNER = "trap 'echo signalled > /dev/shm/told' USR1; echo of the owner > /dev/shm/first; while :; do sleep 0.05; done"
 BESIDE = "sleep 1000 & sleep 1001 & wait"

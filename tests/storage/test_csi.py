@@ -77,6 +77,7 @@ async def written(driver: Driver) -> Driver:
     return driver
 
 
+@pytest.mark.root
 def test_a_whole_life_in_which_every_step_is_repeated(san: San) -> None:
     async def body() -> None:
         endpoint = san.start(*ALL)
@@ -102,6 +103,7 @@ def test_a_whole_life_in_which_every_step_is_repeated(san: San) -> None:
     run(body)
 
 
+@pytest.mark.root
 def test_after_the_fence_the_same_host_or_another_one_mounts_it(san: San) -> None:
     async def body() -> None:
         old = await written(san.driver(san.start(*ALL)))
@@ -124,6 +126,7 @@ def test_after_the_fence_the_same_host_or_another_one_mounts_it(san: San) -> Non
     run(body)
 
 
+@pytest.mark.root
 def test_not_found_does_not_mean_detached(san: San) -> None:
     async def body() -> None:
         old = await written(san.driver(san.start(*ALL)))
@@ -150,6 +153,7 @@ def test_not_found_does_not_mean_detached(san: San) -> None:
     run(body)
 
 
+@pytest.mark.root
 def test_the_least_driver_with_a_controller_of_its_own(san: San) -> None:
     async def body() -> None:
         node, controller = san.start("node"), san.start("controller", socket="controller")
@@ -168,6 +172,7 @@ def test_the_least_driver_with_a_controller_of_its_own(san: San) -> None:
     run(body)
 
 
+@pytest.mark.root
 def test_offline_growth(san: San) -> None:
     async def body() -> None:
         driver = await written(san.driver(san.start("controller", "node", "attach", "offline")))

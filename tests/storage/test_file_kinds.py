@@ -28,6 +28,8 @@ from tests.storage.file_kinds import described, make_all
 from tests.storage.test_replicas import ONE, TWO, send
 from tests.storage.test_volume_import import archive, fill
 
+pytestmark = pytest.mark.root
+
 SIZE_BYTES = 300 << 20
 DRIVERS = {
     "local": (Local, {}),

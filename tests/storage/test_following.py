@@ -18,6 +18,8 @@ from storage.following_plan import plan_update
 from storage.project_files import Owner, ProjectFiles, changed_names
 from storage.unchanged import CHANGED_AGAIN_S, Unchanged
 
+pytestmark = pytest.mark.root
+
 USER = Owner(4711, 33)
 DIGESTS = [f"sha256:{number:064x}" for number in range(4)]
 

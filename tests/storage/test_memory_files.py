@@ -10,6 +10,8 @@ import pytest
 from storage.memory_files import MemoryFiles
 from tests.storage.mounts import unmount
 
+pytestmark = pytest.mark.root
+
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Iterator[Path]:

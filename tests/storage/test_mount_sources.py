@@ -21,6 +21,8 @@ from storage.volumes import LocalVolumes
 from tests.storage.test_following import DIGESTS, USER, layer
 from tests.storage.test_volume_import import fill
 
+pytestmark = pytest.mark.root
+
 DRIVERS = {"local": Local, "memory": Memory, "ext4": Image, "xfs": Image, "btrfs": Btrfs}
 
 

@@ -24,6 +24,8 @@ from tests.storage.test_following import DIGESTS, USER, layer
 from tests.storage.test_replicas import ONE, send
 from tests.storage.test_volume_import import archive
 
+pytestmark = pytest.mark.root
+
 
 @pytest.fixture(params=itertools.product([64 << 20, disks.XFS_BYTES_MIN], [False, True]), ids=str)
 def disk(request, tmp_path):

@@ -154,6 +154,7 @@ def test_a_plan_quotes_no_password() -> None:
     assert reasons and "sesame" not in str(reasons)
 
 
+@pytest.mark.root
 def test_a_failed_mount_points_to_the_log_of_the_kernel(tmp_path: Path) -> None:
     with pytest.raises(StorageFailure, match=r"Invalid argument; .*dmesg"):
         remote_mounts.mount_remote(tmp_path, "t", mount_plan.RemoteNeed("none", "/t", "tmpfs", ("unknown",)))

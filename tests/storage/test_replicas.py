@@ -21,6 +21,8 @@ from storage.errors import StorageFailure
 from storage.holds import Hold, Holds
 from storage.replica import Replica
 
+pytestmark = pytest.mark.root
+
 ONE, TWO, THREE = (f"copy-00000{number}" for number in (1, 2, 3))
 
 

@@ -67,6 +67,7 @@ def test_first_files_that_were_interrupted_are_completed(start, tmp_path, monkey
     assert sorted(each.name for each in start(no_copy=True).iterdir()) == ["a", "b", "c"]
 
 
+@pytest.mark.root
 def test_a_mounted_file_follows_the_project_in_place(start):
     first = start(project={"app.ini": "the first"}, subpath="app.ini")
     second = start(project={"app.ini": "second"}, version=1, subpath="app.ini")
@@ -74,6 +75,7 @@ def test_a_mounted_file_follows_the_project_in_place(start):
     assert first.read_text() == "second"
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("version", [0, 1])
 def test_a_half_rewritten_file_is_repaired(start, monkeypatch, version):
     projects = [{"app.ini": "first"}, {"app.ini": "second"}]
@@ -91,6 +93,7 @@ def test_a_half_rewritten_file_is_repaired(start, monkeypatch, version):
     assert first.read_text() == projects[version]["app.ini"]
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("later", [{}, {"spool": "now a file"}])
 def test_a_mounted_folder_outlives_its_removal_from_the_project(start, later):
     first = start(project={"spool/": "", "spool/in/": ""}, subpath="spool/in")

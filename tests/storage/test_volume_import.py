@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
 import tarfile
 from pathlib import Path
 
@@ -45,12 +44,12 @@ def fill(path: Path, data: bytes, replace: bool = False) -> None:
 WHOLE = archive(("./", None, 0o700), ("./base", None, 0o750), ("./base/1", b"x" * 5000, 0o4755))
 
 
+@pytest.mark.root
 def test_owners_and_modes_are_kept_also_of_the_folder_itself(volume: Path) -> None:
     fill(volume, WHOLE)
     found = {path: path.stat() for path in (volume, volume / "base", volume / "base/1")}
     assert [oct(info.st_mode & 0o7777) for info in found.values()] == ["0o700", "0o750", "0o4755"]
-    if os.geteuid() == 0:
-        assert {(info.st_uid, info.st_gid) for info in found.values()} == {(70, 71)}
+    assert {(info.st_uid, info.st_gid) for info in found.values()} == {(70, 71)}
     assert [each.name for each in volume.parent.iterdir()] == ["data"]
 
 
@@ -61,6 +60,7 @@ def test_an_archive_that_broke_off_changes_nothing(volume: Path, length: int) ->
     assert list(volume.iterdir()) == [] and [each.name for each in volume.parent.iterdir()] == ["data"]
 
 
+@pytest.mark.root
 def test_data_is_replaced_only_when_asked(volume: Path) -> None:
     (volume / "old").touch()
     with pytest.raises(StorageFailure):
@@ -83,6 +83,7 @@ def test_nothing_gets_out_of_the_volume(volume: Path, name: str) -> None:
     assert not list(volume.parent.parent.glob("**/out"))
 
 
+@pytest.mark.root
 def test_what_an_interrupted_import_left_is_removed(volume: Path) -> None:
     volume_import.unpack_beside(volume, io.BytesIO(WHOLE))
     volumes = LocalVolumes(volume.parent.parent)

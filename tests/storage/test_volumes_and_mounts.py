@@ -96,6 +96,7 @@ def test_a_volume_lives_until_it_is_removed(tmp_path: Path) -> None:
     trio.run(body)
 
 
+@pytest.mark.root
 def test_a_fresh_volume_gets_the_images_content(tmp_path: Path) -> None:
     root, volume = tmp_path / "root", tmp_path / "volume"
     (root / "real" / "sub").mkdir(parents=True)
@@ -114,6 +115,7 @@ def test_a_fresh_volume_gets_the_images_content(tmp_path: Path) -> None:
     assert sorted(path.name for path in tmp_path.iterdir()) == ["root", "volume"]
 
 
+@pytest.mark.root
 def test_a_volume_that_does_not_fit_stays_empty(tmp_path: Path) -> None:
     root, disk = tmp_path / "root", tmp_path / "disk"
     (root / "data" / "sub").mkdir(parents=True)
@@ -217,6 +219,7 @@ def test_a_volume_that_several_tasks_need_at_once_is_made_once(tmp_path: Path) -
     trio.run(many)
 
 
+@pytest.mark.root
 def test_folders_are_made_where_operators_allow_it_and_harmless_files_need_no_leave(tmp_path: Path) -> None:
     volumes = LocalVolumes(tmp_path / "volumes")
     allowed = AllowedPaths(writable=(tmp_path / "srv",), read_only=(tmp_path / "shown",))
@@ -252,6 +255,7 @@ def test_folders_are_made_where_operators_allow_it_and_harmless_files_need_no_le
     trio.run(body)
 
 
+@pytest.mark.root
 def test_a_file_system_of_another_machine_is_there_as_long_as_its_task(tmp_path: Path) -> None:
     """With a tmpfs in its place, which every kernel has."""
     need = mount_plan.RemoteNeed("none", "/films", "tmpfs", ("size=1m", "ro", "noatime"))

@@ -52,6 +52,7 @@ def digest_of(path: Path) -> str:
 # ---- packing ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.root
 def test_the_same_files_have_one_digest_whoever_checked_them_out_where_and_when(folder: Path) -> None:
     for place, umask, unix_s in (("one", 0o022, 1), ("two/deeper", 0o002, 1_000_000_000)):
         before = os.umask(umask)
@@ -70,6 +71,7 @@ def test_the_same_files_have_one_digest_whoever_checked_them_out_where_and_when(
     assert as_stranger.digest != digest_of(one)
 
 
+@pytest.mark.root
 def test_owners_modes_and_links_are_kept(folder: Path) -> None:
     folder.chmod(0o750)
     write(folder, "run", "secret", "theirs", "shared/")

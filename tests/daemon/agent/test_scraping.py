@@ -96,6 +96,7 @@ def scrape(port: int, times: int, per_second: bool = False) -> list[ScrapedValue
     return loads
 
 
+@pytest.mark.root
 def test_a_gauge_is_taken_as_it_is_and_a_counter_by_its_growth(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scraping, "INTERVAL_S", 0.0)
     with answering(http("x 5\n"), http("x 6\n")) as port:
@@ -106,6 +107,7 @@ def test_a_gauge_is_taken_as_it_is_and_a_counter_by_its_growth(monkeypatch: pyte
     assert second.known and second.value > 0 and after.known
 
 
+@pytest.mark.root
 @pytest.mark.parametrize(
     ("answer", "words"),
     [

@@ -239,6 +239,7 @@ def test_names_and_labels() -> None:
         assert labels_error(labels)
 
 
+@pytest.mark.root
 def test_this_host_describes_itself() -> None:
     description = describe_host(Config(), "1.6.20", ("nothing",))
     assert description.hostname
@@ -250,6 +251,7 @@ def test_this_host_describes_itself() -> None:
     assert [architecture(word) for word in ("x86_64", "aarch64", "riscv64")] == ["amd64", "arm64", "riscv64"]
 
 
+@pytest.mark.root
 def test_a_host_offers_the_part_of_what_it_has_that_its_configuration_says() -> None:
     own = describe_host(Config())
     more = describe_host(Config(resources=ResourcesConfig(cpu_percent=250, memory_percent=50)))

@@ -25,6 +25,8 @@ from tests.runtime.conftest import containerd, drive, settings, until  # noqa: F
 from tests.runtime.images.test_space import archive
 from tests.runtime.test_image_archives import whole
 
+pytestmark = pytest.mark.root
+
 LAYERS = [Blob("sha256:one", 1, ""), Blob("sha256:two", 2, "")]
 
 

@@ -32,6 +32,8 @@ from tests.net.world import (
     wait_until,
 )
 
+pytestmark = pytest.mark.root
+
 VIP = "10.120.0.1"
 BRIDGE_PORT_DISABLED, BRIDGE_PORT_FORWARDING = 0, 3  # linux/if_bridge.h
 

@@ -14,6 +14,8 @@ from net.netlink.namespaces import within_namespace
 from net.netlink.socket import PROTOCOL_NETFILTER, Netlink
 from tests.net.held_namespaces import HeldNamespaces
 
+pytestmark = pytest.mark.root
+
 TCP, UDP = socket.IPPROTO_TCP, socket.IPPROTO_UDP
 WITHDRAWN, GONE, OTHERS = ["127.0.0.2", "fd00::2"], ["127.0.0.3", "fd00::3"], ["127.0.0.4", "fd00::4"]
 SET_UP = """

@@ -18,6 +18,8 @@ from net.model import Port
 from net.netlink.namespaces import within_namespace
 from tests.net.world import DEADLINE_SECONDS, ENDPOINTS, FRONTENDS, World, ipv6, succeeds, underlay_ipv6, wait_until
 
+pytestmark = pytest.mark.root
+
 VIP, BY_UDP = "10.120.0.1", 81
 PUBLISHED = 8081
 HOST = "198.51.100.2"

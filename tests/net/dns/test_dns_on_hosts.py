@@ -21,6 +21,8 @@ from net.netlink.namespaces import within_namespace
 from tests.net import resolvers
 from tests.net.world import DEADLINE_SECONDS, ENDPOINTS, FRONTENDS, TRIES_MAX, World, running_world, wait_until
 
+pytestmark = pytest.mark.root
+
 
 class UpstreamServer:
     """Answers 203.0.113.7 to every A query and counts them by name; over UDP only."""

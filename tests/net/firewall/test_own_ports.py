@@ -30,6 +30,8 @@ from tests.net.world import (
     underlay_ipv6,
 )
 
+pytestmark = pytest.mark.root
+
 API, OTHER_API, UNRELATED, PROBES = 7443, 9443, 7070, 7447
 SECOND, FLOATING, UNREPORTED = "198.51.100.102", "198.51.100.200", "198.51.100.222"
 HELLO = b"hello"

@@ -29,6 +29,8 @@ from net.tasks.listeners import Listener
 from tests.net.held_namespaces import HeldNamespaces
 from tests.net.world import CONFIG, ENDPOINTS, FRONTENDS, HOSTS, NETWORKS, shell
 
+pytestmark = pytest.mark.root
+
 BALANCING = ("random", "round-robin", "weighted", "source-hash", "least-loaded")
 ADDRESSES = ("198.51.100.1", "2001:db8:51::1")
 TRUSTED = ("198.51.100.0/24", "2001:db8:1::/48")

@@ -17,6 +17,8 @@ from net.netlink.namespaces import within_namespace
 from tests.net.test_one_host import DESIRED, UNDERLAY
 from tests.net.world import CLIENT, HostProcess, World, ask, ask_by_udp, succeeds, wait_until
 
+pytestmark = pytest.mark.root
+
 # What the programs write, by iptables as they do: Docker 20 to 27, and ufw 0.36 with its defaults.
 DOCKER = """
 iptables -P FORWARD DROP

@@ -25,6 +25,8 @@ from net.tasks.route_lookup import Decision, look_up
 from tests.net.held_namespaces import HeldNamespaces
 from tests.net.world import CONFIG, ENDPOINTS, HOSTS, ipv6, shell, wait_until_carried
 
+pytestmark = pytest.mark.root
+
 T = TypeVar("T")
 DESIRED = DesiredNetwork(CONFIG, HOSTS[0], HOSTS, endpoints=ENDPOINTS, tasks=(LocalTask("new", "10.112.1.50"),))
 

@@ -31,6 +31,8 @@ from tests.net.world import (
     wait_until,
 )
 
+pytestmark = pytest.mark.root
+
 
 def changed(**of_task: bool | None) -> tuple[object, ...]:
     """ENDPOINTS with readiness changed, or (None) without the task."""

@@ -28,6 +28,8 @@ from tests.net.world import (
     wait_until,
 )
 
+pytestmark = pytest.mark.root
+
 WEB, ONE, NONE, BLOG = (ipv6(f"10.120.0.{number}") for number in (1, 2, 3, 4))
 ALL_WEB = {"web.1", "web.2", "web.3"}
 OUTSIDE = underlay_ipv6(CLIENT)

@@ -104,6 +104,7 @@ def seconds_left(place: Path) -> dict[str, int]:
     return {address: int(seconds) for address, seconds in shown if address in (ADDRESS, ADDRESS_6)}
 
 
+@pytest.mark.root
 def test_neighbours_follow_an_address_that_moves(namespaces: dict[str, Path]) -> None:
     first, second = FloatingAddresses(), FloatingAddresses()
     client = namespaces["client"]
@@ -126,6 +127,7 @@ def test_neighbours_follow_an_address_that_moves(namespaces: dict[str, Path]) ->
     assert ADDRESS_6 not in shell(namespaces["b"], "ip addr")
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("address", [ADDRESS, ADDRESS_6])
 def test_a_holder_finds_another_one(namespaces: dict[str, Path], address: str) -> None:
     hold(namespaces["a"], FloatingAddresses(), 300, "198.51.100.1")
@@ -139,6 +141,7 @@ def test_a_holder_finds_another_one(namespaces: dict[str, Path], address: str) -
     assert address in seconds_left(namespaces["b"])
 
 
+@pytest.mark.root
 def test_the_kernel_drops_what_is_not_held_again(namespaces: dict[str, Path]) -> None:
     floating, place = FloatingAddresses(), namespaces["a"]
     for seconds in (300, 200):
@@ -151,6 +154,7 @@ def test_the_kernel_drops_what_is_not_held_again(namespaces: dict[str, Path]) ->
     assert sorted(hold(place, floating, 1, "198.51.100.1")) == [ADDRESS, ADDRESS_6]
 
 
+@pytest.mark.root
 def test_a_host_without_a_place_for_it_says_so(namespaces: dict[str, Path]) -> None:
     floating = FloatingAddresses()
     taken, problems = within_namespace(namespaces["a"], lambda: floating.hold({"203.0.113.9": 5}, "192.0.2.200"))

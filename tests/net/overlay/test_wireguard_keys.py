@@ -7,8 +7,12 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
+
 from net.overlay.wireguard import WireGuard, _Known
 from net.overlay.wireguard_keys import WireGuardKeys
+
+pytestmark = pytest.mark.root
 
 ROTATIONS = 200
 

@@ -172,6 +172,7 @@ def route_mtu(world: World, block: str) -> int:
     return int(found[1]) if found else 0
 
 
+@pytest.mark.root
 def test_a_hole_for_large_packets_is_found_and_connections_go_on(world: World) -> None:
     listener = within_namespace(world.tasks["web2"], lambda: socket.create_server(("10.112.2.11", 9000)))
     with listener, connect(world.tasks["web1"], "10.112.2.11", 9000) as sender:

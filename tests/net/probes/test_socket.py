@@ -16,6 +16,8 @@ from net.probes import frame as frames
 from net.probes.socket import ProbeSocket, _asker
 from tests.net.pair import ADDRESSES, ADDRESSES_V6, Pair, running_pair
 
+pytestmark = pytest.mark.root
+
 SHORT_SECONDS = 0.3  # where no answer is expected
 LONG_SECONDS = 60.0  # where one is: responder and asker are threads of a process that may be busy
 

@@ -16,6 +16,8 @@ from net.tasks.dialing import dial
 from tests.net.held_namespaces import HeldNamespaces
 from tests.net.world import shell
 
+pytestmark = pytest.mark.root
+
 
 def listening(namespace: Path, address: str) -> socket.socket:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET

@@ -14,6 +14,8 @@ import trio.testing
 from net.tasks.interfaces import TaskInterfaces
 from net.tasks.networks import AT_ONCE_MAX, TaskNetworks
 
+pytestmark = pytest.mark.root
+
 DEADLINE_SECONDS = 60.0
 
 

@@ -14,6 +14,8 @@ from net.tasks.sockets import TaskSockets
 from tests.net.held_namespaces import HeldNamespaces
 from tests.net.world import connect, shell
 
+pytestmark = pytest.mark.root
+
 SERVER = """
 import socket, sys
 listener = socket.create_server(("::", 0), family=socket.AF_INET6, dualstack_ipv6=True)

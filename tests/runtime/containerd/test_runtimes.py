@@ -46,6 +46,7 @@ def for_crun() -> Iterator[RuntimeSettings]:
             assert not cgroups.remove(f"/{folder.name}", timeout_seconds=60)
 
 
+@pytest.mark.root
 def test_crun_runs_containers_as_runc_does(for_crun: RuntimeSettings, tmp_path: Path) -> None:
     async def body(runtime: Runtime) -> None:
         image = (await runtime.images.load_archive(image_builder.oci_layout(tmp_path / "image.tar")))[0]
@@ -79,6 +80,7 @@ def test_crun_runs_containers_as_runc_does(for_crun: RuntimeSettings, tmp_path: 
     drive(for_crun, body)
 
 
+@pytest.mark.root
 def test_a_runtime_that_the_host_does_not_have_is_named(settings: RuntimeSettings, image: LoadedImage) -> None:
     async def body(runtime: Runtime) -> None:
         with pytest.raises(errors.MissingFeature, match="crun is none of this host's"):

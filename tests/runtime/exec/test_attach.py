@@ -24,6 +24,8 @@ from runtime.model import LoadedImage, RuntimeSettings
 from runtime.runtime import Runtime
 from tests.runtime.conftest import Containerd, drive, output_of, request_for, shims
 
+pytestmark = pytest.mark.root
+
 
 async def all_output(session: AttachSession) -> dict[str, bytes]:
     found = {"stdout": b"", "stderr": b""}

@@ -16,6 +16,8 @@ from runtime.model import RuntimeSettings
 from runtime.runtime import Runtime
 from tests.runtime.conftest import drive
 
+pytestmark = pytest.mark.root
+
 REFERENCE = "fairway-held"
 HELD_S = 0.3
 

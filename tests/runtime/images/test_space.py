@@ -31,6 +31,8 @@ from tests.runtime import image_builder
 from tests.runtime.conftest import Containerd, drive, new_id, request_for, until
 from tests.runtime.test_disk_full import small_containerd
 
+pytestmark = pytest.mark.root
+
 OWN_BYTES = 3 << 20
 
 

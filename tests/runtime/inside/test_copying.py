@@ -22,6 +22,8 @@ from runtime.model import LoadedImage, RuntimeSettings, TmpfsMount
 from runtime.runtime import Runtime
 from tests.runtime.conftest import drive, request_for
 
+pytestmark = pytest.mark.root
+
 SLEEP = "sleep 100000"
 CLOSED_SECONDS_MAX = 5.0
 

@@ -49,6 +49,7 @@ def at_work(shell: TaskProcess, child: TaskProcess) -> bool:
     return shell.cpu_millis > 100 and (child.command, child.cpu_millis) == ("sleep 1000", 0)
 
 
+@pytest.mark.root
 def test_a_container_that_works_is_seen_to(settings: RuntimeSettings, image: LoadedImage) -> None:
     resources = Resources(memory_limit_bytes=64 << 20)
     spec = ContainerSpec(user="1234")

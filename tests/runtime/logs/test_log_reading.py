@@ -242,6 +242,7 @@ def wait_for(condition: Callable[[], object], seconds: float = 60) -> None:
         time.sleep(0.01)
 
 
+@pytest.mark.root
 def test_every_line_of_a_task_that_outlives_the_daemon(settings: RuntimeSettings, image: LoadedImage) -> None:
     script = (
         "echo one; until [ -f /tmp/go ]; do sleep 0.02; done; seq 1 2000; touch /tmp/done;"
@@ -266,6 +267,7 @@ def test_every_line_of_a_task_that_outlives_the_daemon(settings: RuntimeSettings
     assert lines[len(expected) :] in ([], [b"last"])  # docs/logs.md: a last word without a daemon may be lost
 
 
+@pytest.mark.root
 def test_tail_and_since_of_a_task(settings: RuntimeSettings, image: LoadedImage) -> None:
     async def body(runtime: Runtime) -> None:
         request = request_for(image, "sh", "-c", "seq 1 50; echo x >&2")

@@ -54,6 +54,7 @@ def test_the_resolved_address_is_checked(scheme: str, tmp_path: Path, monkeypatc
         trio.run(until, lambda: received.lines or received.records)
 
 
+@pytest.mark.root
 def test_the_kernel_knows_every_address_of_the_host() -> None:
     """Only looks up routes, in a namespace of its own."""
     own = ["192.0.2.1", "192.0.2.5", "::ffff:192.0.2.1", "192.0.2.255", "2001:db8::1", "127.9.9.9", "::"]

@@ -100,6 +100,7 @@ def test_syslog_gets_every_line(tmp_path: Path, way: str) -> None:
         assert syslog_texts(received) == [*numbered(0, 100).splitlines(), b"a line \xff with any bytes "]
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("way", ["unix", "tcp"])
 def test_rsyslog_reads_what_it_is_sent(tmp_path: Path, way: str) -> None:
     tree = debian_packages.unpacked("rsyslog", ["rsyslog", "libestr0", "libfastjson4"], with_libraries=False)

@@ -62,6 +62,7 @@ def test_a_cluster_or_kernel_without_it_starts_containers_all_the_same() -> None
         process(ContainerSpec(apparmor_profile="mine"), kernel=False)
 
 
+@pytest.mark.root
 @pytest.mark.skipif(not features.has_apparmor(), reason="the kernel has no AppArmor")
 def test_only_an_unconfined_container_mounts_file_systems(settings: RuntimeSettings, image: LoadedImage) -> None:
     script = "cat /proc/self/attr/current; mkdir /m && mount -t tmpfs none /m 2>/dev/null && echo mounted; true"

@@ -52,6 +52,7 @@ def test_a_quota_of_minus_one_is_no_limit(tmp_path: Path) -> None:
     assert web.resources.cpu_limit_millis == 0
 
 
+@pytest.mark.root
 def test_exec_as_another_user_keeps_groups_and_home_and_sees_new_users(
     settings: RuntimeSettings, image: LoadedImage
 ) -> None:

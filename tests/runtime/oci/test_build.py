@@ -239,6 +239,7 @@ def test_two_mounts_on_one_target_are_refused() -> None:
         oci_mounts.task_mounts((TmpfsMount("/a"), TmpfsMount("/a/.")), (), None)
 
 
+@pytest.mark.root
 def test_this_host_has_what_is_needed() -> None:
     assert trio.run(features.check) == []
     assert trio.run(features.check, "1.7.2") == []
@@ -258,6 +259,7 @@ def test_what_a_host_lacks_is_said(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
     assert "runc is runc version 1.0.3; 1.1 is needed" in " ".join(trio.run(features.check))
 
 
+@pytest.mark.root
 def test_lacking_controllers_are_said(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cgroup, "detect", lambda: CgroupHost("v2", ("cpu", "pids"), False))
     assert trio.run(features.check) == ["the control group controller memory is not available (cgroup v2)"]

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from runtime.model import BindMount, RuntimeSettings
 from runtime.runtime import Runtime
 from tests.runtime.conftest import drive, output_of, request_for
+
+pytestmark = pytest.mark.root
 
 
 def test_a_checked_mount_may_be_hidden_by_a_later_one(settings: RuntimeSettings, image, tmp_path: Path) -> None:

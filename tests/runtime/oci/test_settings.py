@@ -42,6 +42,7 @@ def refusal(settings: RuntimeSettings, image: LoadedImage, spec: ContainerSpec) 
     return drive(settings, body)
 
 
+@pytest.mark.root
 def test_a_container_never_inherits_what_keeps_containerd_alive(settings: RuntimeSettings, image: LoadedImage) -> None:
     """containerd's shims have its score plus 1: with Debian's -999 the kernel would end sshd before a greedy task."""
 
@@ -52,6 +53,7 @@ def test_a_container_never_inherits_what_keeps_containerd_alive(settings: Runtim
     drive(settings, body)
 
 
+@pytest.mark.root
 def test_limits_kernel_settings_memory_and_groups(settings: RuntimeSettings, image: LoadedImage) -> None:
     spec = ContainerSpec(
         ulimits=[Ulimit(name="nofile", soft=123, hard=456), Ulimit(name="core", soft=0, hard=0)],
@@ -74,6 +76,7 @@ def test_limits_kernel_settings_memory_and_groups(settings: RuntimeSettings, ima
     assert found[7:] == ["321", "example.org", "0"]
 
 
+@pytest.mark.root
 def test_a_further_process_has_the_same_groups_and_limits(settings: RuntimeSettings, image: LoadedImage) -> None:
     # Not nofile, which runc 1.1.5 now and then gets wrong in an exec (opencontainers/runc#4195).
     spec = ContainerSpec(ulimits=[Ulimit(name="locks", soft=99, hard=99)], group_add=["4242"])
@@ -92,6 +95,7 @@ def test_a_further_process_has_the_same_groups_and_limits(settings: RuntimeSetti
     drive(settings, body)
 
 
+@pytest.mark.root
 def test_a_filter_of_system_calls_of_ones_own(settings: RuntimeSettings, image: LoadedImage) -> None:
     rules: list[dict[str, Any]] = [
         {"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO", "errnoRet": 13},
@@ -106,6 +110,7 @@ def test_a_filter_of_system_calls_of_ones_own(settings: RuntimeSettings, image: 
     assert state[0].split()[1] == "0"
 
 
+@pytest.mark.root
 @pytest.mark.skipif(not LOOPS.exists(), reason="this host has no loop devices")
 def test_a_device_of_the_host(settings: RuntimeSettings, image: LoadedImage) -> None:
     allowed = dataclasses.replace(settings, allowed_devices=(LOOPS,))
@@ -142,6 +147,7 @@ def test_which_devices_a_mapping_means(tmp_path: Path) -> None:
         devices.resolve([DeviceMapping(source="/dev/stdin", target="/dev/x")], (Path("/dev/stdin_of_nobody"),))
 
 
+@pytest.mark.root
 @pytest.mark.parametrize(
     ("spec", "words"),
     [
@@ -168,12 +174,14 @@ def test_no_limit_is_the_kernels_word_for_it() -> None:
     assert container_settings.limits(spec)[0] == {"type": "RLIMIT_MEMLOCK", "soft": limit, "hard": limit}
 
 
+@pytest.mark.root
 def test_unlimited_open_files_are_as_many_as_the_kernel_allows(settings: RuntimeSettings, image: LoadedImage) -> None:
     spec = ContainerSpec(ulimits=[Ulimit(name="nofile", soft=-1, hard=-1)])
     (hard,) = run(settings, image, spec, "ulimit -Hn")
     assert 1024 < int(hard) <= int(Path("/proc/sys/fs/nr_open").read_text())
 
 
+@pytest.mark.root
 def test_a_container_starts_under_a_containerd_with_few_open_files(tmp_path: Path) -> None:
     """It has the default where limits can be raised, and containerd's limit where they cannot."""
     with serving(["prlimit", "--nofile=1000:3000"]) as containerd:

@@ -22,6 +22,8 @@ from runtime.oci.id_map import IdMap
 from runtime.runtime import Runtime
 from tests.runtime.conftest import Containerd, drive, mounts, output_of, request_for
 
+pytestmark = pytest.mark.root
+
 FIRST = 1_900_019_712
 PRIVATE = ContainerSpec(isolation=Isolation(user_namespace=True))
 

@@ -164,7 +164,8 @@ def test_a_credential_helper_is_asked_again_when_its_password_has_expired(
     first: Host, tmp_path: Path, scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("HOME", raising=False)
-    helper = program(tmp_path, f'[ "$1 $(cat)" = "get {first.address}" ] && [ -d "$HOME" ] && cat {tmp_path}/login')
+    expected = f"get {first.address} {Path.home()}"
+    helper = program(tmp_path, f'[ "$1 $(cat) $HOME" = "{expected}" ] && cat {tmp_path}/login')
     passwords = iter(("one", "two", "three", "four"))
 
     def rotate() -> None:
