@@ -28,6 +28,7 @@ from spec.encodings import NotText, decoded, whole
 
 JSON_BYTES_MAX = 1 << 20
 YAML_BYTES_MAX = 256 << 10  # it is read far more slowly than JSON
+YAML_DEPTH_MAX = 16  # a specification has 8 levels; reading slows down with each one
 TEXT_BYTES_MAX = 4096
 ANNOTATIONS_MAX = 64
 
@@ -77,10 +78,15 @@ def _load(text: bytes, path: Path) -> Any:
 
 def _load_yaml(text: str) -> Any:
     from ruamel.yaml import YAML  # most hosts have no such file
+    from ruamel.yaml.composer import MaxDepthExceededError
     from ruamel.yaml.error import YAMLError
 
+    yaml = YAML(typ="safe", pure=True)
+    yaml.max_depth = YAML_DEPTH_MAX
     try:
-        return YAML(typ="safe", pure=True).load(text)
+        return yaml.load(text)
+    except MaxDepthExceededError:
+        raise CdiFault(f"it is nested deeper than {YAML_DEPTH_MAX} levels") from None
     except YAMLError as error:
         raise ValueError(" ".join(str(error).split())[:200]) from error
 

@@ -13,7 +13,7 @@ from runtime.cdi import edits as cdi_edits
 from runtime.cdi.devices import TOLD_BYTES_MAX, host_devices
 from runtime.cdi.folders import CdiFolders, CdiRegistry, missing_node, read
 from runtime.cdi.model import CdiFault, CdiSpec
-from runtime.cdi.parse import YAML_BYTES_MAX, parse
+from runtime.cdi.parse import YAML_BYTES_MAX, YAML_DEPTH_MAX, parse
 from runtime.errors import InvalidRequest
 
 NVIDIA = Path(__file__).with_name("nvidia_cdi.yaml")  # as nvidia-ctk cdi generate writes it, of two GPUs
@@ -121,6 +121,12 @@ def test_what_cannot_be_carried_out_whole_is_refused_by_name(changed: dict[str, 
 def test_anything_else_is_refused_too(text: bytes, name: str) -> None:
     with pytest.raises(CdiFault):
         parse(text, Path("/etc/cdi", name))
+
+
+@pytest.mark.parametrize("level", [b"[", b"{a: ", b"- "])
+def test_deeply_nested_yaml_is_refused_at_the_limit(level: bytes) -> None:
+    with pytest.raises(CdiFault, match=f"nested deeper than {YAML_DEPTH_MAX} levels"):
+        parse(level * (YAML_DEPTH_MAX + 1) + b"a", Path("/etc/cdi/a.yaml"))
 
 
 def test_a_file_that_is_too_long_is_not_read_as_yaml() -> None:
