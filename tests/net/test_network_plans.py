@@ -18,6 +18,7 @@ from net.netlink.routes import Neighbour, pack_address
 from net.nftables.ruleset import TYPE_MARK, Data, ObservedRuleset, Ruleset, RulesetChange, SetShape, repair
 from net.overlay.plan import mtu_bytes, overlay_of, replacing
 from tests.net.world import CONFIG, ENDPOINTS, FRONTENDS, HOSTS, NETWORKS
+from tests.tiers import scaled
 
 TASKS = tuple(LocalTask(each.task_id, each.address, each.networks) for each in ENDPOINTS)
 
@@ -100,7 +101,7 @@ def advance(plan: RulesetPlan, index: DesiredIndex, desired: DesiredNetwork) -> 
     return plan.advance(desired, index, index.advance(desired))
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=scaled(60, 150), deadline=None)
 @given(st.lists(desired_states(), min_size=1, max_size=5))
 def test_steps_lead_to_the_same_table_as_a_fresh_start(states: list[DesiredNetwork]) -> None:
     plan, index, table = RulesetPlan("fwx0", "fwt*"), DesiredIndex(), Table()

@@ -19,6 +19,7 @@ from raft.requests import Propose
 from raft.settings import RaftSettings
 from raft.transaction import TransactionBuilder
 from raft.wal_check import check_wal
+from tests.tiers import scaled
 
 SETTINGS = {"state_flush_objects": 7, "log_entries_kept_max": 10}
 
@@ -150,7 +151,7 @@ def test_damage_is_noticed_before_anything_is_voted_or_served(tmp_path: Path, da
         Alone(tmp_path)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(scaled(4, 12)))
 def test_a_flipped_bit_of_any_file_is_noticed_or_changes_nothing_but_the_newest_write(
     tmp_path: Path, seed: int
 ) -> None:

@@ -24,8 +24,10 @@ from raft.messages import Append, AppendReply, StaleTerm, TakeOver, Vote, VoteRe
 from raft.refusals import LINES_MINUTE_MAX, REMEMBERED_MAX, Newcomers, Refusals
 from tests.raft.certificates import Authority, NodeTls
 from tests.raft.members import LOOPBACK, STEADY, Cluster, cluster_of_three, until, write
+from tests.tiers import scaled
 
-SECONDS = float(os.environ.get("FAIRWAY_FUZZ_SECONDS", "30"))
+SECONDS = float(os.environ.get("FAIRWAY_FUZZ_SECONDS", scaled(3, 30)))
+ATTACKS_MIN = 100
 ATTACKERS = 4
 WRITE_SECONDS_MAX = 20.0
 GROWTH_BYTES_MAX = 48 << 20
@@ -134,11 +136,15 @@ def test_fire_at_the_port_harms_nothing(tmp_path: Path, caplog: pytest.LogCaptur
             term = leader.status().term
             attackers = [Attacker(cluster, tmp_path, seed) for seed in range(ATTACKERS)]
             counter, before = 0, 0
+
+            def attacks() -> int:
+                return sum(sum(one.counts.values()) for one in attackers)
+
             began = time.monotonic()
             async with trio.open_nursery() as nursery:
                 for attacker in attackers:
                     nursery.start_soon(attacker.run)
-                while (spent := time.monotonic() - began) < SECONDS:
+                while (spent := time.monotonic() - began) < SECONDS or attacks() <= ATTACKS_MIN:
                     counter += 1
                     await written(leader, f"under-fire-{counter}")
                     await trio.sleep(0.05)
@@ -150,8 +156,6 @@ def test_fire_at_the_port_harms_nothing(tmp_path: Path, caplog: pytest.LogCaptur
             assert resident_bytes() - before < GROWTH_BYTES_MAX
             assert leader.status().role == "leader"
             assert leader.status().term == term, "the fire caused an election"
-            tried = {name: sum(one.counts.get(name, 0) for one in attackers) for name in attackers[0].counts}
-            assert sum(tried.values()) > 100, tried
 
     trio.run(main)
     said = [record for record in caplog.records if "raft port: refused" in record.getMessage()]

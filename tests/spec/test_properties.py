@@ -15,6 +15,7 @@ from spec.kinds import Amount, Duration, Integer, Size
 from spec.problems import At, Findings
 from spec.service import SERVICE
 from tests.spec.reading import cases
+from tests.tiers import scaled
 
 EXAMPLES = cases("examples.yaml")
 SCALARS = st.none() | st.booleans() | st.integers() | st.floats(allow_nan=True) | st.text(max_size=8)
@@ -35,7 +36,7 @@ def places(value: Any, path: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
 PLACES = [place for place in places(EXAMPLES) if len(place) > 2]
 
 
-@settings(max_examples=100)
+@settings(max_examples=scaled(40, 100))
 @given(st.lists(st.tuples(st.sampled_from(PLACES), VALUES), min_size=1, max_size=3))
 def test_anything_is_read_or_refused(changes: list[tuple[tuple[Any, ...], Any]]) -> None:
     """A file that is right but for a few values never raises, and the daemon finds in its copy of the message what the

@@ -16,6 +16,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
+from tests.tiers import scaled
 
 CARD = "acme.example/card"
 HOSTS = ("host-1", "host-2", "host-3")
@@ -173,7 +174,7 @@ def newly_placed(model: ClusterModel, before: set[str]) -> list[objects.Task]:
     return [task for task in model.tasks() if task.node_id and task.meta.id not in before]
 
 
-@settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=scaled(30, 60), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(OPERATIONS)
 def test_no_plan_gives_away_what_is_not_there(operations: list[tuple[str, str, int, Drawn]]) -> None:
     model, quota = made(), 1_000
@@ -201,7 +202,7 @@ def test_no_plan_gives_away_what_is_not_there(operations: list[tuple[str, str, i
             model.now_unix_ms += 900
 
 
-@settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=scaled(20, 40), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(OPERATIONS)
 def test_what_waits_is_placed_when_its_reasons_are_removed(operations: list[tuple[str, str, int, Drawn]]) -> None:
     """All reasons at once: hosts that are well and have plenty of everything but ports, and no quota."""

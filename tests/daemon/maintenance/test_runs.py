@@ -22,6 +22,7 @@ from proto.maintenance_pb2 import Maintenance, MaintenanceSpec, MaintenanceStep
 from spec.maintenance import step_text
 from tests.daemon.cluster_model import GIB, app_spec, service_spec, with_volume
 from tests.daemon.maintenance.model import DOWN, READY, Maintained
+from tests.tiers import scaled
 
 DONE, PAUSED = Maintenance.STATE_DONE, Maintenance.STATE_PAUSED
 EVERYTHING = {"command": "patch", "reboot": True, "check": "true"}
@@ -294,7 +295,7 @@ def test_a_mistyped_selector_is_refused(selector: str) -> None:
         chosen_nodes(Maintained().store, MaintenanceSpec(hosts=[selector]))
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", range(scaled(25, 100)))
 def test_overlapping_drains_runs_and_rebalances_keep_every_budget(seed: int) -> None:
     chance = random.Random(seed)
     model = cluster_with(

@@ -25,6 +25,7 @@ from net.dns.health import SILENCE_SECONDS_FIRST, SILENCE_SECONDS_MAX, ServerHea
 from net.dns.messages import Query
 from net.dns.upstream import Upstream
 from net.model import Counters
+from proto.process import beat
 from tests.net.dns.test_names import BLOG, letting_in
 
 FIRST, SECOND = "127.0.53.1", "127.0.53.2"
@@ -364,21 +365,24 @@ def test_one_asker_cannot_take_all_questions(monkeypatch: pytest.MonkeyPatch) ->
     run(body)
 
 
-def test_the_hosts_resolv_conf_is_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_hosts_resolv_conf_is_followed(tmp_path: Path) -> None:
+    clock = trio.testing.MockClock(rate=1)  # a thread reads the file
+
     async def body() -> None:
-        monkeypatch.setattr(dns_upstream, "_RESOLV_CONF_CHECK_SECONDS", 0.01)
         file = tmp_path / "resolv.conf"
         file.write_text("nameserver 192.0.2.1\nnameserver 169.254.77.1\nsearch a b\n")
         upstream = Upstream(Counters(), None, file)
         assert upstream.servers() == ("192.0.2.1",)
         async with trio.open_nursery() as nursery:
             await nursery.start(upstream.run)
+            await trio.testing.wait_all_tasks_blocked()
             file.write_text("nameserver 192.0.2.2\n")
+            clock.jump(2 * beat.CALM_S)
             while upstream.servers() != ("192.0.2.2",):
                 await trio.sleep(0.01)
             nursery.cancel_scope.cancel()
 
-    run(body, trio.testing.MockClock(rate=1))  # a thread reads the file
+    run(body, clock)
 
 
 def test_the_cache_is_bounded_by_bytes_and_drops_what_was_not_used() -> None:

@@ -22,6 +22,7 @@ from runtime.logs.files import LogFiles
 from runtime.logs.format import JOINED_BYTES_MAX, LINE_BYTES_MAX, LineSplitter
 from runtime.logs.intake import Intake, path_of
 from runtime.logs.reader import LogReader, Position
+from tests.tiers import scaled
 
 SECOND_NS = 1_000_000_000
 START_NS = 1_795_000_000 * SECOND_NS + 123_456_789
@@ -307,7 +308,7 @@ def test_torn_pending_bytes_are_none(tmp_path: Path, content: bytes) -> None:
     files.close()
 
 
-@settings(deadline=None)  # they write files
+@settings(max_examples=scaled(30, 100))
 @given(st.lists(st.integers(1, 400), min_size=1, max_size=6), st.integers(0, 2000), st.data())
 def test_a_compressed_file_is_read_from_any_place_as_the_plain_one(
     tmp_path_factory: pytest.TempPathFactory, sizes: list[int], tail_lines: int, data: st.DataObject

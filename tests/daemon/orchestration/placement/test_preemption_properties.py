@@ -15,6 +15,7 @@ from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
 from tests.daemon.host.test_scheduler_properties import SERVICES, assigned_to, images, node_lists, task_lists
+from tests.tiers import scaled
 
 CARD = "acme.example/card"
 ROOM_KINDS = ("memory", "cpu", "address", "devices held")
@@ -115,7 +116,7 @@ class Scene:
         return all(kind in ROOM_KINDS or kind.startswith("port") for kind in self.kinds(node, self.ending(node)))
 
 
-@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=scaled(50, 100), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(full_hosts(), many_tasks(), images(), st.data())
 def test_what_is_stopped_is_lower_needed_allowed_and_enough(
     nodes: list[objects.Node], tasks: list[objects.Task], image: objects.Image, data: st.DataObject
