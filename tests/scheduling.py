@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -37,7 +38,8 @@ def put_shared_labs_last(items: list[pytest.Item]) -> None:
 @functools.cache
 def _has_lab_tests(module: Path) -> bool:
     """By its text: the process that schedules collects nothing, so it sees no marks."""
-    return "lab" not in tiers.EXCLUDED_MARKS and "pytest.mark.lab" in module.read_text()
+    marked = re.search(r"^(@|pytestmark = .*|.*marks=)pytest\.mark\.lab\b", module.read_text(), re.MULTILINE)
+    return "lab" not in tiers.EXCLUDED_MARKS and marked is not None
 
 
 class Scheduler(LoadFileScheduling):
