@@ -13,9 +13,8 @@ import pytest
 
 from cli.compose import project
 from cli.compose.problems import ComposeRefused
+from tests.cli.example_files import FILES, REFUSED
 
-FILES = sorted((Path(__file__).parent / "compose_examples").glob("*.yaml"))
-REFUSED = re.compile(r"^# refused (\d+): (\S+) \| (.+)$", re.MULTILINE)
 WARNS = re.compile(r"^# warns: (.+)$", re.MULTILINE)
 FILES_READ = [path for path in FILES if not REFUSED.search(path.read_text())]
 VARIABLES = {"SET": "set", "EMPTY": "", "FROM_OUTSIDE": "outside"}

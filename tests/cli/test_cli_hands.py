@@ -10,7 +10,7 @@ import grpc
 from proto import control_pb2, objects_pb2
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer, stream_of
-from tests.cli.printing.test_rendering import listing, service, task
+from tests.cli.listings import listing, service, task
 
 Fairway = Callable[..., Ended]
 

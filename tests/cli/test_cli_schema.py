@@ -13,7 +13,7 @@ from ruamel.yaml import YAML
 
 from spec import schema
 from tests.cli.conftest import Ended
-from tests.cli.test_cli_compose_examples import FILES, REFUSED
+from tests.cli.example_files import FILES, REFUSED
 
 PUBLISHED = Path(__file__).parents[2] / "docs" / "compose.schema.json"
 

@@ -18,7 +18,7 @@ from cli import contexts
 from cli.main import main
 from proto import control_pb2, objects_pb2
 from tests.cli.control_server import ControlServer
-from tests.cli.printing.test_rendering import service, task
+from tests.cli.listings import service, task
 
 ROOT = Path(__file__).parents[2]
 SECONDS_MAX = 60.0

@@ -9,7 +9,7 @@ from daemon.state.endpoints import endpoint_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel
-from tests.daemon.orchestration.services.test_replicas import version
+from tests.daemon.orchestration.services.replicas import version
 
 Request = control.SteerRolloutRequest
 Rollout = objects.Rollout

@@ -14,24 +14,10 @@ from raft.store import Store
 from runtime.cdi.devices import host_devices
 from runtime.cdi.parse import parse
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
+from tests.daemon.devices import FUSE, GPU, Request, device
 
-GPU, FUSE = "nvidia.com/gpu", "example.com/fuse"
 NVIDIA = Path(__file__).parents[1] / "runtime/nvidia_cdi.yaml"
 GPUS = host_devices(parse(NVIDIA.read_bytes(), NVIDIA).devices)[0]  # 0, 1, a long name of each, and all
-
-Request = objects.DeviceRequest
-
-
-def device(kind: str, name: str, *units: str, tasks_max: int = 1, **properties: str) -> objects.HostDevice:
-    """`tasks_max` 0: any number of tasks."""
-    return objects.HostDevice(
-        kind=kind,
-        name=name,
-        units=units or [f"{kind}={name}"],
-        shared=tasks_max != 1,
-        tasks_max=tasks_max if tasks_max > 1 else 0,
-        properties=properties,
-    )
 
 
 def node_with(*devices: objects.HostDevice) -> objects.Node:

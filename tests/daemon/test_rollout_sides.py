@@ -8,7 +8,7 @@ from daemon.errors import Refused
 from daemon.leader.host_state_plan import HostStates
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel, app_spec, with_volume
-from tests.daemon.orchestration.services.test_replicas import bad, deployed, running, version
+from tests.daemon.orchestration.services.replicas import bad, deployed, running, version
 from tests.daemon.rollouts import (
     ROLLBACK,
     Request,

@@ -31,8 +31,7 @@ from proto.webhooks_pb2 import Webhook
 from raft.transaction import TransactionBuilder
 from spec.webhooks import WEBHOOK, address_problem
 from tests.daemon.cluster_model import ClusterModel
-from tests.daemon.deploying.test_implied_permissions import make_strict
-from tests.daemon.state.test_permissions import allow
+from tests.daemon.permissions import allow, make_strict
 
 
 class Receiver:

@@ -10,21 +10,12 @@ import pytest
 
 from net import features
 from net.errors import NetworkError
-from net.model import DesiredNetwork, LocalTask, NetworkConfig
+from net.model import NetworkConfig
 from net.network import Network
-from tests.net.world import CONFIG, ENDPOINTS, FRONTENDS, HOSTS, NETWORKS, HostProcess, shell, wait_until
+from tests.net.one_host import DESIRED, UNDERLAY
+from tests.net.world import CONFIG, ENDPOINTS, FRONTENDS, HOSTS, HostProcess, shell, wait_until
 
 pytestmark = pytest.mark.root
-
-DESIRED = DesiredNetwork(
-    CONFIG, HOSTS[0], HOSTS, FRONTENDS, ENDPOINTS, NETWORKS, (LocalTask("web1", "10.112.1.11", ("A",)),)
-)
-
-# An underlay that leads nowhere.
-UNDERLAY = (
-    "sysctl -qw net.ipv6.conf.default.accept_dad=0; ip link set lo up; ip link add under type veth peer name other;"
-    "ip addr add 198.51.100.1/24 dev under; ip link set under up; ip link set other up"
-)
 
 
 @pytest.fixture

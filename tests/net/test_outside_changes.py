@@ -13,7 +13,7 @@ import pytest
 from net.netlink.pyroute2 import LinkEvents, encode, fibmsg, ifaddrmsg, ifinfmsg, ndmsg, rtmsg, rtnl
 from net.netlink.routes import PROTOCOL
 from net.outside_changes_plan import Ours, concerns, may_concern
-from tests.net.test_one_host import DESIRED
+from tests.net.one_host import DESIRED
 from tests.net.world import TRIES_MAX, HostProcess, succeeds, wait_until
 
 OURS = Ours("fw", 7, {4321})

@@ -362,3 +362,12 @@ def running_world(folder: Path, prefix: str = "") -> Iterator[World]:
         yield world
     finally:
         world.close()
+
+
+def changed(**of_task: bool | None) -> tuple[object, ...]:
+    """ENDPOINTS with readiness changed, or (None) without the task."""
+    return tuple(
+        replace(each, ready=bool(of_task.get(each.task_id, each.ready)))
+        for each in ENDPOINTS
+        if of_task.get(each.task_id, True) is not None
+    )

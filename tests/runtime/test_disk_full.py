@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
-import subprocess
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,33 +12,12 @@ from runtime import errors
 from runtime.model import RuntimeSettings
 from runtime.runtime import Runtime
 from tests.runtime import image_builder
-from tests.runtime.conftest import Containerd, drive, end_leftovers, remove_mounts, until
+from tests.runtime.conftest import Containerd, drive, until
+from tests.runtime.small_disk import DISK_BYTES, small_containerd
 
 pytestmark = pytest.mark.root
 
-DISK_BYTES = 24 << 20
 BIG_BYTES = 32 << 20
-
-
-@contextlib.contextmanager
-def small_containerd(disk_bytes: int) -> Iterator[Containerd]:
-    """A containerd of its own whose state is on a small ext4 in a file."""
-    with tempfile.TemporaryDirectory(prefix="fwfull-") as name:
-        folder = Path(name)
-        disk = folder / "disk"
-        with disk.open("wb") as file:
-            file.truncate(disk_bytes)
-        subprocess.run(["mkfs.ext4", "-q", "-m", "0", disk], check=True, env={**os.environ, "PATH": "/usr/sbin:/sbin"})
-        (folder / "root").mkdir()
-        subprocess.run(["mount", "-o", "loop", disk, folder / "root"], check=True)
-        server = Containerd(folder)
-        try:
-            server.start()
-            yield server
-        finally:
-            server.kill()
-            end_leftovers(folder)
-            remove_mounts(folder)
 
 
 @pytest.fixture

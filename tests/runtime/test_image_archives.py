@@ -18,6 +18,7 @@ from runtime.model import RuntimeSettings
 from runtime.runtime import Runtime
 from tests.runtime import image_builder
 from tests.runtime.conftest import drive
+from tests.runtime.images.archives import whole
 
 pytestmark = pytest.mark.root
 
@@ -181,10 +182,6 @@ def test_a_source_that_fails_half_way_leaves_nothing(settings: RuntimeSettings, 
                 await whole(runtime, digest)
 
     drive(settings, body)
-
-
-async def whole(runtime: Runtime, digest: str) -> bytes:
-    return b"".join([chunk async for chunk in runtime.images.read_blob(digest)])
 
 
 def test_an_index_is_no_image_of_one_platform(settings: RuntimeSettings) -> None:

@@ -11,7 +11,7 @@ from runtime.model import RuntimeSettings
 from runtime.runtime import Runtime
 from tests.runtime import image_builder
 from tests.runtime.conftest import drive
-from tests.runtime.test_disk_full import DISK_BYTES, small_containerd
+from tests.runtime.small_disk import DISK_BYTES, small_containerd
 
 pytestmark = pytest.mark.root
 

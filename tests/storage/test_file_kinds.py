@@ -24,9 +24,9 @@ from storage.errors import StorageFailure
 from storage.population import populate
 from storage.replica import Replica
 from tests.storage import file_kinds
+from tests.storage.archives import archive, fill
 from tests.storage.file_kinds import described, make_all
-from tests.storage.test_replicas import ONE, TWO, send
-from tests.storage.test_volume_import import archive, fill
+from tests.storage.replication import ONE, TWO, send
 
 pytestmark = pytest.mark.root
 

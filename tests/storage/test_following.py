@@ -3,25 +3,20 @@
 from __future__ import annotations
 
 import hashlib
-import io
 import os
-import tarfile
 from pathlib import Path
 
 import pytest
 
-from proto.formats.shipped_files import OWNER_ID, TOP
 from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
 from storage import following
 from storage.errors import InvalidMount
 from storage.following_plan import plan_update
-from storage.project_files import Owner, ProjectFiles, changed_names
+from storage.project_files import ProjectFiles, changed_names
 from storage.unchanged import CHANGED_AGAIN_S, Unchanged
+from tests.storage.layers import DIGESTS, USER, layer
 
 pytestmark = pytest.mark.root
-
-USER = Owner(4711, 33)
-DIGESTS = [f"sha256:{number:064x}" for number in range(4)]
 
 
 def entry(text: str) -> dict[bytes, ShippedEntry]:
@@ -69,25 +64,6 @@ def test_three_versions_of_a_file_decide(before: str, present: str, after: str, 
 
 
 # ---- on a disk --------------------------------------------------------------------------------------------
-
-
-def layer(files: dict[str, str]) -> io.BytesIO:
-    """As `fairway deploy` packs it; a name that ends with a slash is a folder, ">x" a link."""
-    content = io.BytesIO()
-    with tarfile.open(fileobj=content, mode="w") as archive:
-        for name, text in {"": "", **files}.items():
-            member = tarfile.TarInfo(f"{TOP}/{name}".rstrip("/"))
-            member.uid = member.gid = OWNER_ID
-            member.mode = 0o644
-            if not name or name.endswith("/"):
-                member.type, member.mode = tarfile.DIRTYPE, 0o755
-            elif text.startswith(">"):
-                member.type, member.linkname = tarfile.SYMTYPE, text[1:]
-            else:
-                member.size = len(text)
-            archive.addfile(member, io.BytesIO(text.encode()))
-    content.seek(0)
-    return content
 
 
 class Volume:

@@ -18,8 +18,8 @@ from storage.drivers.simple import Local, Memory
 from storage.errors import StorageFailure
 from storage.project_files import ProjectFiles
 from storage.volumes import LocalVolumes
-from tests.storage.test_following import DIGESTS, USER, layer
-from tests.storage.test_volume_import import fill
+from tests.storage.archives import fill, one_entry
+from tests.storage.layers import DIGESTS, USER, layer
 
 pytestmark = pytest.mark.root
 
@@ -54,14 +54,6 @@ def mounted(tmp_path):
     for driver in made:
         trio.run(driver.unmount)
         trio.run(driver.delete)
-
-
-def one_entry(name, kind, target=""):
-    entry, output = tarfile.TarInfo(name), io.BytesIO()
-    entry.type, entry.linkname = kind, str(target)
-    with tarfile.open(fileobj=output, mode="w") as archive:
-        archive.addfile(entry)
-    return output.getvalue()
 
 
 def prepare(tmp_path, mount, **more):

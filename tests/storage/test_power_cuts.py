@@ -20,9 +20,9 @@ from storage.population import populate
 from storage.project_files import ProjectFiles
 from storage.replica import Replica
 from storage.volumes import LocalVolumes
-from tests.storage.test_following import DIGESTS, USER, layer
-from tests.storage.test_replicas import ONE, send
-from tests.storage.test_volume_import import archive
+from tests.storage.archives import archive
+from tests.storage.layers import DIGESTS, USER, layer
+from tests.storage.replication import ONE, send
 
 pytestmark = pytest.mark.root
 

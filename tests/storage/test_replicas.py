@@ -12,7 +12,6 @@ import trio
 
 from lab import cgroups
 from proto.objects_pb2 import Volume
-from proto.storage_pb2 import CopyHeader
 from storage import fence, mounting
 from storage.drivers.btrfs import Btrfs
 from storage.drivers.extents import differences
@@ -20,10 +19,9 @@ from storage.drivers.image import Image
 from storage.errors import StorageFailure
 from storage.holds import Hold, Holds
 from storage.replica import Replica
+from tests.storage.replication import ONE, THREE, TWO, send
 
 pytestmark = pytest.mark.root
-
-ONE, TWO, THREE = (f"copy-00000{number}" for number in (1, 2, 3))
 
 
 @pytest.fixture
@@ -46,19 +44,6 @@ def replica_of(tmp_path):
         trio.run(driver.unmount)
     subprocess.run(["umount", "--lazy", pool], check=True)
     pool.rmdir()
-
-
-async def send(source, target, point, parent="", whole=True):
-    await source.driver.mark(point)
-    data = (await trio.run_process(source.driver.sender(point, parent), capture_stdout=True)).stdout
-
-    async def stream():
-        yield data if whole else data[: len(data) // 2]
-        if not whole:
-            raise StorageFailure("broke off")
-
-    await target.receive(CopyHeader(point=point, parent=parent), stream(), ())
-    return len(data)
 
 
 @pytest.mark.parametrize("file_system", ["xfs", "btrfs"])

@@ -13,7 +13,7 @@ from proto.objects_pb2 import Mount
 from storage import following, mount_plan, population
 from storage.project_files import ProjectFiles
 from storage.volumes import LocalVolumes
-from tests.storage.test_following import DIGESTS, USER, layer
+from tests.storage.layers import DIGESTS, USER, layer
 
 
 @pytest.fixture

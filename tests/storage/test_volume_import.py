@@ -12,18 +12,7 @@ import trio
 from storage import volume_import
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
-
-
-def archive(*entries: tuple[str, bytes | None, int]) -> bytes:
-    """Of (name, content or None for a folder, mode), all of user 70."""
-    output = io.BytesIO()
-    with tarfile.open(fileobj=output, mode="w") as tar:
-        for name, content, mode in entries:
-            entry = tarfile.TarInfo(name)
-            entry.type = tarfile.DIRTYPE if content is None else tarfile.REGTYPE
-            entry.mode, entry.uid, entry.gid, entry.size = mode, 70, 71, len(content or b"")
-            tar.addfile(entry, io.BytesIO(content or b""))
-    return output.getvalue()
+from tests.storage.archives import archive, fill
 
 
 @pytest.fixture
@@ -31,14 +20,6 @@ def volume(tmp_path: Path) -> Path:
     path = tmp_path / "volume/data"
     path.mkdir(parents=True)
     return path
-
-
-def fill(path: Path, data: bytes, replace: bool = False) -> None:
-    try:
-        volume_import.unpack_beside(path, io.BytesIO(data))
-        volume_import.put_in_place(path, replace)
-    finally:
-        volume_import.clean_up(path)
 
 
 WHOLE = archive(("./", None, 0o700), ("./base", None, 0o750), ("./base/1", b"x" * 5000, 0o4755))

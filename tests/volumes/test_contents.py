@@ -9,8 +9,8 @@ import tarfile
 
 import pytest
 
+from tests.storage.archives import one_entry
 from tests.storage.file_kinds import described, make_all
-from tests.storage.test_mount_sources import one_entry
 from tests.volumes.site import site_with_pools
 
 pytestmark = pytest.mark.lab

@@ -19,7 +19,7 @@ import pytest
 from proto import control_pb2, host_pb2, objects_pb2
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer, stream_of
-from tests.cli.printing.test_rendering import PENDING, listing, service, task
+from tests.cli.listings import PENDING, listing, service, task
 
 Fairway = Callable[..., Ended]
 

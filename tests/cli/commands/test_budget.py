@@ -9,7 +9,7 @@ import pytest
 from cli.commands.show import budget_words
 from cli.compose.problems import ComposeRefused
 from proto import objects_pb2
-from tests.cli.compose.test_placing import parse
+from tests.cli.compose.placing import parse
 
 Budget = objects_pb2.DisruptionBudget
 

@@ -15,10 +15,10 @@ import pytest
 from cli.compose.problems import ComposeRefused
 from cli.progress.stages import deploy_progress
 from proto import control_pb2, host_pb2, objects_pb2
-from tests.cli.compose.test_compose import service as read_service
+from tests.cli.compose.parsing import service as read_service
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer, stream_of
-from tests.cli.printing.test_rendering import PENDING, RUNNING, listing, service, task
+from tests.cli.listings import PENDING, RUNNING, listing, service, task
 
 Fairway = Callable[..., Ended]
 JobRun = objects_pb2.JobRun

@@ -9,7 +9,7 @@ import pytest
 from cli.commands.show import precedence_words
 from cli.compose.problems import ComposeRefused
 from proto import objects_pb2
-from tests.cli.compose.test_placing import parse
+from tests.cli.compose.placing import parse
 
 
 def test_what_they_say_and_that_saying_the_usual_says_nothing() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import textwrap
 from pathlib import Path
 
 import pytest
@@ -10,26 +9,10 @@ import pytest
 from cli.compose import project
 from cli.compose.problems import ComposeRefused
 from proto import control_pb2, objects_pb2
+from tests.cli.compose.parsing import parse, problems, service
 
 Mount = objects_pb2.Mount
 PortSpec = objects_pb2.PortSpec
-
-
-def parse(text: str, **variables: str) -> project.Project:
-    return project.parse(textwrap.dedent(text), "compose.yaml", Path("/somewhere/shop"), variables)
-
-
-def service(lines: str, **variables: str) -> objects_pb2.ServiceSpec:
-    """A file with one service "web" whose keys are `lines`, and volumes and networks to refer to."""
-    text = "services:\n  web:\n    image: web:1\n" + textwrap.indent(textwrap.dedent(lines), "    ")
-    text += "\n  db: {image: db, restart: 'no'}\nvolumes: {data: {}}\nnetworks: {front: {}}\n"
-    return project.parse(text, "compose.yaml", Path("/x/shop"), variables).spec.services["web"]
-
-
-def problems(text: str, **variables: str) -> list[str]:
-    with pytest.raises(ComposeRefused) as refused:
-        parse(text, **variables)
-    return str(refused.value).splitlines()
 
 
 def test_defaults_are_those_docker_users_expect() -> None:

@@ -11,7 +11,7 @@ from cli.compose import project
 from cli.compose.problems import ComposeRefused
 from proto import objects_pb2
 from spec.service import HINTS
-from tests.cli.compose.test_compose import service
+from tests.cli.compose.parsing import service
 
 # Of keys that Compose takes in a certain form only.
 SAID = {

@@ -10,7 +10,7 @@ import pytest
 from cli.compose import project
 from cli.compose.problems import ComposeRefused
 from proto.rules.device_rules import request_words
-from tests.cli.compose.test_compose import service
+from tests.cli.compose.parsing import service
 
 RESERVED = "deploy: {resources: {reservations: {devices: [%s]}}}"
 

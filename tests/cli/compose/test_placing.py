@@ -2,20 +2,10 @@
 
 from __future__ import annotations
 
-import textwrap
-from pathlib import Path
-
 import pytest
 
-from cli.compose import project
 from cli.compose.problems import ComposeRefused
-from proto import objects_pb2
-
-
-def parse(lines: str) -> objects_pb2.ServiceSpec:
-    text = "services:\n  web:\n    image: web:1\n" + textwrap.indent(textwrap.dedent(lines), "    ")
-    text += "\n  db: {image: db}\n"
-    return project.parse(text, "compose.yaml", Path("/x/shop"), {}).spec.services["web"]
+from tests.cli.compose.placing import parse
 
 
 def test_preferences_and_bounds_as_in_swarm() -> None:

@@ -16,7 +16,7 @@ from proto import control_pb2, objects_pb2
 from spec.rollout import ratio_millionths, share_millionths
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer, stream_of
-from tests.cli.printing.test_rendering import FAILED, listing, service, task
+from tests.cli.listings import FAILED, listing, service, task
 
 Rollout = objects_pb2.Rollout
 

@@ -11,7 +11,7 @@ from cli.progress.stages import TRIES_MAX, TRIES_WITH_OTHERS_MAX, deploy_progres
 from proto import control_pb2, host_pb2, objects_pb2
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer, stream_of
-from tests.cli.printing.test_rendering import EXITED, FAILED, PENDING, listing, never_restarted, service, task
+from tests.cli.listings import EXITED, FAILED, PENDING, listing, never_restarted, service, task
 
 Fairway = Callable[..., Ended]
 Change = control_pb2.ServiceChange

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cli.compose.test_compose import problems, service
+from tests.cli.compose.parsing import problems, service
 
 
 def test_one_value_or_a_list() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, cast
+from typing import cast
 
 import grpc
 import pytest
@@ -20,6 +20,7 @@ from proto import objects_pb2 as objects
 from proto.process import grpc_trio
 from runtime.errors import Unavailable
 from runtime.images.manifests import Blob
+from tests.daemon.agent.streams import Stream, failure
 
 MANIFEST = "sha256:manifest"
 WHOLE = b"0123456789"
@@ -47,28 +48,6 @@ class Host:
             return Stream(b"", grpc.StatusCode.RESOURCE_EXHAUSTED)
         data = WHOLE[request.offset_bytes : self.breaks_at]
         return Stream(data, grpc.StatusCode.UNAVAILABLE if self.breaks_at < len(WHOLE) else None)
-
-
-class Stream:
-    def __init__(self, data: bytes, then: grpc.StatusCode | None, chunk_bytes: int = 3) -> None:
-        self._chunk_bytes = chunk_bytes
-        self._data = data
-        self._then = then
-
-    async def read(self) -> Any:
-        if self._data:
-            data, self._data = self._data[: self._chunk_bytes], self._data[self._chunk_bytes :]
-            return host.ReadBlobReply(data=data)
-        if self._then is not None:
-            raise failure(self._then)
-        return grpc.aio.EOF
-
-    def cancel(self) -> None:
-        pass
-
-
-def failure(code: grpc.StatusCode) -> grpc.aio.AioRpcError:
-    return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details="it broke")
 
 
 def sources(hosts: dict[str, Host], whole: set[str], zones: dict[str, str] | None = None) -> ImageSources:

@@ -18,7 +18,7 @@ from daemon.host.view import HostView
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
-from tests.daemon.agent.test_task_runner import RUN, ScriptedHost
+from tests.daemon.agent.scripted_host import RUN, ScriptedHost
 
 WITHOUT_PROCESS = ObservedContainer("a", {}, "stopped", exit_code=EXIT_CODE_UNKNOWN)
 

@@ -9,8 +9,7 @@ import pytest
 from daemon.errors import Kind, Refused
 from proto import control_pb2 as control
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
-from tests.daemon.deploying.test_implied_permissions import make_strict
-from tests.daemon.state.test_permissions import allow
+from tests.daemon.permissions import allow, make_strict
 
 ADDRESS = "198.51.100.77"
 COMMAND = f"fairway allow address {ADDRESS} --app shop/web"

@@ -15,7 +15,7 @@ from proto import objects_pb2 as objects
 from proto.objects_pb2 import Permission, Ulimit
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
-from tests.daemon.state.test_permissions import allow, bind, spec, strict_hosts
+from tests.daemon.permissions import allow, bind, make_strict, spec, strict_hosts
 
 PID, IPC, NETWORK = {"sharing": {"processes": "main"}}, {"sharing": {"ipc": "main"}}, {"network_of": "main"}
 
@@ -32,13 +32,6 @@ def with_owner_allowed(*hosts: str) -> ClusterModel:
     for name in ("PRIVILEGED", "HOST_NETWORK", "HOST_PROCESSES", "HOST_IPC", "MOUNT"):
         allow(model, kind=f"KIND_{name}", value="/srv", app="shop", service="main")
     return model
-
-
-def make_strict(model: ClusterModel) -> None:
-    cluster = objects.Cluster()
-    cluster.CopyFrom(next(iter(model.store.table(objects.Cluster))))
-    cluster.strict = True
-    model.apply(TransactionBuilder().update(cluster))
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import ssl
 import stat
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -21,17 +20,8 @@ from daemon.identity.identity import Identity, IdentityBroken, KnownNode, load_o
 from daemon.identity.tls import NodeTls
 from daemon.rpc.caller import LOCAL_ROOT, Caller, caller_of, require_node, require_operator
 from proto.process.grpc_trio import call, run
+from tests.daemon.identity.handshakes import DEADLINE_S, serial_shown, within_deadline
 from tests.daemon.small_cluster import SmallCluster, now_unix_ms
-
-DEADLINE_S = 60
-
-
-def within_deadline(main: Callable[[], Awaitable[None]]) -> None:
-    async def bounded() -> None:
-        with trio.fail_after(DEADLINE_S):
-            await main()
-
-    trio.run(bounded)
 
 
 def test_an_identity_comes_back_from_disk(tmp_path: Path) -> None:
@@ -111,37 +101,6 @@ def test_only_a_certificate_of_its_own_is_swapped_in(tmp_path: Path) -> None:
     identity.renew(cluster.authority().sign_node(own, identity.cluster_id, now), now)
     assert identity.certificate_path.read_bytes() != before
     assert json.loads((identity.folder / "cluster.json").read_text())["node_id"] == identity.node_id
-
-
-async def serial_shown(tls: NodeTls, context: ssl.SSLContext) -> int:
-    """A handshake over loopback with a server of `tls`; the serial of the certificate that it shows."""
-    listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    failures: list[BaseException] = []
-
-    async def serve() -> None:
-        stream = trio.SSLStream(await listeners[0].accept(), tls.server_context(), server_side=True)
-        try:
-            await stream.do_handshake()
-            await stream.send_all(tls.peer_node_id(stream.getpeercert(binary_form=True)).encode())
-        except (trio.BrokenResourceError, ValueError) as error:
-            failures.append(error)
-        await trio.aclose_forcefully(stream)
-
-    async with trio.open_nursery() as nursery, listeners[0]:
-        nursery.start_soon(serve)
-        port = listeners[0].socket.getsockname()[1]
-        client = trio.SSLStream(await trio.open_tcp_stream("127.0.0.1", port), context)
-        try:
-            await client.do_handshake()
-            serial = x509.load_der_x509_certificate(client.getpeercert(binary_form=True)).serial_number
-            # TLS 1.3: only data from the server shows that it took our certificate.
-            if await client.receive_some(26) == b"":
-                raise ConnectionError("the server ended the connection")
-        finally:
-            await trio.aclose_forcefully(client)
-    if failures:
-        raise failures[0]
-    return int(serial)
 
 
 def test_nodes_of_one_cluster_meet_and_renewal_shows_at_the_next_handshake(tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ from daemon.identity.tls import NodeTls
 from proto import host_pb2
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
-from tests.daemon.identity.test_identity import serial_shown, within_deadline
+from tests.daemon.identity.handshakes import serial_shown, within_deadline
 from tests.daemon.small_cluster import SmallCluster, now_unix_ms
 
 DAY_MS = 86_400_000

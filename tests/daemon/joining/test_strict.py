@@ -17,7 +17,7 @@ from daemon.state.routes import serves_ingress
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import app_spec
-from tests.daemon.joining.test_join_plan import asking, change_token, plan
+from tests.daemon.joining.join_requests import asking, change_token, plan
 from tests.daemon.small_cluster import HOUR_MS, SmallCluster
 
 TO_THE_HOST = objects.Logging(driver=objects.Logging.DRIVER_FLUENTD, options={"fluentd-address": "unix:///run/a.sock"})

@@ -18,7 +18,7 @@ from proto.host_pb2 import TaskReport
 from raft.features import FEATURE_LEVEL
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
-from tests.daemon.orchestration.services.test_replicas import running
+from tests.daemon.orchestration.services.replicas import running
 from tests.daemon.rollouts import PAUSE, ROLLBACK, Rollout, rollout, updated
 
 LIMITS = Limits(down_s=3.0, restart_s=10.0, return_s=60.0)

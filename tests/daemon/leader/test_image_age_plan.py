@@ -7,7 +7,7 @@ from daemon.leader.image_age_plan import DAY_MS, PRESSURE_UNUSED_MS_MIN, SHIPPED
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import image_name
 from raft.transaction import TransactionBuilder
-from tests.daemon.pulling.test_image_plan import Images, digest
+from tests.daemon.pulling.images import Images, digest
 
 DAY = 1_000 * DAY_MS
 

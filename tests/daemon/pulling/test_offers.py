@@ -19,11 +19,10 @@ from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.process import grpc_trio
 from runtime.images.manifests import Blob
-from tests.daemon.agent.test_image_sources import Stream, failure
+from tests.daemon.agent.streams import Stream, failure
 from tests.daemon.cluster_model import ClusterModel
 from tests.runtime.conftest import containerd, drive, settings, until  # noqa: F401 fixtures
-from tests.runtime.images.test_space import archive
-from tests.runtime.test_image_archives import whole
+from tests.runtime.images.archives import archive, whole
 
 pytestmark = pytest.mark.root
 

@@ -12,37 +12,10 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import HostPermissions, Mount, Permission
 from spec.volumes.remotes import remote_names
-from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
+from tests.daemon.cluster_model import app_spec
+from tests.daemon.permissions import allow, bind, spec, strict_hosts
 
-BIND = Mount.KIND_BIND
 WEB = Asker("default", "shop", "web")
-
-
-def bind(source: str, read_only: bool = False) -> Mount:
-    return Mount(kind=BIND, source=source, target=source, read_only=read_only)
-
-
-def spec(**fields: object) -> objects.ServiceSpec:
-    found = service_spec(1)
-    if fields.get("host_network"):
-        del found.networks[:]
-    found.container.MergeFrom(objects.ContainerSpec(**fields))  # type: ignore[arg-type]
-    return found
-
-
-def strict_hosts(names: tuple[str, ...] = ("host-1",)) -> ClusterModel:
-    """Hosts whose configuration allows nothing."""
-    model = ClusterModel(0)
-    for name in names:
-        model.add_node(name, description=objects.NodeDescription(permissions=HostPermissions()))
-    return model
-
-
-def allow(model: ClusterModel, node: str = "", **fields: object) -> Permission:
-    request = control.AllowRequest(permission=Permission(**fields), node=node)  # type: ignore[arg-type]
-    permission, builder = plan_allow(model.store, request, "operator/anna", 5)
-    model.apply(builder)
-    return permission
 
 
 def test_a_deploy_names_all_that_no_host_allows_and_the_commands_that_do() -> None:

@@ -13,7 +13,7 @@ from daemon.state.draft import Draft
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
-from tests.daemon.orchestration.balancing.test_rebalancing import DOWN, READY, ask, run
+from tests.daemon.orchestration.balancing.rebalances import DOWN, READY, ask, run
 
 SPECS = st.fixed_dictionaries(
     {

@@ -21,21 +21,11 @@ from net.dns.limits import (
     AskerState,
     Limits,
 )
-from net.model import DesiredNetwork, Frontend, LocalTask
+from net.model import DesiredNetwork, LocalTask
 from net.policy import Peer, Policy, PolicyRule, Selector
-from tests.net.dns.test_names import BACK, BLOG, DESIRED, PORTS, STRANGER, WEB
-from tests.net.world import endpoint
+from tests.net.dns.zone import BACK, BLOG, CROWD, CROWDED, DESIRED, STRANGER, WEB
 
 A, AAAA, SRV, PTR, SOA, ANY, HTTPS = 1, 28, 33, 12, 6, 255, 65
-CROWD = 40
-CROWDED = replace(
-    DESIRED,
-    frontends=(*DESIRED.frontends, Frontend("id-crowd", "crowd", "shop", "default", "", PORTS, ("A",))),
-    endpoints=(
-        *DESIRED.endpoints,
-        *(endpoint("crowd", slot, 1, f"10.112.1.{100 + slot}", "A") for slot in range(10, 10 + CROWD)),
-    ),
-)
 
 
 @dataclass

@@ -12,22 +12,24 @@ from net.desired_changes import DesiredIndex
 from net.dns.messages import TYPE_A, TYPE_SRV
 from net.dns.names import NameIndex
 from net.dns.resolution import Outcome, Resolution
-from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo, Port
+from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo
 from net.policy import Peer, Policy, PolicyPort, PolicyRule, Selector
-from tests.net.world import CONFIG, ENDPOINTS, FRONTENDS, HOSTS, NETWORKS, endpoint
-
-PORTS = (Port("tcp", 80, name="http"), Port("udp", 53))
-VIP_LESS = Frontend("id-many", "many", "shop", "default", "", PORTS, ("A",))
-BOTH = Frontend("id-both", "both", "shop", "default", "10.120.0.9", (), ("A", "C"), (("A", "left"), ("C", "right.x")))
-EMPTY = Frontend("id-empty", "empty", "shop", "default", "", PORTS, ("A",))
-MANY = tuple(endpoint("many", slot, 1, f"10.112.1.{100 + slot}", "A", slot != 3) for slot in range(1, 4))
-OTHER = endpoint("other", 1, 1, "10.112.1.50", "C")
-NETS = (*NETWORKS, NetworkInfo("C", 3, "back", "shop", "default", ipv6_disabled=True))
-CONFIG_6 = replace(CONFIG, ipv6_prefix="fd00:f00d::/96")
-DESIRED = DesiredNetwork(
-    CONFIG_6, HOSTS[0], HOSTS, (*FRONTENDS, VIP_LESS, BOTH, EMPTY), (*ENDPOINTS, *MANY, OTHER), NETS
+from tests.net.dns.zone import (
+    BACK,
+    BLOG,
+    CONFIG_6,
+    DESIRED,
+    HOST,
+    MANY,
+    NETS,
+    OTHER,
+    PORTS,
+    STRANGER,
+    WEB,
+    letting_in,
 )
-WEB, BLOG, HOST, STRANGER, BACK = "10.112.1.11", "10.112.2.12", "10.112.3.1", "10.112.1.77", "10.112.1.50"
+from tests.net.world import ENDPOINTS, FRONTENDS, endpoint
+
 THEIRS = Frontend("id-theirs", "web", "shop", "other", "10.120.0.77", PORTS, ("T",))
 THEIR_TASK = endpoint("theirs", 1, 1, "10.112.1.60", "T")
 TWO_TENANTS = replace(
@@ -341,16 +343,6 @@ def test_a_task_that_is_only_about_to_run_knows_its_names() -> None:
     starting = LocalTask("new", "10.112.1.99", ("B",), service_id="id-blog")
     desired = replace(with_policies(opened("web", Selector("default", "blog"))), tasks=(starting,))
     assert addresses(names_of(desired), "web.shop", starting.address) == ["10.120.0.1"]
-
-
-def letting_in(service: str, app: str, tenant: str = "default") -> DesiredNetwork:
-    """With a service whose own ingress rule names app blog."""
-    rule = PolicyRule((Peer(Selector("default", "blog")),))
-    policy = Policy("id-x", "own", Selector(tenant, app, service), (rule,), None)
-    added = Frontend("id-x", service, app, tenant, "10.120.0.66", PORTS, ("X",), policy=policy)
-    networks = (*NETS, NetworkInfo("X", 9, "default", app, tenant))
-    networks = tuple(replace(each, internal=False) for each in networks)
-    return replace(DESIRED, frontends=(*DESIRED.frontends, added), networks=networks)
 
 
 @pytest.mark.parametrize(

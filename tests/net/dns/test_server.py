@@ -26,9 +26,8 @@ from net.dns.limits import MAKING_POINTS, POINTS_MAX
 from net.dns.server import NameServer
 from net.dns.upstream import Upstream
 from net.model import Counters, DesiredNetwork
-from tests.net.dns.test_answers import CROWDED
-from tests.net.dns.test_names import DESIRED
-from tests.net.dns.test_upstream import FIRST, FakeServer, Reply, addresses, code, free_port, silence
+from tests.net.dns.fake_server import FIRST, FakeServer, Reply, addresses, code, free_port, silence
+from tests.net.dns.zone import CROWDED, DESIRED
 
 ADDRESS, ASKER, OTHER = "127.0.77.1", "127.0.0.11", "127.0.0.12"
 NAME = "web.shop"

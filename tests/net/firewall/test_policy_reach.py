@@ -9,7 +9,7 @@ import pytest
 from net.desired_changes import DesiredIndex
 from net.firewall.policy import Connection
 from net.firewall.policy_reach import PolicyReach
-from tests.net.firewall.test_policy import random_world, task, verdict_of
+from tests.net.firewall.policies import random_world, task, verdict_of
 
 # In each range of ports that the worlds' rules have, and beside them.
 PORTS = (("tcp", 80), ("tcp", 5432), ("tcp", 9), ("udp", 80), ("sctp", 80))

@@ -14,7 +14,7 @@ from daemon.doctor.neighbours import Neighbours, saved_firewalls
 from net.addresses import GATEWAY_ADDRESS
 from net.neighbours.firewalls import in_the_way, locked
 from net.netlink.namespaces import within_namespace
-from tests.net.test_one_host import DESIRED, UNDERLAY
+from tests.net.one_host import DESIRED, UNDERLAY
 from tests.net.world import CLIENT, HostProcess, World, ask, ask_by_udp, succeeds, wait_until
 
 pytestmark = pytest.mark.root

@@ -14,13 +14,13 @@ from tests.net.world import (
     CLIENT,
     CONFIG,
     DEADLINE_SECONDS,
-    ENDPOINTS,
     HOSTS,
     RESENT_WITHIN_A_SECOND,
     Server,
     World,
     ask,
     ask_by_udp,
+    changed,
     connect,
     forged,
     ipv6,
@@ -32,15 +32,6 @@ from tests.net.world import (
 )
 
 pytestmark = pytest.mark.root
-
-
-def changed(**of_task: bool | None) -> tuple[object, ...]:
-    """ENDPOINTS with readiness changed, or (None) without the task."""
-    return tuple(
-        replace(each, ready=bool(of_task.get(each.task_id, each.ready)))
-        for each in ENDPOINTS
-        if of_task.get(each.task_id, True) is not None
-    )
 
 
 def test_tasks_reach_each_other_across_hosts_by_address(world: World) -> None:

@@ -8,7 +8,6 @@ from dataclasses import replace
 import pytest
 
 from net.netlink.namespaces import within_namespace
-from tests.net.netlink.test_hosts_together import changed
 from tests.net.world import (
     CLIENT,
     CONFIG,
@@ -19,6 +18,7 @@ from tests.net.world import (
     World,
     ask,
     ask_by_udp,
+    changed,
     connect,
     ipv6,
     refused_at_once,

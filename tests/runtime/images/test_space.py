@@ -27,20 +27,11 @@ from runtime.images.space import layer_part
 from runtime.model import LoadedImage, RuntimeSettings
 from runtime.runtime import Runtime
 from storage.volumes import LocalVolumes
-from tests.runtime import image_builder
 from tests.runtime.conftest import Containerd, drive, new_id, request_for, until
-from tests.runtime.test_disk_full import small_containerd
+from tests.runtime.images.archives import OWN_BYTES, archive
+from tests.runtime.small_disk import small_containerd
 
 pytestmark = pytest.mark.root
-
-OWN_BYTES = 3 << 20
-
-
-def archive(folder: Path, name: str, own_bytes: int = OWN_BYTES) -> Path:
-    """busybox, and a layer of its own."""
-    own = image_builder.layer({f"{name}.bin": (os.urandom(own_bytes), 0o644)}, {}, {})
-    layers = [*image_builder.busybox_layers(), own]
-    return image_builder.oci_layout(folder / f"{name}.tar", f"local/{name}:1", layers=layers)
 
 
 async def load(runtime: Runtime, path: Path) -> LoadedImage:

@@ -15,7 +15,7 @@ from runtime.images.accounts import read_plain_file
 from runtime.model import BindMount, LoadedImage, RuntimeSettings, TmpfsMount
 from runtime.runtime import Runtime
 from tests.runtime.conftest import drive, request_for
-from tests.runtime.oci.test_build import built, mount
+from tests.runtime.oci.specs import built, mount
 
 
 def test_an_empty_word_clears_the_entrypoint() -> None:

@@ -19,33 +19,14 @@ from runtime.oci import build as oci_spec
 from runtime.oci import mounts as oci_mounts
 from runtime.oci import seccomp
 from runtime.oci.build import HostFacts
+from tests.runtime.oci.specs import IMAGE, V2, built, mount
 
 V1 = CgroupHost("v1", ("cpu", "memory", "pids"), swap_accounting=False)
-V2 = CgroupHost("v2", ("cpu", "cpuset", "memory", "pids"), swap_accounting=True)
-IMAGE = ImageConfig(
-    "amd64", "linux", (), ("/entry",), ("serve",), ("PATH=/p", "A=image", "B=image"), stop_signal="SIGQUIT"
-)
 NOTHING = ImageConfig("amd64", "linux", ())
-
-
-def built(
-    spec: ContainerSpec | None = None, resources: Resources | None = None, host: CgroupHost = V2, **more: Any
-) -> dict[str, Any]:
-    user = more.pop("user", ProcessUser(0, 0, (0,), "/root"))
-    init = more.pop("init_path", None)
-    request = ContainerRequest(
-        "0123456789abcdef", "sha256:0", spec or ContainerSpec(), resources or Resources(), **more
-    )
-    return oci_spec.build(request, IMAGE, user, HostFacts("amd64", host, "/fairway/", init_path=init))
 
 
 def kinds(spec: dict[str, Any]) -> set[str]:
     return {entry["type"] for entry in spec["linux"]["namespaces"]}
-
-
-def mount(spec: dict[str, Any], target: str) -> dict[str, Any]:
-    (found,) = [entry for entry in spec["mounts"] if entry["destination"] == target]
-    return dict(found)
 
 
 def test_control_groups_are_private_where_that_is_possible() -> None:

@@ -25,7 +25,7 @@ from cli.failure import CommandFailed
 from cli.terminal import KeySequence, parse_keys
 from proto import control_pb2, host_pb2
 from tests.cli.control_server import ControlServer
-from tests.cli.printing.test_rendering import PENDING, listing, task
+from tests.cli.listings import PENDING, listing, task
 
 DEADLINE_SECONDS = 60.0
 

@@ -19,7 +19,7 @@ from cli.failure import CommandFailed
 from proto import hands_pb2
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer
-from tests.cli.printing.test_rendering import listing, task
+from tests.cli.listings import listing, task
 
 Output = hands_pb2.ForwardOutput
 WAIT_SECONDS_MAX = 60.0

@@ -4,59 +4,19 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from typing import Any
 
 import pytest
 
-from daemon.commands.rebalance import plan_rebalance
 from daemon.errors import Refused
-from daemon.orchestration.balancing.rebalance import GIVEN_UP_MS, Round, plan_rebalancing
+from daemon.orchestration.balancing.rebalance import GIVEN_UP_MS
 from daemon.state.migration import READY_MS_MAX
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.orchestration.balancing.rebalances import DOWN, READY, ask, look, run, state
 
-DOWN, READY = objects.NODE_STATE_DOWN, objects.NODE_STATE_READY
 Reply = control.RebalanceReply
-
-
-def ask(model: ClusterModel, target: str = "", **fields: Any) -> control.RebalanceReply:
-    request = control.RebalanceRequest(target=target, **fields)
-    reply, builder = plan_rebalance(model.store, request, model.now_unix_ms, model.new_id)
-    if len(builder):
-        model.apply(builder)
-    return reply
-
-
-def state(model: ClusterModel) -> objects.Rebalancing:
-    return next(iter(model.store.table(objects.Cluster))).rebalancing
-
-
-def look(model: ClusterModel, hurried: bool = False) -> bool:
-    """One look of the leader for the next move; whether it changed something."""
-    round_ = model.__dict__.setdefault("round", Round())
-    found = plan_rebalancing(model.store, model.now_unix_ms, model.new_id, round_, lambda: hurried)
-    model.__dict__["round"] = found.round
-    if len(found.builder):
-        model.apply(found.builder)
-    return bool(len(found.builder))
-
-
-def run(model: ClusterModel, seconds: int = 120, hurried: bool = False) -> None:
-    """Until what was asked for is done; never with a task less serving than before."""
-    serving = Counter(task.service for task in model.serving())
-    for _ in range(seconds):
-        look(model, hurried)
-        model.plan()
-        look(model, hurried)  # also while what was replaced ends
-        now = Counter(task.service for task in model.serving())
-        assert all(now[service] >= count for service, count in serving.items())
-        model.host_step()
-        model.now_unix_ms += 1_000
-        if not state(model).asked:
-            return
-    raise AssertionError("it does not end")
 
 
 def piled_up(spec: objects.ServiceSpec, hosts: int = 3, away: int = 1) -> ClusterModel:

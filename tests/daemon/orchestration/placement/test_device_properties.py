@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
 from proto import objects_pb2 as objects
-from tests.daemon.test_devices import FUSE, GPU, Request, device
+from tests.daemon.devices import FUSE, GPU, Request, device
 
 
 @st.composite

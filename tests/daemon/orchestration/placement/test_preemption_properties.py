@@ -14,7 +14,7 @@ from daemon.state.budget import Standing, standing_of
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
-from tests.daemon.host.test_scheduler_properties import SERVICES, assigned_to, images, node_lists, task_lists
+from tests.daemon.orchestration.placement.strategies import SERVICES, assigned_to, images, node_lists, task_lists
 from tests.tiers import scaled
 
 CARD = "acme.example/card"

@@ -22,7 +22,7 @@ from proto.webhooks_pb2 import Webhook
 from raft.transaction import TransactionBuilder
 from spec.volumes.storage import state_words
 from tests.daemon.cluster_model import GIB
-from tests.daemon.orchestration.placement.test_volumes import DOWN, READY, Model
+from tests.daemon.orchestration.placement.volume_model import DOWN, READY, Model
 
 COPIED = Storage(driver="image", size_bytes=GIB, copies=1, interval_ms=4_000)
 

@@ -21,8 +21,8 @@ from proto.host_pb2 import HostReport, TaskReport
 from proto.storage_pb2 import Claim, Storage
 from raft.features import DATA_LEVEL
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec, with_volume
-from tests.daemon.orchestration.placement.test_volumes import COPIED
-from tests.daemon.orchestration.placement.test_volumes import Model as VolumeModel
+from tests.daemon.orchestration.placement.volume_model import COPIED
+from tests.daemon.orchestration.placement.volume_model import Model as VolumeModel
 
 RUNNING, LOST = objects.TASK_STATE_RUNNING, objects.TASK_STATE_LOST
 LIMITS = Limits(down_s=3, restart_s=10)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -12,36 +10,8 @@ from daemon.commands.services import plan_scale
 from daemon.orchestration.services.replicas import IMAGE_WAIT_MS_MAX
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
-
-BAD = "BAD"
-
-
-def version(number: int, replicas: int = 3, **fields: Any) -> objects.ServiceSpec:
-    spec = service_spec(replicas, **fields)
-    spec.container.environment["VERSION"] = str(number)
-    return spec
-
-
-def bad(spec: objects.ServiceSpec) -> objects.ServiceSpec:
-    spec.container.environment[BAD] = "yes"
-    return spec
-
-
-def is_bad(task: objects.Task) -> bool:
-    return BAD in task.spec.container.environment
-
-
-def running(model: ClusterModel) -> list[str]:
-    return sorted(task.spec.container.environment["VERSION"] for task in model.serving())
-
-
-def deployed(spec: objects.ServiceSpec, nodes: int = 3) -> ClusterModel:
-    model = ClusterModel(nodes)
-    model.fails = is_bad
-    model.deploy(app_spec(web=spec))
-    model.settle()
-    return model
+from tests.daemon.cluster_model import ClusterModel, app_spec, with_volume
+from tests.daemon.orchestration.services.replicas import bad, check_invariants, deployed, is_bad, running, version
 
 
 def test_an_update_replaces_one_task_after_the_other_and_never_serves_with_fewer() -> None:
@@ -250,17 +220,3 @@ def test_whatever_happens_the_cluster_comes_to_rest_as_it_was_asked_for(
     check_invariants(model)
     assert running(model) == ["99"] * replicas
     assert [task.slot for task in model.alive()] == list(range(1, replicas + 1))
-
-
-def check_invariants(model: ClusterModel) -> None:
-    leases = {
-        lease.meta.name.removeprefix("address/"): lease.holder_id
-        for lease in model.store.table(objects.Lease)
-        if lease.kind == objects.Lease.KIND_TASK_ADDRESS
-    }
-    held = {task.address: task.meta.id for task in model.tasks() if task.address}
-    assert leases == held
-    for task in model.alive():
-        assert task.slot <= model.service("web").spec.replicas
-    for slot in {task.slot for task in model.alive()}:  # one on each host that drains, and what waits for another host
-        assert len([task for task in model.alive() if task.slot == slot]) <= 4

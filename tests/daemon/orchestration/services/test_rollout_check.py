@@ -11,7 +11,7 @@ from daemon.state.services import key_of
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
 from tests.daemon.cluster_model import ClusterModel, app_spec
-from tests.daemon.orchestration.services.test_replicas import deployed, running
+from tests.daemon.orchestration.services.replicas import deployed, running
 from tests.daemon.rollouts import Rollout, canary, rollout
 
 ERRORS = objects.ScrapedMetric(port=80, name="errors", per_second=True)

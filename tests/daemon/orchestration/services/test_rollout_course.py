@@ -17,7 +17,7 @@ from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec
-from tests.daemon.orchestration.services.test_replicas import bad, check_invariants, deployed, is_bad, running, version
+from tests.daemon.orchestration.services.replicas import bad, check_invariants, deployed, is_bad, running, version
 from tests.daemon.rollouts import (
     CONTINUE,
     PAUSE,
