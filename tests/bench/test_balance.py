@@ -14,6 +14,7 @@ from bench import balance, balance_peer, endpoints
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.root
 def test_the_client_measures_every_place_it_is_given() -> None:
     server = subprocess.Popen(
         [sys.executable, "-c", "from bench import balance_peer as p; p.serve(0)"],

@@ -185,6 +185,7 @@ def test_offline_growth(san: San) -> None:
     run(body)
 
 
+@pytest.mark.root
 def test_failed_calls_leave_nothing_and_tell_no_secret(san: San) -> None:
     async def body() -> None:
         endpoint = san.start(*ALL)

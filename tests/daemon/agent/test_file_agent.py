@@ -100,6 +100,7 @@ def failed(code: grpc.StatusCode, words: str) -> grpc.aio.AioRpcError:
     return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details=words)
 
 
+@pytest.mark.root
 @in_trio
 async def test_files_come_from_the_first_voter_that_knows_the_task(
     folder: Path, monkeypatch: pytest.MonkeyPatch
@@ -138,6 +139,7 @@ def test_a_task_fails_in_words_where_no_voter_answers(folder: Path, monkeypatch:
         trio.run(made.prepare, task(), folder / "task", clock=trio.testing.MockClock(autojump_threshold=0))
 
 
+@pytest.mark.root
 @in_trio
 async def test_a_host_with_the_key_asks_itself_first(folder: Path) -> None:
     def own(task_id: str) -> ReadTaskFilesReply:
@@ -149,6 +151,7 @@ async def test_a_host_with_the_key_asks_itself_first(folder: Path) -> None:
     assert secret.source.read_bytes() == b"secret"
 
 
+@pytest.mark.root
 @in_trio
 async def test_files_of_tasks_that_the_cluster_does_not_know_are_removed(
     folder: Path, monkeypatch: pytest.MonkeyPatch

@@ -89,6 +89,7 @@ def test_a_runtime_that_the_host_does_not_have_is_named(settings: RuntimeSetting
     drive(settings, body)
 
 
+@pytest.mark.root
 def test_only_what_is_installed_is_offered() -> None:
     named = ("no-such-runtime", "io.containerd.kata.v2", "io.containerd.runc.v1")
     assert oci_runtimes.installed(named) == ["runc", "io.containerd.runc.v1"]

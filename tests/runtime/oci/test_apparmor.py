@@ -32,6 +32,7 @@ def process(spec: ContainerSpec, *, confined: bool = True, kernel: bool = True) 
     return made
 
 
+@pytest.mark.root
 def test_the_parser_takes_the_profile() -> None:
     command = [apparmor.PARSER, "--skip-kernel-load", "--skip-cache"]
     done = subprocess.run(command, input=apparmor.TEXT, capture_output=True, text=True, check=False)

@@ -226,6 +226,7 @@ def test_this_host_has_what_is_needed() -> None:
     assert trio.run(features.check, "1.7.2") == []
 
 
+@pytest.mark.root
 def test_what_a_host_lacks_is_said(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (said,) = trio.run(features.check, "1.5.9")
     assert said.startswith("containerd is 1.5.9")
