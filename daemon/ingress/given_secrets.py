@@ -6,7 +6,6 @@ import random
 from collections.abc import Callable
 from functools import partial
 
-from daemon import clock
 from daemon.agent.session.connection import Leader
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
@@ -22,6 +21,7 @@ from daemon.state.tasks import ended
 from net.proxy.model import INGRESS, SecretName, spiffe_id
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate, ProxySecret, ReadProxySecretsReply, ReadProxySecretsRequest
+from proto.process import clock
 from proto.process.grpc_trio import call
 from raft.store import Store
 from spec.http.files import proxy_files
@@ -35,7 +35,7 @@ def secret_sources(
     """Whom a host asks: itself if it votes, the leader, whose store is never behind, and one other voter."""
 
     async def own(context: VoterContext, request: ReadProxySecretsRequest) -> ReadProxySecretsReply:
-        return give_secrets(context.store, context.identity, context.identity.node_id, request, clock.now_unix_ms())
+        return give_secrets(context.store, context.identity, context.identity.node_id, request, clock.unix_ms())
 
     async def other(host: Leader, request: ReadProxySecretsRequest) -> ReadProxySecretsReply:
         return await call(peers.host(host.node_id, host.address, host.api_port).ReadProxySecrets(request))  # type: ignore[arg-type]
