@@ -9,6 +9,7 @@ from pathlib import Path
 import grpc
 import trio
 
+from daemon.agent.reports import Reports
 from daemon.config.sections import Config
 from daemon.config.settings import runtime_settings
 from daemon.identity.tls import NodeTls
@@ -17,6 +18,8 @@ from daemon.rpc.access import Gate
 from daemon.rpc.peers import Peers
 from daemon.rpc.server import port_server, unix_server
 from daemon.sockets import Sockets
+from daemon.volumes.disks import Disks, holds_of
+from daemon.volumes.renewing import RenewalThread
 from net.network import Network
 from net.probes.socket import OnNote
 from proto.process.clock import Clock
@@ -24,6 +27,8 @@ from proto.process.grpc_trio import Portal
 from raft.member import Member
 from raft.settings import Peer, RaftSettings
 from runtime.runtime import Runtime
+from storage.holds import Holds
+from storage.memory_files import MemoryFiles
 from storage.volumes import LocalVolumes
 
 
@@ -59,6 +64,18 @@ class Machine:
     def volumes(self) -> LocalVolumes:
         storage = self._config.storage
         return LocalVolumes(storage.volumes_folder, tuple(map(Path, storage.allowed_bind_mounts)))
+
+    def secret_files(self) -> MemoryFiles:
+        return MemoryFiles(self._config.host.run_folder / "secrets")
+
+    def holds(self) -> Holds:
+        return holds_of(self._config)
+
+    def disks(self, holds: Holds, reports: Reports) -> Disks:
+        return Disks(self._config, holds, reports)
+
+    def renewal_thread(self) -> RenewalThread:
+        return RenewalThread()
 
     # ---- consensus -----------------------------------------------------------------------------------
 

@@ -20,6 +20,8 @@ import struct
 import sys
 import threading
 import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
@@ -47,7 +49,7 @@ def try_lock(file: IO[Any]) -> bool:
     return True
 
 
-def _leases(folder: Path) -> dict[str, Any]:
+def read_leases(folder: Path) -> dict[str, Any]:
     try:
         holds = json.loads((folder / HOLDS).read_text())
     except FileNotFoundError:
@@ -72,11 +74,11 @@ def _kill(parent: str, task_id: str) -> bool:
     return found
 
 
-def _note(folder: Path, volume_id: str, tasks: list[str]) -> None:
+def _note(folder: Path, volume_id: str, tasks: list[str], at_s: float) -> None:
     """Before the kill, so that the daemon can tell why a task has ended."""
     with contextlib.suppress(OSError):
         fresh = folder / f"{FENCED}.new"
-        fresh.write_text(json.dumps({"at_s": now_s(), "tasks": tasks}))
+        fresh.write_text(json.dumps({"at_s": at_s, "tasks": tasks}))
         fresh.replace(folder / f"{volume_id}{FENCED}")
 
 
@@ -101,24 +103,41 @@ def _open_watchdog(path: str) -> int:
     return device
 
 
+def enforce(
+    folder: Path,
+    leases: dict[str, Any],
+    clock: Callable[[], float],
+    kill: Callable[[str], bool],
+    unmount: Callable[[str, list[str]], None],
+) -> tuple[bool, float]:
+    """Acts on the leases that have run out. Returns whether their tasks were gone, and when to look again."""
+    gone, next_s = True, clock() + LOOK_S
+    for name, lease in leases.items():
+        if lease["until_s"] > clock():
+            next_s = min(next_s, lease["until_s"])
+            continue
+        _note(folder, name, lease["tasks"], clock())
+        for task_id in lease["tasks"]:
+            gone &= not kill(task_id)
+        unmount(name, lease["mounts"])
+    return gone, next_s
+
+
 def _watch(folder: Path, parent: str, watchdog: int | None) -> None:
     """Until no lease is left. Unmounting may hang, so it has threads."""
     unmounting: dict[str, threading.Thread] = {}
-    while leases := _leases(folder):
+
+    def unmount(name: str, mounts: list[str]) -> None:
+        if name not in unmounting:
+            with contextlib.suppress(RuntimeError):  # no thread is left: at the next look
+                unmounting[name] = threading.Thread(target=_unmount, args=(mounts,))
+                unmounting[name].start()
+
+    while leases := read_leases(folder):
         unmounting = {name: thread for name, thread in unmounting.items() if thread.is_alive()}
-        done, next_s = not unmounting, now_s() + LOOK_S
-        for name, lease in leases.items():
-            if lease["until_s"] > now_s():
-                next_s = min(next_s, lease["until_s"])
-                continue
-            _note(folder, name, lease["tasks"])
-            for task_id in lease["tasks"]:
-                done &= not _kill(parent, task_id)
-            if name not in unmounting:
-                with contextlib.suppress(RuntimeError):  # no thread is left: at the next look
-                    unmounting[name] = threading.Thread(target=_unmount, args=(lease["mounts"],))
-                    unmounting[name].start()
-        if watchdog is not None and done:
+        unmounted = not unmounting
+        gone, next_s = enforce(folder, leases, now_s, partial(_kill, parent), unmount)
+        if watchdog is not None and gone and unmounted:
             os.write(watchdog, b".")
         time.sleep(max(next_s - now_s(), 0))
 
@@ -129,7 +148,7 @@ def main(folder: Path, parent: str, watchdog_path: str = "") -> None:
     with contextlib.suppress(OSError):
         os.nice(-20)
     _libc.mlockall(_MCL_CURRENT)
-    while _leases(folder):  # again after the locks are gone: the daemon may just have relied on them
+    while read_leases(folder):  # again after the locks are gone: the daemon may just have relied on them
         with (folder / LOCK).open("a") as only, (folder / ARMED).open("a") as armed:
             if not try_lock(only):
                 return

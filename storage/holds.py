@@ -104,11 +104,14 @@ class Holds(dict[str, Hold]):
             if self._armed():
                 return
             with trio.move_on_after(START_S_MAX):
-                await trio.run_process([*self._detaching(), *self._fence], check=False)
+                await self._start_fence()
                 while not self._armed():  # noqa: ASYNC110 nothing tells of a lock
                     await trio.sleep(0.01)
                 return
         raise StorageFailure("the fence does not start; the host's journal says why")
+
+    async def _start_fence(self) -> None:
+        await trio.run_process([*self._detaching(), *self._fence], check=False)
 
     def _armed(self) -> bool:
         with (self.folder / fence.ARMED).open("a") as file:
@@ -118,10 +121,13 @@ class Holds(dict[str, Hold]):
         """Unmounts a volume that no task has any more. Raises StorageFailure."""
         if volume_id in self:
             for path in self[volume_id].mounts:
-                await unmount(Path(path))
+                await self._unmount(Path(path))
             self.pop(volume_id, None)
             self.save()
             (self.folder / f"{volume_id}{fence.FENCED}").unlink(missing_ok=True)
+
+    async def _unmount(self, path: Path) -> None:
+        await unmount(path)
 
 
 def _written(hold: Hold) -> dict[str, Any]:

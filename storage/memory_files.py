@@ -21,7 +21,7 @@ class MemoryFiles:
 
     def write(self, owner: str, name: str, content: bytes, uid: int, gid: int, mode: int) -> Path:
         """Makes or replaces a file. Raises StorageFailure where it cannot be kept in memory."""
-        mount_memory(self._folder)
+        self._mount()
         folder = self._folder / owner
         folder.mkdir(mode=0o700, exist_ok=True)
         return write_file(folder / name, content, uid, gid, mode)
@@ -33,6 +33,9 @@ class MemoryFiles:
     def owners(self) -> set[str]:
         """Who has files here."""
         return {path.name for path in self._folder.iterdir()} if self._folder.is_dir() else set()
+
+    def _mount(self) -> None:
+        mount_memory(self._folder)
 
 
 def mount_memory(folder: Path, group_id: int = 0) -> None:

@@ -10,7 +10,6 @@ import json
 import logging
 import os
 import re
-import shutil
 import time
 from collections.abc import AsyncIterable, Collection
 from dataclasses import dataclass, replace
@@ -25,7 +24,6 @@ from spec.volumes.storage import IMAGE, LOCAL, driver_of
 from storage import volume_import
 from storage.drivers.driver import Driver
 from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
-from storage.mounting import running
 from storage.volumes import LocalVolume, describe_folder, remove_folder
 
 log = logging.getLogger(__name__)
@@ -153,15 +151,12 @@ class Replica:
             await self._write(Record(record.claim, point=record.point))
         await driver.keep_points({await self.newest(), header.parent, *snapshots})
         try:
-            async with running(await driver.receiver(header.parent)) as program:
+            async with driver.receiving(header.parent) as program:
                 async for data in stream:
                     await program.send_all(data)
         except StorageFailure as error:
-            if (
-                header.parent
-                and driver.mount_point.is_mount()
-                and shutil.disk_usage(driver.mount_point).free < FULL_BYTES
-            ):
+            status = driver.space() if header.parent else None
+            if status is not None and status.f_bavail * status.f_frsize < FULL_BYTES:
                 raise NoSpace(str(error)) from None
             raise
         with trio.CancelScope(shield=True):

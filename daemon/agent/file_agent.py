@@ -37,13 +37,13 @@ class FileAgent:
 
     def __init__(
         self,
-        run_folder: Path,
+        memory: MemoryFiles,
         view: HostView,
         peers: Peers,
         voters: Callable[[], Sequence[Leader]],
         own: OwnContents | None,
     ) -> None:
-        self._memory = MemoryFiles(run_folder / "secrets")
+        self._memory = memory
         self._view = view
         self._peers = peers
         self._voters = voters

@@ -46,7 +46,6 @@ from daemon.joining.join_client import renew_by_join_port
 from daemon.machine import Machine
 from daemon.pulling.pulls import ImagePulls
 from daemon.rpc.peers import Peers
-from daemon.volumes.disks import Disks, holds_of
 from daemon.volumes.keeper import VolumeKeeper
 from daemon.volumes.presence import Presence
 from daemon.volumes.role import Host
@@ -127,10 +126,9 @@ class Parts:
         sources = partial(secret_sources, voter, peers, link.leader, places.voters)
         self.proxy = ProxyAgent(proxy_settings(config), node_id, view, reports, sources)
 
-        holds = holds_of(config)
-        self.keeper = keeper = VolumeKeeper(
-            Host(node_id, view, reports, peers, Disks(config, holds, reports), holds, agent.may_have), link.leader
-        )
+        holds = machine.holds()
+        host = Host(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)
+        self.keeper = keeper = VolumeKeeper(host, link.leader, machine.renewal_thread())
         self.presence = Presence(keeper.host, volumes, keeper.open)
 
     def container_host(self) -> ContainerHost:
@@ -142,7 +140,7 @@ class Parts:
             self.network,
             self.volumes,
             images,
-            FileAgent(config.host.run_folder, view, self.peers, self.places.voters, own_files),
+            FileAgent(self.machine.secret_files(), view, self.peers, self.places.voters, own_files),
             ShippedAgent(runtime, images, self.volumes, view, config.host.state_folder),
             view,
             self.task_folders,

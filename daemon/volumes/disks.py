@@ -6,6 +6,7 @@ import contextlib
 import logging
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
 import trio
 
@@ -35,11 +36,15 @@ ANSWER_S_MAX = 30.0
 _FENCE_UNIT = ("Restart=on-failure", "StartLimitIntervalSec=0", "RestartSec=500ms", "DefaultDependencies=no")
 
 
-def holds_of(config: Config) -> Holds:
-    """Their folder is beside the run folder, which is deleted with all that is below it."""
+def mounts_folder(config: Config) -> Path:
+    """Beside the run folder, which is deleted with all that is below it."""
     run = config.host.run_folder
+    return run.with_name(f"{run.name}-volumes")
+
+
+def holds_of(config: Config) -> Holds:
     return Holds(
-        run.with_name(f"{run.name}-volumes"),
+        mounts_folder(config),
         config.containerd.cgroup_parent,
         config.storage.watchdog,
         lambda: detaching(f"fairway-fence-{new_id()}", *_FENCE_UNIT),
@@ -72,13 +77,16 @@ class Disks:
         if place is None:
             raise NotFound(f"its pool {pool} is no longer in the host's fairwayd.toml")
         folder = (self._config.volumes_folder if kind == BLOCK else place.path) / volume.meta.id
+        return self._driver_class(volume, place)(volume, folder, self._mounts / volume.meta.id)
+
+    def _driver_class(self, volume: Volume, place: pools.PoolPlace) -> Callable[[Volume, Path, Path], Driver]:
         makers: dict[str, Callable[..., Driver]] = {
             IMAGE: Btrfs if volume.storage.file_system == BTRFS else Image,
             MEMORY: Memory,
             BLOCK: partial(Block, device=place.path),
             CSI: self._plugins.driver,
         }
-        return makers.get(kind, Local)(volume, folder, self._mounts / volume.meta.id)
+        return makers.get(volume.storage.driver, Local)
 
     async def find(self, volume_id: str) -> VolumeFind:
         """The newest data of a volume in any pool. A disk that fails or hangs has none."""
@@ -107,7 +115,7 @@ class Disks:
             found = [self._pools[name] for name in self._places]
             watchdog = bool(self._config.watchdog)
             self._reports.storage(
-                HostStorage(pools=found, file_systems=pools.file_systems(), plugins=plugins, watchdog=watchdog)
+                HostStorage(pools=found, file_systems=self._file_systems(), plugins=plugins, watchdog=watchdog)
             )
             self._reports.conditions("storage", pool_conditions(found[1:], problems))  # the first has its own
             quiet = len(found) == 1 and not self._config.csi and found[0].free_bytes and not found[0].problem
@@ -116,8 +124,14 @@ class Disks:
     async def _look(self, place: pools.PoolPlace, changed: Callable[[], None]) -> None:
         pool = Pool(name=place.name, classes=place.classes, problem=f"{place.path} does not answer")
         with trio.move_on_after(ANSWER_S_MAX):
-            limiter = self._threads[place.name]
-            pool = await trio.to_thread.run_sync(pools.describe, place, abandon_on_cancel=True, limiter=limiter)
+            pool = await self._describe(place)
         before, self._pools[place.name] = self._pools.get(place.name, Pool()), pool
         if before.problem != pool.problem:
             changed()
+
+    async def _describe(self, place: pools.PoolPlace) -> Pool:
+        limiter = self._threads[place.name]
+        return await trio.to_thread.run_sync(pools.describe, place, abandon_on_cancel=True, limiter=limiter)
+
+    def _file_systems(self) -> list[str]:
+        return pools.file_systems()

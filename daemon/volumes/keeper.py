@@ -12,7 +12,7 @@ from daemon.agent.session.connection import Leader
 from daemon.agent.task_volumes import FenceKill, TaskVolume
 from daemon.state.claims import copy_on, live_copies
 from daemon.volumes.primary import LOOK_S, Primary, usable
-from daemon.volumes.renewing import Renewer
+from daemon.volumes.renewing import RenewalThread, Renewer
 from daemon.volumes.role import RETRY_S, Copy, Host, Role, Signal, words
 from proto.objects_pb2 import Volume
 from proto.process import clock
@@ -24,9 +24,9 @@ logger = logging.getLogger(__name__)
 
 
 class VolumeKeeper:
-    def __init__(self, host: Host, leader: Callable[[], Leader | None]) -> None:
+    def __init__(self, host: Host, leader: Callable[[], Leader | None], thread: RenewalThread) -> None:
         self.host = host
-        self.renewer = Renewer(host.holds, host.peers, leader)
+        self.renewer = Renewer(host.holds, host.peers, leader, thread)
         self._changed = Signal()
         self._leased: dict[str, Claim] = {}
         self._wanted: dict[str, Volume] = {}
@@ -83,7 +83,7 @@ class VolumeKeeper:
         known = (*host.view.copies, *host.view.volumes)
         self._wanted = {volume.meta.id: volume for volume in known if volume.HasField("claim")}
         self._follow_claims()
-        for volume_id in self._wanted.keys() | host.roles.keys() | host.holds.keys():
+        for volume_id in sorted(self._wanted.keys() | host.roles.keys() | host.holds.keys()):
             role, volume = host.roles.get(volume_id), self._wanted.get(volume_id)
             if role is None:
                 host.roles[volume_id] = Role(host, Volume(meta={"id": volume_id}))  # type: ignore[arg-type]

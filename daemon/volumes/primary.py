@@ -22,7 +22,6 @@ from spec.volumes.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is
 from storage import volume_import
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
-from storage.mounting import running
 from storage.replica import COPY_PREFIX, Missing
 
 LOOK_S = 0.1  # while it waits for other volumes or tasks of this host
@@ -216,7 +215,7 @@ class Primary(Role):
 
     async def _clone(self) -> None:
         source, point = self.volume.source.volume_id, self.volume.source.snapshot.id
-        async with visit(self.host, source) as driver, running(driver.sender(point, "")) as stream:
+        async with visit(self.host, source) as driver, driver.sending(point, "") as stream:
             await self.replica.receive(CopyHeader(point=point), (bytes(data) async for data in stream), ())
 
     async def _mount(self) -> None:
@@ -312,7 +311,7 @@ class Primary(Role):
         """Notes whether it is full, for as long as it is mounted."""
         if self._used_s is None or Can.GROW not in capabilities(self.volume.storage):
             return math.inf
-        if (status := await space.measure(self.driver.mount_point)) is not None:
+        if (status := await space.measure(self.driver)) is not None:
             self.report.full = space.is_full(status, self.volume.full)
         return max(beat.due(MEASURE_S) - trio.current_time(), 0)
 

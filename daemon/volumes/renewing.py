@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import os
 import threading
 from collections.abc import Callable, Iterator, Mapping
@@ -31,10 +32,34 @@ UNUSED_S_MAX = 60.0  # of a connection
 NICE = -20
 
 
+class RenewalThread:
+    """Repeats a step at the highest priority."""
+
+    def __init__(self) -> None:
+        self._due = threading.Event()
+
+    def start(self, step: Callable[[], float | None]) -> None:
+        """`step` returns the seconds until the next one, or None to end the thread."""
+        threading.Thread(target=self._repeat, args=(step,), name="leases", daemon=True).start()
+
+    def wake(self) -> None:
+        """The next step follows at once."""
+        self._due.set()
+
+    def _repeat(self, step: Callable[[], float | None]) -> None:
+        with contextlib.suppress(OSError):
+            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICE)  # on Linux, of this thread alone
+        while True:
+            self._due.clear()
+            if (wait_s := step()) is None:
+                return
+            self._due.wait(None if wait_s == math.inf else wait_s)
+
+
 class Renewer:
     """The public methods are for the main thread. `holds.lock` guards the plan."""
 
-    def __init__(self, holds: Holds, peers: Peers, leader: Callable[[], Leader | None]) -> None:
+    def __init__(self, holds: Holds, peers: Peers, leader: Callable[[], Leader | None], thread: RenewalThread) -> None:
         self._holds = holds
         self._peers = peers
         self._find_leader = leader
@@ -45,7 +70,7 @@ class Renewer:
         self._looked_s = clock.boot_s()  # by the main thread
         self._failed = False  # the last call to the leader
         self._asks_successors = self._stopped = False
-        self._due = threading.Event()
+        self._thread = thread
         self._followed, self._answered, self._extended = trio.Event(), trio.Event(), trio.Event()
         self._token = trio.lowlevel.current_trio_token()
         self._channels: dict[tuple[str, str, int, int], tuple[grpc.Channel, float]] = {}  # with the last use
@@ -57,7 +82,7 @@ class Renewer:
         self._followed.set()
 
     def renew_now(self) -> None:
-        self._due.set()
+        self._thread.wake()
 
     def why_ended(self, volume_id: str) -> str:
         """See LeasePlan."""
@@ -73,13 +98,13 @@ class Renewer:
         """Asks for leases that outlast a restart of the daemon; in bounded time."""
         if self._plan.period_s is not None:
             self._plan.stop_id = stop_id
-            self._due.set()
+            self._thread.wake()
             with trio.move_on_after(EXTEND_S_MAX):
                 await self._extended.wait()
 
     async def run(self) -> None:
         """Until cancelled. Tells the thread who leads, and that the daemon is alive."""
-        thread = threading.Thread(target=self._renew, name="leases", daemon=True)
+        started = False
         try:
             while True:
                 self._followed = trio.Event()
@@ -87,32 +112,31 @@ class Renewer:
                     await self._followed.wait()
                     continue
                 before, self._leader, self._looked_s = self._leader, self._find_leader(), clock.boot_s()
-                if thread.ident is None:
-                    thread.start()
+                if not started:
+                    started = True
+                    self._thread.start(self._renew)
                 if self._leader is not None and (self._failed or self._leader != before):
-                    self._due.set()
+                    self._thread.wake()
                 await trio.sleep(LOOK_S if self._failed or self._leader is None else period_s / 2)
         finally:
             with self._holds.lock:
                 self._stopped = True
                 self._plan.follow({})
-            self._due.set()
+            self._thread.wake()
 
-    def _renew(self) -> None:
-        with contextlib.suppress(OSError):
-            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICE)  # on Linux, of this thread alone
-        while not self._stopped:
-            self._due.clear()
-            try:
-                if clock.boot_s() - self._looked_s < STALL_S_MAX:
-                    self._round()
-                self._close_channels(clock.boot_s() - UNUSED_S_MAX)
-            except Exception as error:
-                logger.warning("leases of volumes cannot be renewed: %s", error)
-            with self._holds.lock:
-                period_s = self._plan.period_s
-            self._due.wait(period_s or (UNUSED_S_MAX if self._channels else None))
-        self._close_channels(clock.boot_s())
+    def _renew(self) -> float | None:
+        """One step of the thread."""
+        if self._stopped:
+            self._close_channels(clock.boot_s())
+            return None
+        try:
+            if clock.boot_s() - self._looked_s < STALL_S_MAX:
+                self._round()
+            self._close_channels(clock.boot_s() - UNUSED_S_MAX)
+        except Exception as error:
+            logger.warning("leases of volumes cannot be renewed: %s", error)
+        with self._holds.lock:
+            return self._plan.period_s or (UNUSED_S_MAX if self._channels else math.inf)
 
     def _round(self) -> None:
         with self._changing():

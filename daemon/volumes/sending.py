@@ -14,7 +14,6 @@ from daemon.volumes.role import Role, words
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, WriteCopyRequest
 from spec.volumes.storage import full_name
 from storage.errors import StorageFailure
-from storage.mounting import running
 from storage.replica import COPY_PREFIX
 
 logger = logging.getLogger(__name__)
@@ -62,7 +61,7 @@ class Sending:
         wanted = {each.id: each for each in copies}
         for copy_id in self._senders.keys() - wanted.keys():
             self._senders[copy_id].scope.cancel()
-        for copy_id in wanted.keys() - self._senders.keys():
+        for copy_id in sorted(wanted.keys() - self._senders.keys()):
             self._senders[copy_id] = _Sender(VolumeCopy(id=copy_id, node_id=wanted[copy_id].node_id))
             self._nursery.start_soon(self._run, self._senders[copy_id])
         for copy_id, copy in wanted.items():
@@ -156,7 +155,7 @@ class Sending:
         put, get = trio.open_memory_channel[WriteCopyRequest | None](CHUNKS_AHEAD_MAX)
 
         async def read(stalled: trio.CancelScope) -> None:
-            async with running(self._role.driver.sender(header.point, header.parent)) as program:
+            async with self._role.driver.sending(header.point, header.parent) as program:
                 while data := await program.receive_some(CHUNK_BYTES):
                     await put.send(WriteCopyRequest(data=bytes(data)))
                     stalled.relative_deadline = STALLED_S_MAX

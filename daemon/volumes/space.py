@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import os
-from pathlib import Path
 
 import trio
+
+from storage.drivers.driver import Driver
 
 ANSWER_S_MAX = 2.0
 RESERVE_BYTES_MAX = 64 << 20  # file systems refuse writes a little before their last block
@@ -24,12 +25,8 @@ def is_full(status: os.statvfs_result, was_full: bool) -> bool:
     )
 
 
-async def measure(mount_point: Path) -> os.statvfs_result | None:
-    """None where nothing is mounted there, or it does not answer."""
-
-    def look() -> os.statvfs_result | None:
-        return os.statvfs(mount_point) if mount_point.is_mount() else None
-
+async def measure(driver: Driver) -> os.statvfs_result | None:
+    """None where it is not mounted, or does not answer."""
     with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError):
-        return await trio.to_thread.run_sync(look, abandon_on_cancel=True, limiter=_threads)
+        return await trio.to_thread.run_sync(driver.space, abandon_on_cancel=True, limiter=_threads)
     return None

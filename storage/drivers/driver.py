@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from pathlib import Path
 
 import trio
@@ -16,7 +16,7 @@ from spec.volumes.storage import kind_words
 from storage import volume_import
 from storage.errors import StorageFailure
 from storage.mount_sources import checked_folder
-from storage.mounting import Command, unmount
+from storage.mounting import Command, running, unmount
 
 
 class Driver:
@@ -54,12 +54,14 @@ class Driver:
     async def delete(self) -> None:
         """Deletes what is outside `folder`, after `unmount`."""
 
+    def space(self) -> os.statvfs_result | None:
+        """Of its own file system; None unless that is mounted. Blocking."""
+        return os.statvfs(self.mount_point) if self.mount_point.is_mount() else None
+
     def used_bytes(self) -> int | None:
         """None where the file system does not tell."""
-        if not self.mount_point.is_mount():
-            return None
-        status = os.statvfs(self.mount_point)
-        return (status.f_blocks - status.f_bfree) * status.f_frsize
+        status = self.space()
+        return None if status is None else (status.f_blocks - status.f_bfree) * status.f_frsize
 
     # The rest is called only where the driver has the capability.
 
@@ -98,6 +100,16 @@ class Driver:
     async def receiver(self, parent: str) -> Command:
         """A program that reads what a sender printed."""
         raise self._cannot("be sent")
+
+    def sending(self, point: str, parent: str) -> contextlib.AbstractAsyncContextManager[trio.abc.ReceiveStream]:
+        """Runs the `sender`. The stream is complete only if the block ends without an error."""
+        return running(self.sender(point, parent))
+
+    @contextlib.asynccontextmanager
+    async def receiving(self, parent: str) -> AsyncIterator[trio.abc.SendStream]:
+        """Runs the `receiver`."""
+        async with running(await self.receiver(parent)) as stream:
+            yield stream
 
     async def received(self, point: str) -> None:
         """The receiver has read a whole stream: makes the point durable."""

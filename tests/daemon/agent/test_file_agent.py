@@ -93,7 +93,7 @@ def agent(folder: Path, voters: Voters, monkeypatch: pytest.MonkeyPatch, view: H
         return voters.answer(voter)
 
     monkeypatch.setattr(file_agent, "call", call)
-    return FileAgent(folder, view or HostView(), Peers(), lambda: VOTERS, None)  # type: ignore[arg-type]
+    return FileAgent(MemoryFiles(folder / "secrets"), view or HostView(), Peers(), lambda: VOTERS, None)  # type: ignore[arg-type]
 
 
 def failed(code: grpc.StatusCode, words: str) -> grpc.aio.AioRpcError:
@@ -146,7 +146,7 @@ async def test_a_host_with_the_key_asks_itself_first(folder: Path) -> None:
         assert task_id == "task"
         return reply(a=b"secret", b=b"text")
 
-    made = FileAgent(folder, HostView(), None, list, own)  # type: ignore[arg-type]
+    made = FileAgent(MemoryFiles(folder / "secrets"), HostView(), None, list, own)  # type: ignore[arg-type]
     (secret, _) = await made.prepare(task(), folder / "task")
     assert secret.source.read_bytes() == b"secret"
 

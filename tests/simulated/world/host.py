@@ -13,6 +13,7 @@ from daemon.config.sections import Config, HostConfig, StorageConfig
 from daemon.fairwayd import Fairwayd
 from proto.process import clock
 from raft.store import Store
+from tests.simulated.world.disks.host_disks import HostDisks
 from tests.simulated.world.links import Links
 from tests.simulated.world.machine import SimulatedMachine
 from tests.simulated.world.simulation import Process, Simulation
@@ -61,6 +62,7 @@ class Host:
         self.on_consensus: list[Callable[[Store, Process], None]] = []  # a daemon begins its part in it
         self._processes: list[Process] = []
         self._stop = trio.Event()
+        self.disks = HostDisks(self)
         links.hosts.append(self)
 
     def note(self, what: str) -> None:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from daemon.agent.reports import Reports
+from tests.simulated.world.disks.parts import FakeHolds, FakeLocalVolumes, FakeMemoryFiles, FakePools, FakeRenewalThread
 from tests.simulated.world.simulation import Process
 
 if TYPE_CHECKING:
@@ -24,6 +26,21 @@ class SimulatedMachine:
     # ---- the kernel ----------------------------------------------------------------------------------
 
     # ---- disks ---------------------------------------------------------------------------------------
+
+    def volumes(self) -> FakeLocalVolumes:
+        return FakeLocalVolumes(self._host)
+
+    def secret_files(self) -> FakeMemoryFiles:
+        return FakeMemoryFiles(self._host.config.host.run_folder / "secrets")
+
+    def holds(self) -> FakeHolds:
+        return FakeHolds(self._host.disks)
+
+    def disks(self, holds: FakeHolds, reports: Reports) -> FakePools:
+        return FakePools(self._host.disks, holds, reports)
+
+    def renewal_thread(self) -> FakeRenewalThread:
+        return FakeRenewalThread(self._host.simulation, self._process)
 
     # ---- consensus -----------------------------------------------------------------------------------
 

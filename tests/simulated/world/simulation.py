@@ -318,6 +318,8 @@ def simulated(seed: int) -> Iterator[Simulation]:
         (random, "_urandom", entropy),
         (ec, "generate_private_key", lambda curve: ec.derive_private_key(1 + int.from_bytes(entropy(31)), curve)),
         (os, "fsync", lambda _: None),
+        (os, "chown", lambda *_, **__: None),  # it needs root, so the owners of files are not simulated
+        (os, "fchown", lambda *_: None),
     )
     with contextlib.ExitStack() as stack:
         for owner, name, value in replaced:

@@ -24,6 +24,7 @@ from daemon.volumes.keeper import VolumeKeeper
 from daemon.volumes.lease_plan import LeasePlan
 from daemon.volumes.presence import Presence
 from daemon.volumes.promises import Promises
+from daemon.volumes.renewing import RenewalThread
 from daemon.volumes.role import Host, Signal
 from daemon.volumes.serving import VolumeServing
 from lab import disk
@@ -108,7 +109,7 @@ class Machine:
         disks = Disks(self._config, holds, self.reports)
         host = Host(self.node_id, self.view, self.reports, peers, disks, holds, self._tasks.__contains__)
         host.promises = Promises(-math.inf)
-        keeper = VolumeKeeper(host, lambda: None)
+        keeper = VolumeKeeper(host, lambda: None, RenewalThread())
         self.renewer = keeper.renewer = _Renewer(holds)
         self._presence, remover = (
             Presence(host, self._plain, keeper.open),

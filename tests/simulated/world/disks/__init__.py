@@ -1,0 +1,1 @@
+"""The disks of a simulated host: pools, volume drivers, mounts and the fence."""

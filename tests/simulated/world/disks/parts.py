@@ -1,0 +1,112 @@
+"""The daemon's parts for volumes: the real classes, with fakes of the few methods that reach the kernel."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import trio
+
+from daemon.agent.reports import Reports
+from daemon.volumes.disks import Disks
+from proto.objects_pb2 import Volume
+from proto.storage_pb2 import Pool
+from spec.volumes.storage import IMAGE, IMAGE_BYTES_MIN, LOCAL, MEMORY, driver_of
+from storage.drivers.driver import Driver
+from storage.holds import Holds
+from storage.memory_files import MemoryFiles
+from storage.mount_plan import BindNeed, RemoteNeed
+from storage.pools import PoolPlace
+from storage.volumes import AllowedPaths, LocalVolumes, PreparedMount
+from tests.simulated.world.disks.drivers import FakeImage, FakeLocal, FakeMemory
+from tests.simulated.world.simulation import THREAD_CALL_S, Process, Simulation
+
+if TYPE_CHECKING:
+    from tests.simulated.world.disks.host_disks import HostDisks
+    from tests.simulated.world.host import Host
+
+DRIVERS = {LOCAL: FakeLocal, IMAGE: FakeImage, MEMORY: FakeMemory}
+
+
+class FakeLocalVolumes(LocalVolumes):
+    def __init__(self, host: Host) -> None:
+        storage = host.config.storage
+        super().__init__(storage.volumes_folder, tuple(map(Path, storage.allowed_bind_mounts)))
+        self._host = host
+
+    async def _remote(self, task_id: str, need: RemoteNeed) -> Path:
+        raise NotImplementedError("mounts of storage servers are not simulated")
+
+    def _bind(self, need: BindNeed, allowed: AllowedPaths) -> PreparedMount | None:
+        if not Path(need.source).is_relative_to(self._host.folder):
+            raise NotImplementedError(f"a simulated host has no path outside its folder: {need.source}")
+        return super()._bind(need, allowed)
+
+
+class FakeMemoryFiles(MemoryFiles):
+    """In the run folder, which a power cut deletes."""
+
+    def _mount(self) -> None:
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+
+class FakeHolds(Holds):
+    def __init__(self, disks: HostDisks) -> None:
+        super().__init__(disks.mounts_folder, "", "", list)
+        self._disks = disks
+
+    async def _start_fence(self) -> None:
+        await self._disks.fence.start()
+
+    def _armed(self) -> bool:
+        return self._disks.fence.runs
+
+    async def _unmount(self, path: Path) -> None:
+        await self._disks.unmount(path)
+
+
+class FakePools(Disks):
+    def __init__(self, disks: HostDisks, holds: Holds, reports: Reports) -> None:
+        if disks.host.config.storage.csi or disks.host.config.storage.watchdog:
+            raise NotImplementedError("CSI drivers and watchdogs are not simulated")
+        super().__init__(disks.host.config, holds, reports)
+        self._disks = disks
+
+    def _driver_class(self, volume: Volume, place: PoolPlace) -> Callable[[Volume, Path, Path], Driver]:
+        if (name := driver_of(volume.storage)) not in DRIVERS:
+            raise NotImplementedError(f"the driver {name} is not simulated")
+        return partial(DRIVERS[name], self._disks)
+
+    async def _describe(self, place: PoolPlace) -> Pool:
+        return await self._disks.describe(place)
+
+    def _file_systems(self) -> list[str]:
+        return [*IMAGE_BYTES_MIN]
+
+
+class FakeRenewalThread:
+    """A task of the daemon's process that no cancellation of the daemon reaches."""
+
+    def __init__(self, simulation: Simulation, process: Process) -> None:
+        self._simulation = simulation
+        self._process = process
+        self._random = simulation.random(f"{process.name}/renewal")
+        self._due = trio.Event()
+
+    def start(self, step: Callable[[], float | None]) -> None:
+        self._process.context.copy().run(self._simulation.nursery.start_soon, self._repeat, step)
+
+    def wake(self) -> None:
+        self._due.set()
+
+    async def _repeat(self, step: Callable[[], float | None]) -> None:
+        while True:
+            self._due = trio.Event()
+            if (wait_s := step()) is None:
+                return
+            with trio.move_on_after(wait_s) as waiting:
+                await self._due.wait()
+            if not waiting.cancelled_caught:
+                await trio.sleep(self._random.uniform(*THREAD_CALL_S))
