@@ -20,6 +20,7 @@ from proto import objects_pb2 as objects
 CALL_SECONDS_MAX = 10.0
 RETRY_SECONDS_MAX = 60.0  # a change of leaders ends within it
 POLL_SECONDS = 0.25
+RETRIED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.ABORTED)
 _RECONNECT = (("grpc.initial_reconnect_backoff_ms", 200), ("grpc.max_reconnect_backoff_ms", 1000))
 
 
@@ -115,8 +116,7 @@ class Operator:
             try:
                 return invoke()
             except grpc.RpcError as error:
-                again = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.ABORTED)
-                if code_of(error) not in again or time.monotonic() > deadline:
+                if code_of(error) not in RETRIED or time.monotonic() > deadline:
                     raise
             self._stubs.append(self._stubs.pop(0))
             time.sleep(POLL_SECONDS)

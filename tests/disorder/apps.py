@@ -22,6 +22,8 @@ NAMES = ("one", "two", "three", "four", "five")
 SECRET = "DISORDER_SECRET"
 LOCAL_FIRST = "local-first"
 NEVER = "0 3 31 12 *"
+BUDGETS = (("max_unavailable", 1), ("min_available", 2), ("min_available", "50%"))
+FLOATING_PREFIX = "198.18.0."
 _MARK = "DISORDER"
 
 
@@ -48,6 +50,12 @@ class Wanted:
     scheduled: bool = False  # of a job: for a moment that does not come
     breaks: bool = False  # its tasks fail
     after: str = ""  # a job of the app that must have succeeded before a version of it starts
+    # Extras:
+    budget: tuple[tuple[str, object], ...] = ()
+    copies: bool = False  # of its volume
+    slow: bool = False  # to listen, or to complete
+    unhealthy: bool = False  # it `breaks` by its health check
+    floating: str = ""  # an address
 
     @property
     def is_job(self) -> bool:
@@ -62,27 +70,24 @@ class Wanted:
 App = Mapping[str, Wanted]  # by name of the service
 
 
-def random_app(choose: random.Random, version: str, port: int) -> dict[str, Wanted]:
-    """`port`: the first of as many as NAMES has names."""
+def random_app(choose: random.Random, version: str, port: int, extras: bool = False) -> dict[str, Wanted]:
+    """`port`: the first of as many as NAMES has names. `extras`: also what needs more than a plain lab."""
     names = choose.sample(NAMES, choose.randint(1, SERVICES_MAX))
-    return in_order(
-        choose,
-        {name: _random_service(choose, choose.choice(KINDS), version, port + NAMES.index(name)) for name in names},
-    )
+    return in_order(choose, {name: _new(choose, choose.choice(KINDS), name, version, port, extras) for name in names})
 
 
-def next_version(choose: random.Random, app: App, version: str, port: int) -> dict[str, Wanted]:
+def next_version(choose: random.Random, app: App, version: str, port: int, extras: bool = False) -> dict[str, Wanted]:
     """The app with something about it changed: services come, go, and change."""
     after = dict(app)
     for name in choose.sample(sorted(app), choose.randint(1, len(app))):
-        after[name] = _random_service(choose, app[name].kind, version, port + NAMES.index(name))
+        after[name] = replace(_new(choose, app[name].kind, name, version, port, extras), copies=app[name].copies)
         if app[name].replicas and choose.random() < 0.5:
             after[name] = replace(after[name], replicas=app[name].replicas)
     if len(after) > 1 and choose.random() < 0.15:
         del after[choose.choice(sorted(after))]
     if len(after) < SERVICES_MAX and choose.random() < 0.15:
         name = choose.choice([each for each in NAMES if each not in after])
-        after[name] = _random_service(choose, choose.choice(KINDS), version, port + NAMES.index(name))
+        after[name] = _new(choose, choose.choice(KINDS), name, version, port, extras)
     return in_order(choose, after)
 
 
@@ -97,9 +102,27 @@ def in_order(choose: random.Random, app: App) -> dict[str, Wanted]:
 def mended(app: App, services: Collection[str], version: str) -> dict[str, Wanted]:
     """The app with these of its services such that their tasks do not fail."""
     return {
-        name: replace(wanted, breaks=False, version=version) if name in services else wanted
+        name: replace(wanted, breaks=False, unhealthy=False, version=version) if name in services else wanted
         for name, wanted in app.items()
     }
+
+
+def _new(choose: random.Random, kind: str, name: str, version: str, first_port: int, extras: bool) -> Wanted:
+    port = first_port + NAMES.index(name)
+    wanted = _random_service(choose, kind, version, port)
+    if not extras:
+        return wanted
+    wanted = replace(wanted, slow=choose.random() < 0.3)
+    if wanted.is_job:
+        return wanted
+    floats = wanted.published and not wanted.host_mode and choose.random() < 0.4
+    return replace(
+        wanted,
+        budget=choose.choice([(), *((each,) for each in BUDGETS)]),
+        copies=kind == STATEFUL and choose.random() < 0.5,
+        unhealthy=wanted.breaks and choose.random() < 0.4,
+        floating=f"{FLOATING_PREFIX}{100 + port % 100}" if floats else "",
+    )
 
 
 def _random_service(choose: random.Random, kind: str, version: str, port: int) -> Wanted:
@@ -154,12 +177,12 @@ def _update(choose: random.Random) -> tuple[tuple[str, object], ...]:
 
 
 def compose(name: str, app: App) -> str:
-    """The app's Compose file, as JSON, which is YAML. Its secret is the variable SECRET."""
+    """The app's Compose file, as JSON, which is YAML. Its secret is in `environment`."""
     document: dict[str, Any] = {
         "name": name,
         "services": {service: _service(name, service, wanted) for service, wanted in app.items()},
         "networks": {wanted.network: {} for wanted in app.values()},
-        "volumes": {_volume(service): {} for service, wanted in app.items() if wanted.volume},
+        "volumes": dict(_volume(service, wanted) for service, wanted in app.items() if wanted.volume),
     }
     if any(wanted.files for wanted in app.values()):
         newest = max(wanted.version for wanted in app.values() if wanted.files)
@@ -168,8 +191,15 @@ def compose(name: str, app: App) -> str:
     return json.dumps(document)
 
 
-def _volume(service: str) -> str:
-    return f"data-{service}"
+def environment(name: str) -> dict[str, str]:
+    """The variables that the app's Compose file needs."""
+    return {SECRET: f"{name} secret"}
+
+
+def _volume(service: str, wanted: Wanted) -> tuple[str, dict[str, Any]]:
+    if wanted.copies:
+        return f"copied-{service}", {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "10s"}}
+    return f"data-{service}", {}
 
 
 def mark_of(environment: Mapping[str, str]) -> tuple[str, str, bool]:
@@ -190,27 +220,29 @@ def _service(app: str, name: str, wanted: Wanted) -> dict[str, Any]:
         "deploy": _deploy(wanted),
     }
     extension: dict[str, Any] = {}
-    if wanted.is_job:
-        found["command"] = ["sh", "-c", f"sleep 0.3; exit {3 if wanted.breaks else 0}"]
-        if wanted.scheduled:
-            extension["schedule"] = {"cron": NEVER}
-    elif wanted.breaks:
-        found["command"] = ["sh", "-c", "sleep 0.2; exit 3"]
-    elif not wanted.serves:
-        found["command"] = ["sleep", "100000"]
+    if command := _command(wanted):
+        found["command"] = command
+    if wanted.scheduled:
+        extension["schedule"] = {"cron": NEVER}
     if wanted.after:
         found["depends_on"] = {wanted.after: {"condition": "service_completed_successfully"}}
     if wanted.serves:
         target = {"target": 8000, "published": str(wanted.published), "mode": "host" if wanted.host_mode else "ingress"}
         found |= {"ports": [target]} if wanted.published else {"expose": ["8000"]}
     if wanted.volume:
-        found["volumes"] = [f"{_volume(name)}:/data"]
+        found["volumes"] = [f"{_volume(name, wanted)[0]}:/data"]
     if wanted.files:
         found |= {"secrets": ["key"], "configs": ["words"]}
-    if wanted.healthcheck:
+    if wanted.unhealthy:
+        found["healthcheck"] = {"test": ["CMD", "false"], "interval": "500ms", "retries": 2}
+    elif wanted.healthcheck:
         found["healthcheck"] = {"test": ["CMD", "true"], "interval": "5s", "start_interval": "200ms"}
     if wanted.kind == STATEFUL:
         extension["stateful"] = True
+    if wanted.budget:
+        extension["disruption_budget"] = dict(wanted.budget)
+    if wanted.floating:
+        extension["floating_addresses"] = [wanted.floating]
     if wanted.balance:
         local = wanted.balance == LOCAL_FIRST
         extension["balance"] = {"local_first": True} if local else {"policy": wanted.balance}
@@ -219,6 +251,17 @@ def _service(app: str, name: str, wanted: Wanted) -> dict[str, Any]:
     elif wanted.strategy == BLUE_GREEN:
         extension["rollout"] = {"strategy": BLUE_GREEN, "keep": "2s"}
     return found | ({"x-fairway": extension} if extension else {})
+
+
+def _command(wanted: Wanted) -> list[str]:
+    """Empty: that of the image, which serves."""
+    if wanted.is_job:
+        return ["sh", "-c", f"sleep {2 if wanted.slow else 0.3}; exit {3 if wanted.breaks else 0}"]
+    if wanted.breaks and not wanted.unhealthy:
+        return ["sh", "-c", "sleep 0.2; exit 3"]
+    if not wanted.serves:
+        return ["sleep", "100000"]
+    return ["sh", "-c", "sleep 1.5; exec httpd -f -p 8000"] if wanted.slow else []
 
 
 def _deploy(wanted: Wanted) -> dict[str, Any]:

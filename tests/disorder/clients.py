@@ -5,24 +5,25 @@ from __future__ import annotations
 import random
 import secrets
 import threading
-import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Protocol
 
 import grpc
+import trio
 from google.protobuf.message import Message
 
 from cli.compose import project
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from tests.churn.operator import Operator, code_of
+from tests.churn.operator import code_of
 from tests.disorder import apps
 from tests.disorder.model import AppModel, HostModel, Model, held
 
 PAUSE_SECONDS = (0.0, 1.5)  # of one client between two changes
 RETRY_SECONDS_MAX = 180.0
+RUN_SECONDS_MAX, RUN_POLL_SECONDS = 10.0, 0.5
 HOST_SHARE = 0.08  # of the changes
 # Right, and not possible as things are: nothing was changed.
 REFUSED = (
@@ -57,94 +58,87 @@ _AVAILABILITIES = {
     "cordon": objects.AVAILABILITY_CORDONED,
     "drain": objects.AVAILABILITY_DRAINING,
 }
+Change = Callable[[], Awaitable[None]]
 
 
 class Asked(Protocol):
-    """What changes go to: an Operator, or planners without a cluster."""
+    """What changes go to: a lab, a simulated cluster, or planners without a cluster."""
 
-    def call(self, method: str, request: Message) -> Any: ...
-
-    def scale(self, service: str, replicas: int) -> None: ...
-
-    def remove(self, app: str) -> None: ...
+    async def call(self, method: str, request: Message) -> Any: ...
 
 
 class Clients:
-    """Threads that work until `changes` changes were made, or `stop`."""
+    """Any number of threads or trio tasks `work` until `changes` changes were made, or `stopping` is set."""
 
-    def __init__(self, model: Model, sockets: Sequence[Path], seed: int, count: int, changes: int) -> None:
+    def __init__(self, model: Model, changes: float) -> None:
         self.done: Counter[str] = Counter()
         self.refused: Counter[str] = Counter()
         self.errors: list[str] = []  # that should not be
+        self.stopping = False
         self._model = model
         self._changes = changes
         self._lock = threading.Lock()
-        self._stopping = threading.Event()
-        self._threads = [
-            threading.Thread(target=self._work, args=(random.Random(f"{seed}-{number}"), sockets), daemon=True)
-            for number in range(count)
-        ]
-
-    def start(self) -> None:
-        for thread in self._threads:
-            thread.start()
-
-    @property
-    def working(self) -> bool:
-        return any(thread.is_alive() for thread in self._threads)
-
-    def stop(self) -> None:
-        """Returns when every client has ended its last change."""
-        self._stopping.set()
-        for thread in self._threads:
-            thread.join()
 
     @property
     def count(self) -> int:
         with self._lock:
             return self.done.total()
 
-    def _work(self, choose: random.Random, sockets: Sequence[Path]) -> None:
-        operator = Operator(*choose.sample(list(sockets), len(sockets)), retry_seconds_max=RETRY_SECONDS_MAX)
-        try:
-            while self.count < self._changes and not self._stopping.wait(choose.uniform(*PAUSE_SECONDS)):
-                if choose.random() < HOST_SHARE:
-                    host = choose.choice(self._model.hosts)
-                    self._try(host, *host_change(choose, operator, host))
-                else:
-                    app = choose.choice(self._model.apps)
-                    with held(app) as free:
-                        if free:
-                            self._try(app, *app_change(choose, operator, self._model, app))
-        except Exception as error:  # a thread would take it with it
-            self.errors.append(f"a client ended: {error!r}")
-            self._stopping.set()
-        finally:
-            operator.close()
+    async def work(
+        self, choose: random.Random, operator: Asked, pause_seconds: tuple[float, float] = PAUSE_SECONDS
+    ) -> None:
+        while self.count < self._changes:
+            await trio.sleep(choose.uniform(*pause_seconds))
+            if self.stopping:
+                return
+            subject = choose.choice(self._model.hosts if choose.random() < HOST_SHARE else self._model.apps)
+            with held(subject) as free:
+                if free and isinstance(subject, HostModel):
+                    await self.attempt(subject.name, *host_change(choose, operator, subject))
+                elif free:
+                    await self.attempt(subject.name, *app_change(choose, operator, self._model, subject))
 
-    def _try(self, subject: AppModel | HostModel, what: str, change: Callable[[], None]) -> None:
+    async def attempt(self, subject: str, what: str, change: Change) -> None:
         try:
-            change()
+            await change()
         except grpc.RpcError as error:
             with self._lock:
                 if code_of(error) in REFUSED:
                     self.refused[what] += 1
                 else:
-                    self.errors.append(f"{what} of {subject.name}: {code_of(error)}: {_details(error)}")
+                    self.errors.append(f"{what} of {subject}: {code_of(error)}: {_details(error)}")
             return
         with self._lock:
             self.done[what] += 1
 
 
-def deploy(operator: Asked, app: AppModel, services: apps.App) -> None:
+async def deploy(operator: Asked, app: AppModel, services: apps.App) -> None:
     """Returns when the cluster said yes, and notes it."""
     text = apps.compose(app.name, services)
-    spec = project.parse(text, "compose.yaml", Path.cwd(), {apps.SECRET: f"{app.name} secret"}).spec
-    operator.call("DeployApp", control.DeployAppRequest(app=spec, request_id=secrets.token_hex(13)))
+    spec = project.parse(text, "compose.yaml", Path.cwd(), apps.environment(app.name)).spec
+    await operator.call("DeployApp", control.DeployAppRequest(app=spec, request_id=secrets.token_hex(13)))
     app.deployed(services)
 
 
-def change_host(operator: Asked, host: HostModel, availability: Any = None, bay: str | None = None) -> None:
+async def scale(operator: Asked, app: AppModel, service: str, replicas: int) -> None:
+    """As `deploy`."""
+    await operator.call("ScaleService", control.ScaleServiceRequest(service=f"{app.name}/{service}", replicas=replicas))
+    app.scaled(service, replicas)
+
+
+async def remove(operator: Asked, app: AppModel) -> None:
+    """As `deploy`; with its volumes."""
+    await _remove(operator, "RemoveApp", control.RemoveAppRequest(app=app.name, volumes=True))
+    app.removed()
+
+
+async def read_version(operator: Asked, app: AppModel, service: str) -> None:
+    """After a rollback. It may have happened although it was refused, if an earlier answer was lost."""
+    reply = await operator.call("ListServices", control.ListServicesRequest(app=app.name))
+    app.told(next(view.service for view in reply.services if view.service.meta.name == service))
+
+
+async def change_host(operator: Asked, host: HostModel, availability: Any = None, bay: str | None = None) -> None:
     """As `deploy`. `bay`: empty takes the label away."""
     request = control.UpdateNodeRequest(node=host.name)
     request.availability = availability or objects.AVAILABILITY_UNSPECIFIED
@@ -153,7 +147,7 @@ def change_host(operator: Asked, host: HostModel, availability: Any = None, bay:
     elif bay is not None and host.bay:
         request.remove_labels.append("bay")
     try:
-        operator.call("UpdateNode", request)
+        await operator.call("UpdateNode", request)
     except grpc.RpcError as error:
         # Asked again after an answer that was lost: the label was taken away already.
         if code_of(error) is not grpc.StatusCode.NOT_FOUND or not request.remove_labels:
@@ -162,23 +156,16 @@ def change_host(operator: Asked, host: HostModel, availability: Any = None, bay:
     host.bay = host.bay if bay is None else bay
 
 
-def host_change(choose: random.Random, operator: Asked, host: HostModel) -> tuple[str, Callable[[], None]]:
+def host_change(choose: random.Random, operator: Asked, host: HostModel) -> tuple[str, Change]:
     what = choose.choice(["label", "label", "cordon", "drain", "activate", "activate", "activate"])
-
-    def change() -> None:
-        with host.lock:
-            if what == "label":
-                change_host(operator, host, bay=choose.choice([*apps.BAYS, ""]))
-            else:
-                change_host(operator, host, _AVAILABILITIES[what])
-
-    return what, change
+    if what == "label":
+        return what, lambda: change_host(operator, host, bay=choose.choice([*apps.BAYS, ""]))
+    return what, lambda: change_host(operator, host, _AVAILABILITIES[what])
 
 
-def app_change(choose: random.Random, operator: Asked, model: Model, app: AppModel) -> tuple[str, Callable[[], None]]:
-    version = model.new_version()
+def app_change(choose: random.Random, operator: Asked, model: Model, app: AppModel) -> tuple[str, Change]:
     if not app.services:
-        return "new app", lambda: deploy(operator, app, apps.random_app(choose, version, app.port))
+        return "new app", lambda: deploy(operator, app, model.next_version(choose, app))
     what = choose.choices(list(_WEIGHTS), list(_WEIGHTS.values()))[0]
     if what == "remove service" and len(app.services) == 1:
         what = "deploy"  # with its last service an app goes and leaves its volumes
@@ -186,52 +173,52 @@ def app_change(choose: random.Random, operator: Asked, model: Model, app: AppMod
     replicas = choose.randint(0, apps.REPLICAS_MAX)
     name = f"{app.name}/{service}"
 
-    def change() -> None:
+    async def change() -> None:
         match what:
             case "deploy":
-                deploy(operator, app, apps.next_version(choose, app.services, version, app.port))
+                await deploy(operator, app, model.next_version(choose, app))
             case "scale":
-                operator.scale(name, replicas)
-                app.scaled(service, replicas)
+                await scale(operator, app, service, replicas)
             case "remove":
-                operator.remove(app.name)
-                app.removed()
+                await remove(operator, app)
             case "remove service":
-                _remove_service(operator, name)
+                await _remove(operator, "RemoveService", control.RemoveServiceRequest(service=name))
                 app.service_removed(service)
             case "trigger":
                 request_id = secrets.token_hex(13)
-                operator.call("TriggerJob", control.TriggerJobRequest(service=name, request_id=request_id))
+                await operator.call("TriggerJob", control.TriggerJobRequest(service=name, request_id=request_id))
             case "run":
-                _run_once(operator, name)
+                await _run_once(operator, name)
             case _:
                 request = Steer(service=name, action=STEERS[what], all_steps=choose.random() < 0.5)
-                reply = operator.call("SteerRollout", request)
-                if what in ("roll back", "abort"):
-                    app.told(reply.service)
+                try:
+                    await operator.call("SteerRollout", request)
+                finally:
+                    if what in ("roll back", "abort"):
+                        await read_version(operator, app, service)
 
     return what, change
 
 
-def _run_once(operator: Asked, service: str) -> None:
+async def _run_once(operator: Asked, service: str) -> None:
     """A task that runs once; its service is removed when it has ended, as `fairway run` does it."""
     request = control.RunOnceRequest(service=service, request_id=secrets.token_hex(13))
     request.command.values.extend(["sh", "-c", "sleep 0.2"])
-    once = operator.call("RunOnce", request).service
+    once = (await operator.call("RunOnce", request)).service
     name = f"{once.app}/{once.meta.name}"
-    deadline = time.monotonic() + 10.0
-    while time.monotonic() < deadline:
-        found = operator.call("ListServices", control.ListServicesRequest(service=name)).services
+    deadline = trio.current_time() + RUN_SECONDS_MAX
+    while trio.current_time() < deadline:
+        found = (await operator.call("ListServices", control.ListServicesRequest(service=name))).services
         if found and found[0].service.runs and found[0].service.runs[0].outcome:
             break
-        time.sleep(0.2)
-    _remove_service(operator, name)
+        await trio.sleep(RUN_POLL_SECONDS)
+    await _remove(operator, "RemoveService", control.RemoveServiceRequest(service=name))
 
 
-def _remove_service(operator: Asked, name: str) -> None:
-    """It was there: where it is not, an answer was lost."""
+async def _remove(operator: Asked, method: str, request: Message) -> None:
+    """What is not found is removed already: an answer was lost."""
     try:
-        operator.call("RemoveService", control.RemoveServiceRequest(service=name))
+        await operator.call(method, request)
     except grpc.RpcError as error:
         if code_of(error) is not grpc.StatusCode.NOT_FOUND:
             raise

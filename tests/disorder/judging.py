@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 
+from daemon.state.services import gets_traffic
+from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from tests.disorder import apps
 from tests.disorder.apps import Wanted, mark_of
@@ -36,7 +38,13 @@ def differences(
                 continue
             tasks = [task for task in stored.all(objects.Task) if task.service_id == service.meta.id]
             found += [f"{name}: {words}" for words in _tasks(service, actual, tasks, nodes, bays)]
-    found += _leases(stored, nodes)
+    return found + inconsistencies(stored, sights)
+
+
+def inconsistencies(stored: Stored, sights: Mapping[str, Sight]) -> list[str]:
+    """Where the store disagrees with itself or with the hosts, whatever was asked for."""
+    nodes = {node.meta.id: node for node in stored.all(objects.Node)}
+    found = list(_leases(stored, nodes))
     for host, sight in sights.items():
         found += [f"{host}: {words}" for words in _host(host, sight, stored, nodes)]
     return found
@@ -234,8 +242,9 @@ def _host(host: str, sight: Sight, stored: Stored, nodes: Mapping[str, objects.N
 def _traffic(sight: Sight, stored: Stored) -> Iterator[str]:
     """What balancers and names lead to are the ready tasks."""
     ready: dict[str, set[str]] = defaultdict(set)
+    by_id = {service.meta.id: service for service in stored.all(objects.Service)}
     for task in stored.all(objects.Task):
-        if task.status.ready and task.desired == objects.DESIRED_STATE_RUNNING and task.address:
+        if serving(task) and task.address and gets_traffic(by_id.get(task.service_id), task):
             ready[task.service_id].add(task.address)
     vips = {service.vip: service for service in stored.all(objects.Service) if service.vip}
     for vip in sorted(sight.backends.keys() - vips.keys()):

@@ -6,13 +6,14 @@ the same time.
 
 from __future__ import annotations
 
+import random
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
 from proto import objects_pb2 as objects
-from tests.disorder.apps import App, Wanted, mark_of
+from tests.disorder.apps import App, Wanted, mark_of, next_version, random_app
 
 
 @dataclass
@@ -58,9 +59,10 @@ class HostModel:
 
 
 class Model:
-    """`names`: of the apps that there may be; `port`: the first of ten for each."""
+    """`names`: of the apps that there may be; `port`: the first of ten for each; `extras`: see apps.random_app."""
 
-    def __init__(self, names: list[str], hosts: list[str], port: int) -> None:
+    def __init__(self, names: list[str], hosts: list[str], port: int, *, extras: bool = False) -> None:
+        self._extras = extras
         self.apps = [AppModel(name, port + 10 * number) for number, name in enumerate(names)]
         self.hosts = [HostModel(host) for host in hosts]
         self._count = 0
@@ -70,6 +72,12 @@ class Model:
         with self._lock:
             self._count += 1
             return f"v{self._count}"
+
+    def next_version(self, choose: random.Random, app: AppModel) -> dict[str, Wanted]:
+        """A random one; the first, if the app is not there."""
+        if not app.services:
+            return random_app(choose, self.new_version(), app.port, self._extras)
+        return next_version(choose, app.services, self.new_version(), app.port, self._extras)
 
     def services(self) -> dict[str, Wanted]:
         """APP/NAME -> what is wanted; while no client works."""

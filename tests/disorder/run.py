@@ -5,19 +5,24 @@ from __future__ import annotations
 import json
 import math
 import random
+import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
+from typing import Any
+
+import trio
+from google.protobuf.message import Message
 
 from lab.cluster import Lab
 from proto import objects_pb2 as objects
 from tests.churn.counting import TaskCounter
 from tests.churn.operator import Operator, Stuck
 from tests.disorder import judging, sights, stored
-from tests.disorder.clients import RETRY_SECONDS_MAX, Clients, change_host
-from tests.disorder.finishing import activate, finish_step
+from tests.disorder.clients import RETRY_SECONDS_MAX, Clients
+from tests.disorder.finishing import QUIET_SECONDS_MAX, finish, remove_all
 from tests.disorder.holders import Watch
 from tests.disorder.model import Model
 from tests.disorder.order import watching
@@ -29,7 +34,6 @@ CALM_SECONDS = (1.0, 8.0)
 APPS = 8
 CLIENTS = 4
 RECOVERY_SECONDS_MAX = 90.0
-QUIET_SECONDS_MAX = 120.0
 BACK_SECONDS_MAX = 20.0
 POLL_SECONDS = 1.0
 SHORT_SECONDS = 0.2
@@ -61,6 +65,49 @@ class Result:
         path.write_text(json.dumps(asdict(self), indent=1))
 
 
+class Blocking:
+    """An Operator as clients ask it. Each has a thread of its own, so a call may block."""
+
+    def __init__(self, operator: Operator) -> None:
+        self._operator = operator
+
+    async def call(self, method: str, request: Message) -> Any:
+        return self._operator.call(method, request)
+
+
+class ClientThreads(Clients):
+    def __init__(self, model: Model, sockets: Sequence[Path], seed: int, count: int, changes: int) -> None:
+        super().__init__(model, changes)
+        self._threads = [
+            threading.Thread(target=self._run, args=(random.Random(f"{seed}-{number}"), sockets), daemon=True)
+            for number in range(count)
+        ]
+
+    def start(self) -> None:
+        for thread in self._threads:
+            thread.start()
+
+    @property
+    def working(self) -> bool:
+        return any(thread.is_alive() for thread in self._threads)
+
+    def stop(self) -> None:
+        """Returns when every client has ended its last change."""
+        self.stopping = True
+        for thread in self._threads:
+            thread.join()
+
+    def _run(self, choose: random.Random, sockets: Sequence[Path]) -> None:
+        operator = Operator(*choose.sample(list(sockets), len(sockets)), retry_seconds_max=RETRY_SECONDS_MAX)
+        try:
+            trio.run(self.work, choose, Blocking(operator))
+        except Exception as error:  # a thread would take it with it
+            self.errors.append(f"a client ended: {error!r}")
+            self.stopping = True
+        finally:
+            operator.close()
+
+
 def disorder(
     lab: Lab,
     changes: int,
@@ -90,7 +137,7 @@ def disorder(
     operator = Operator(*sockets, retry_seconds_max=RETRY_SECONDS_MAX)
     counter = TaskCounter(sockets[0])
     watch = Watch(Lab.open(lab.name))
-    clients = Clients(model, sockets, seed, CLIENTS, changes)
+    clients = ClientThreads(model, sockets, seed, CLIENTS, changes)
     faults = Faults(Lab.open(lab.name), {}, random.Random(seed), say, only, hold_seconds)
     try:
         with watching(Lab.open(lab.name)) as order:
@@ -103,13 +150,14 @@ def disorder(
         quiet = time.monotonic()
         result.wrong += clients.errors
         _whole(lab, operator)
-        _finish(operator, model, back_seconds_max)
+        trio.run(finish, Blocking(operator), model, back_seconds_max)
         looks, wrong = _settled(lab, model, name, say)
         result.went_back_by_themselves = judging.rolled_back(model.services(), looks)
         result.wrong += wrong
         result.quiet_seconds = time.monotonic() - quiet
         say(f"as asked for after {result.quiet_seconds:.0f} s" if not wrong else f"{len(wrong)} things are wrong")
-        _remove(operator, model)
+        trio.run(remove_all, Blocking(operator), model)
+        operator.wait_removed({app.name for app in model.apps}, QUIET_SECONDS_MAX)
         result.wrong += [f"after all apps were removed: {each}" for each in _settled(lab, model, name, say)[1]]
     finally:
         clients.stop()
@@ -124,7 +172,7 @@ def disorder(
     return result
 
 
-def _fail(clients: Clients, faults: Faults, count_max: float, until: float, choose: random.Random) -> None:
+def _fail(clients: ClientThreads, faults: Faults, count_max: float, until: float, choose: random.Random) -> None:
     """Failures as long as clients work, and no more than so many."""
     while clients.working and time.monotonic() < until:
         if sum(faults.counts.values()) < count_max:
@@ -144,24 +192,6 @@ def _whole(lab: Lab, operator: Operator) -> None:
         if time.monotonic() > deadline:
             raise Stuck(f"not ready {RECOVERY_SECONDS_MAX:.0f} s after the last failure: {', '.join(silent)}")
         time.sleep(SHORT_SECONDS)
-
-
-def _finish(operator: Operator, model: Model, back_seconds_max: float) -> None:
-    activate(operator, model)
-    time.sleep(SHORT_SECONDS)
-    back_until = time.monotonic() + back_seconds_max
-    deadline = time.monotonic() + QUIET_SECONDS_MAX
-    while time.monotonic() < deadline and not finish_step(operator, model, mend=time.monotonic() > back_until):
-        time.sleep(POLL_SECONDS)
-
-
-def _remove(operator: Operator, model: Model) -> None:
-    for app in model.apps:
-        operator.remove(app.name)
-        app.removed()
-    for host in model.hosts:
-        change_host(operator, host, bay="")
-    operator.wait_removed({app.name for app in model.apps}, QUIET_SECONDS_MAX)
 
 
 def _settled(lab: Lab, model: Model, prefix: str, say: Say) -> tuple[stored.Stored, list[str]]:
@@ -192,9 +222,4 @@ def _look(lab: Lab, model: Model, prefix: str) -> tuple[stored.Stored, list[str]
     one = stores[hosts[0]]
     bays = {host.name: host.bay for host in model.hosts}
     wrong = judging.differences(wanted, model.versions(), bays, prefix, one, seen)
-    for host, other in stores.items():
-        if other.revision != one.revision:
-            wrong.append(f"{host} stands at revision {other.revision}, {hosts[0]} at {one.revision}")
-        elif table := stored.difference(one, other):
-            wrong.append(f"the table {table} of {host} is not that of {hosts[0]}")
-    return one, wrong
+    return one, wrong + stored.differences(stores)

@@ -12,6 +12,7 @@ from google.protobuf.message import Message
 
 from lab.cluster import Lab
 from raft.schema import KINDS
+from raft.store import Store
 
 Object = TypeVar("Object", bound=Message)
 
@@ -40,9 +41,20 @@ def read(lab: Lab, host: str) -> Stored:
     return Stored(revision, found)
 
 
-def difference(one: Stored, other: Stored) -> str:
-    """Which table of two stores at one revision differs; empty where none does."""
-    for kind in KINDS:
-        if one.objects[kind.message] != other.objects[kind.message]:
-            return kind.table
-    return ""
+def of(store: Store) -> Stored:
+    """Of a store in memory."""
+    tables = {kind.message: sorted(store.table(kind.message), key=lambda each: each.meta.id) for kind in KINDS}
+    return Stored(store.revision, tables)
+
+
+def differences(stores: Mapping[str, Stored]) -> list[str]:
+    """Where the stores of these hosts differ from that of the first."""
+    (first, one), *others = stores.items()
+    found = []
+    for host, other in others:
+        if other.revision != one.revision:
+            found.append(f"{host} stands at revision {other.revision}, {first} at {one.revision}")
+            continue
+        tables = (kind.table for kind in KINDS if one.objects[kind.message] != other.objects[kind.message])
+        found += [f"the table {table} of {host} is not that of {first}" for table in tables]
+    return found

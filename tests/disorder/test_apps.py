@@ -20,14 +20,14 @@ SEEDS = 50
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_any_app_and_any_next_version_of_it_may_be_deployed(seed: int) -> None:
     choose = random.Random(seed)
-    app = apps.random_app(choose, "v0", 18000)
+    app = apps.random_app(choose, "v0", 18000, extras=seed % 2 == 1)
     for number in range(1, 4):
         spec = project.parse(apps.compose("d-1", app), "compose.yaml", Path.cwd(), {apps.SECRET: "x"}).spec
         check_app(spec)
         for name, wanted in app.items():
             mark = mark_of(spec.services[name].container.environment)
             assert mark == (f"d-1/{name}", wanted.version, wanted.kind == apps.STATEFUL)
-        after = apps.next_version(choose, app, f"v{number}", 18000)
+        after = apps.next_version(choose, app, f"v{number}", 18000, extras=seed % 2 == 1)
         assert after != app
         app = after
 

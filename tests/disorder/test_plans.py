@@ -8,6 +8,7 @@ from typing import Any
 
 import grpc
 import pytest
+import trio
 from google.protobuf.message import Message
 
 from daemon.commands.jobs import plan_trigger
@@ -19,15 +20,13 @@ from daemon.rpc.errors import STATUS
 from daemon.state.services import is_job
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.schema import KINDS
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
-from tests.disorder import judging
+from tests.disorder import judging, stored
 from tests.disorder.clients import app_change, host_change
 from tests.disorder.finishing import activate, finish_step
 from tests.disorder.model import Model
 from tests.disorder.order import Order
-from tests.disorder.stored import Stored
 
 SEEDS = 6
 CHANGES = 40
@@ -52,14 +51,7 @@ class Planners:
     def __init__(self, cluster: ClusterModel) -> None:
         self._cluster = cluster
 
-    def scale(self, service: str, replicas: int) -> None:
-        self.call("ScaleService", control.ScaleServiceRequest(service=service, replicas=replicas))
-
-    def remove(self, app: str) -> None:
-        with contextlib.suppress(Answer):
-            self.call("RemoveApp", control.RemoveAppRequest(app=app, volumes=True))
-
-    def call(self, method: str, request: Message) -> Any:
+    async def call(self, method: str, request: Message) -> Any:
         try:
             return self._answer(method, request)
         except Refused as refused:
@@ -90,6 +82,7 @@ class Planners:
                 _, builder = plan_update_node(store, request)
             case "ListServices":
                 views = [control.ServiceView(service=service) for service in store.table(objects.Service)]
+                views = [view for view in views if request.app in ("", view.service.app)]
                 return control.ListServicesReply(services=views)
             case _:
                 raise Refused(f"{method} needs a cluster", Kind.NOT_POSSIBLE)
@@ -99,10 +92,6 @@ class Planners:
 
 def _fails(task: objects.Task) -> bool:
     return "exit 3" in " ".join(task.spec.container.command.values)
-
-
-def _stored(cluster: ClusterModel) -> Stored:
-    return Stored(cluster.store.revision, {kind.message: list(cluster.store.table(kind.message)) for kind in KINDS})
 
 
 def _step(cluster: ClusterModel) -> bool:
@@ -124,7 +113,7 @@ def _lease_nodes(cluster: ClusterModel) -> None:
     cluster.apply(builder)
 
 
-def run(seed: int, changes: int) -> list[str]:
+async def run(seed: int, changes: int) -> list[str]:
     """What is wrong in the end."""
     choose = random.Random(seed)
     cluster = ClusterModel(3)
@@ -144,25 +133,27 @@ def run(seed: int, changes: int) -> list[str]:
         else:
             _, change = app_change(choose, planners, model, choose.choice(model.apps))
         with contextlib.suppress(Answer):
-            change()
+            await change()
         for _ in range(choose.randint(0, 3)):
             if choose.random() < 0.7:
                 cluster.plan()
-                order.look(_stored(cluster))
+                order.look(stored.of(cluster.store))
             cluster.host_step(choose.sample(names, choose.randint(0, 3)))
             cluster.now_unix_ms += choose.randint(0, 3_000)
     for name in names:
         cluster.change_node(name, state=objects.NODE_STATE_READY)
-    activate(planners, model)
+    await activate(planners, model)
     for number in range(STEPS_MAX):
         # Versions that fail may be gone back from; what then fails still is mended.
-        done = finish_step(planners, model, mend=number > 20)
+        done = await finish_step(planners, model, mend=number > 20)
         if not _step(cluster) and done:
             break
     bays = {host.name: host.bay for host in model.hosts}
-    return order.found + judging.differences(model.services(), model.versions(), bays, "d-", _stored(cluster), {})
+    return order.found + judging.differences(
+        model.services(), model.versions(), bays, "d-", stored.of(cluster.store), {}
+    )
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_random_changes_end_in_what_was_asked_for(seed: int) -> None:
-    assert run(seed, CHANGES) == []
+    assert trio.run(run, seed, CHANGES) == []
