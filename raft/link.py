@@ -201,24 +201,6 @@ class Frames:
         return LENGTH_BYTES + length_of(content[:LENGTH_BYTES], self._frame_bytes_max)
 
 
-async def dial(address: str, port: int, member: str, tls: TlsSource, settings: RaftSettings) -> Line:
-    """Connects to a member and makes sure that it is that one.
-
-    OSError, ssl errors or trio.TooSlowError where it cannot be reached; ValueError where somebody else is there.
-    """
-    with trio.fail_after(settings.connect_ms_max / 1000):
-        plain = await trio.open_tcp_stream(address, port)
-        line = await secured(plain, tls.client_context(), settings, server_side=False)
-    try:
-        found = tls.peer_node_id(line.certificate_der())
-        if found != member:
-            raise ValueError(f"{address}:{port} is {found}, not {member}")
-    except BaseException:
-        line.close()
-        raise
-    return line
-
-
 @contextlib.contextmanager
 def closing(line: Line) -> Iterator[Line]:
     """Closes the socket at the end without waiting for the other side's goodbye."""

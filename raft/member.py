@@ -38,6 +38,7 @@ from raft.requests import (
 from raft.settings import Peer, RaftSettings
 from raft.status import PeerStatus, RaftStatus
 from raft.store import Store
+from raft.system import System
 from raft.worker import Worker
 
 __all__ = [
@@ -64,7 +65,9 @@ LATE_MS_MAX = 5000  # a member among several that has had no turn for so long is
 class Member:
     """One member. `store` is the main thread's view; it may trail the log by an instant (`read_barrier`)."""
 
-    def __init__(self, settings: RaftSettings, peers: Sequence[Peer], tls: TlsSource) -> None:
+    def __init__(
+        self, settings: RaftSettings, peers: Sequence[Peer], tls: TlsSource, system: System | None = None
+    ) -> None:
         """`peers`: where other members are, as far as the daemon knows; this one may be among them.
 
         A host that is to vote starts as a learner, which never campaigns, and gets its vote from the leader
@@ -74,6 +77,7 @@ class Member:
         self.store = Store()
         self._peers = [peer for peer in peers if peer.node_id != settings.node_id]
         self._tls = tls
+        self._system = system or System()
         self._worker: Worker | None = None
         self._waiting: set[Ticket] = set()
         self._told = trio.lowlevel.ParkingLot()
@@ -94,10 +98,11 @@ class Member:
                 token.run_sync_soon(loaded.set, idempotent=True)
 
         handover = Handover(self.store, self.settings.handover_changes_max, self._tell)
-        worker = self._worker = Worker(self.settings, self._peers, self._tls, handover, started)
+        worker = self._worker = Worker(self.settings, self._peers, self._tls, self._system, handover, started)
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_thread, worker)
+                # `worker.stop` ends the thread, so its database is closed before this returns.
+                nursery.start_soon(self._system.run_thread, worker.run)
                 nursery.start_soon(self._end_late)
                 try:
                     await loaded.wait()
@@ -339,8 +344,3 @@ class _RoleChanges:
             await self._told.park()
         self._shown = status.gist()
         return status
-
-
-async def _thread(worker: Worker) -> None:
-    # Not abandoned on cancellation: `worker.stop` ends it, and its database is closed before this returns.
-    await trio.to_thread.run_sync(trio.run, worker.run, limiter=trio.CapacityLimiter(1), thread_name="raft")

@@ -6,7 +6,9 @@ pass of the scheduler. So while writes follow each other the raft thread waits h
 
 from __future__ import annotations
 
+import os
 import select
+import weakref
 from collections.abc import Callable
 
 import trio
@@ -14,6 +16,23 @@ import trio
 from proto.process import clock
 
 STAY_SECONDS_MAX = 0.02  # until trio's other tasks run again
+
+
+class Bell:
+    """A descriptor that another thread makes readable."""
+
+    def __init__(self) -> None:
+        self._descriptor = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        weakref.finalize(self, os.close, self._descriptor)  # not before: it may be rung after its listener has ended
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def ring(self) -> None:
+        os.eventfd_write(self._descriptor, 1)
+
+    def clear(self) -> None:
+        os.eventfd_read(self._descriptor)
 
 
 class Readiness:

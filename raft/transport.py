@@ -19,11 +19,12 @@ import trio
 
 from proto.process import clock
 from raft.codec import decode, decode_hello, encode, encode_hello, framed
-from raft.link import Frames, Line, TlsSource, closing, dial, secured
+from raft.link import Frames, Line, TlsSource, closing
 from raft.messages import Message
 from raft.readiness import Readiness
 from raft.refusals import Newcomers, Refusals
 from raft.settings import Peer, RaftSettings
+from raft.system import System
 
 log = logging.getLogger(__name__)
 
@@ -50,11 +51,12 @@ class Transport:
         self,
         settings: RaftSettings,
         tls: TlsSource,
+        system: System,
         peers: Collection[Peer],
         ring: Callable[[], None],
         readiness: Readiness,
     ):
-        self._readiness = readiness
+        self._system, self._readiness = system, readiness
         self.inbox: deque[tuple[str, Message]] = deque()
         self.events: deque[tuple[str, bool]] = deque()
         self._settings, self._tls, self._ring = settings, tls, ring
@@ -93,7 +95,7 @@ class Transport:
         """Sends messages, joined for each member; handed to the kernel on return as far as it takes them."""
         for member, message in messages:
             self._send(member, message)
-        for member in self._unsent:
+        for member in sorted(self._unsent):
             way = self._ways.get(member)
             if way is None or way.line is None:
                 continue
@@ -162,8 +164,7 @@ class Transport:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Listens and dials until cancelled. OSError where the port is taken."""
         settings = self._settings
-        everywhere = settings.listen_address == "::"  # IPv4 too, for which trio has a listener of its own
-        listeners = await trio.open_tcp_listeners(settings.port, host=None if everywhere else settings.listen_address)
+        listeners = await self._system.listen(settings.listen_address, settings.port)
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             try:
@@ -194,7 +195,7 @@ class Transport:
                     return  # it was removed
                 with trio.CancelScope() as way.scope:
                     try:
-                        with closing(await dial(peer.address, peer.port, member, self._tls, self._settings)) as line:
+                        with closing(await self._dial(peer)) as line:
                             pause_ms, reached = self._settings.reconnect_ms_min, True
                             await self._use_way(member, way, line)
                     except NOT_REACHED as error:
@@ -210,6 +211,20 @@ class Transport:
         finally:
             if self._ways.get(member) is way:
                 del self._ways[member]
+
+    async def _dial(self, peer: Peer) -> Line:
+        """Raises one of NOT_REACHED: ValueError if another member answers at that address."""
+        with trio.fail_after(self._settings.connect_ms_max / 1000):
+            plain = await self._system.connect(peer.address, peer.port)
+            line = await self._system.secure(plain, self._tls, self._settings, server_side=False)
+        try:
+            found = self._tls.peer_node_id(line.certificate_der())
+            if found != peer.node_id:
+                raise ValueError(f"{peer.address}:{peer.port} is {found}, not {peer.node_id}")
+        except BaseException:
+            line.close()
+            raise
+        return line
 
     def _wanted(self, member: str, way: _Way) -> bool:
         idle = clock.monotonic_s() - way.used_at
@@ -281,7 +296,7 @@ class Transport:
         """The connection after its handshake; None where that fails."""
         try:
             with trio.fail_after(self._settings.connect_ms_max / 1000):
-                return await secured(plain, self._tls.server_context(), self._settings, server_side=True)
+                return await self._system.secure(plain, self._tls, self._settings, server_side=True)
         except trio.TooSlowError:
             self._refused(address, f"no TLS handshake within {self._settings.connect_ms_max} ms")
         except ssl.SSLError as error:

@@ -6,6 +6,8 @@ from collections.abc import Callable
 
 import trio
 
+PAUSE_SECONDS_MIN = 1e-6  # a shorter one can be lost to rounding when it is added to trio's time
+
 
 class Turns:
     """Takes turns for whoever rings, never one within another, and when a timer is due.
@@ -50,7 +52,7 @@ class Turns:
                 await trio.lowlevel.checkpoint()
                 due = True
                 continue
-            with trio.move_on_after(pause) as self._scope:
+            with trio.move_on_after(max(pause, PAUSE_SECONDS_MIN)) as self._scope:
                 await self._waiter.park()
             self._scope = None
             due = self._failure is None and self._pause() <= 0

@@ -8,10 +8,8 @@ from disk, as a restart would, after a bounded pause.
 from __future__ import annotations
 
 import logging
-import os
 import random
 import sqlite3
-import weakref
 from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import closing
@@ -21,7 +19,7 @@ from typing import Any
 import trio
 
 from proto.process import clock
-from raft.database import FILE_NAME, open_database
+from raft.database import FILE_NAME
 from raft.driver import NEVER, Driver, Turn
 from raft.errors import DiskFull, MemberFault, NotWritten
 from raft.handover import Handover
@@ -31,6 +29,7 @@ from raft.requests import Asked
 from raft.settings import Peer, RaftSettings
 from raft.status import Role
 from raft.store import Store
+from raft.system import System
 from raft.transport import Transport
 from raft.turns import Turns
 from raft.watch import ChangeBatch
@@ -86,13 +85,14 @@ class _End:
 
 
 class Worker:
-    """Runs in its own thread by `trio.run(worker.run)`; the other public methods are for the main thread."""
+    """Runs in its own thread by `System.run_thread`; the other public methods are for the main thread."""
 
     def __init__(
         self,
         settings: RaftSettings,
         peers: Collection[Peer],
         tls: TlsSource,
+        system: System,
         handover: Handover,
         started: Callable[[], None],
     ) -> None:
@@ -100,8 +100,8 @@ class Worker:
         self.seen = Seen()
         self.requests: deque[Asked] = deque()  # the main thread appends, then calls `wake`
         self._called = False  # the bell was rung for requests, and no turn has looked since
-        self._bell = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        weakref.finalize(self, os.close, self._bell)  # not before: the main thread may ring after `run` has ended
+        self._bell = system.bell()
+        self._system = system
         self._busy_until = self._turn_due = 0.0
         self._settings, self._peers, self._tls = settings, {peer.node_id: peer for peer in peers}, tls
         self._handover = handover
@@ -122,7 +122,7 @@ class Worker:
         """There are requests."""
         if not self._called:
             self._called = True
-            os.eventfd_write(self._bell, 1)
+            self._bell.ring()
 
     def stop(self) -> None:
         """Ends `run`; safe before it began."""
@@ -168,7 +168,7 @@ class Worker:
             self._turning.ring()
 
     def _hear_bell(self) -> bool:
-        os.eventfd_read(self._bell)
+        self._bell.clear()
         self._ring()
         return True
 
@@ -208,9 +208,9 @@ class Worker:
         """From loading the state to the end of this driver."""
         database: sqlite3.Connection | None = None
         try:
-            database = open_database(self._settings.state_folder / FILE_NAME)
+            database = self._system.open_database(self._settings.state_folder / FILE_NAME)
             driver = Driver(self._settings, database, clock.monotonic_s(), random.random)
-            with closing(Readiness()) as readiness:
+            with closing(self._system.readiness()) as readiness:
                 return await self._connected_life(driver, readiness)
         except NotWritten as fault:
             return _End(str(fault), final=False, disk_full=isinstance(fault, DiskFull))
@@ -227,7 +227,7 @@ class Worker:
     async def _connected_life(self, driver: Driver, readiness: Readiness) -> _End:
         end = _End("it ended without a reason", final=False)
         async with trio.open_nursery() as nursery:
-            transport = Transport(self._settings, self._tls, self._peers.values(), self._ring, readiness)
+            transport = Transport(self._settings, self._tls, self._system, self._peers.values(), self._ring, readiness)
             try:
                 await nursery.start(transport.run)
             except OSError as error:
@@ -238,7 +238,7 @@ class Worker:
                 )
             self._transport, self._members = transport, ()
             nursery.start_soon(readiness.run, lambda: min(self._busy_until, self._turn_due))
-            nursery.start_soon(readiness.serve, self._bell, self._hear_bell)
+            nursery.start_soon(readiness.serve, self._bell.fileno(), self._hear_bell)
             self._handover.ship(driver.store, (), (), whole=True)
             try:
                 end = await self._turns(driver, transport)
@@ -317,7 +317,7 @@ class Worker:
         """Whether `seen` is so fresh and like the present that this turn, of many, need not make it again."""
         seen, consensus = self.seen, driver.consensus
         return (
-            now - seen.at < SEEN_MS / 1000
+            now < seen.at + SEEN_MS / 1000  # the same sum as `_show_due`, so that both round alike
             and seen.quorum
             and seen.term == consensus.algorithm.term()
             and seen.role == consensus.role()

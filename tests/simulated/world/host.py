@@ -13,6 +13,7 @@ from daemon.config.sections import Config, HostConfig, StorageConfig
 from daemon.fairwayd import Fairwayd
 from proto.process import clock
 from raft.store import Store
+from tests.simulated.world.consensus.system import HostRaft
 from tests.simulated.world.disks.host_disks import HostDisks
 from tests.simulated.world.links import Links
 from tests.simulated.world.machine import SimulatedMachine
@@ -64,6 +65,7 @@ class Host:
         self._stop = trio.Event()
         self.disks = HostDisks(self)
         links.hosts.append(self)
+        self.raft = HostRaft(self)
 
     def note(self, what: str) -> None:
         self.simulation.note(self.name, what)

@@ -5,9 +5,12 @@ It is no subclass, so a part that lacks its fake is an error and never reaches t
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from daemon.agent.reports import Reports
+from daemon.identity.tls import NodeTls
+from raft.member import Member, Peer, RaftSettings
 from tests.simulated.world.disks.parts import FakeHolds, FakeLocalVolumes, FakeMemoryFiles, FakePools, FakeRenewalThread
 from tests.simulated.world.simulation import Process
 
@@ -43,5 +46,8 @@ class SimulatedMachine:
         return FakeRenewalThread(self._host.simulation, self._process)
 
     # ---- consensus -----------------------------------------------------------------------------------
+
+    def consensus(self, settings: RaftSettings, known: Sequence[Peer], tls: NodeTls) -> Member:
+        return self._host.raft.new_member(self._process, settings, known, tls)
 
     # ---- other hosts ---------------------------------------------------------------------------------

@@ -1,0 +1,1 @@
+"""What is below the real `raft.member.Member` on a simulated host: its thread, connections and disk."""
