@@ -28,6 +28,16 @@ MESSAGE_BYTES_MAX = 64 << 20
 API_PORT_DEFAULT = 7443
 # The servers' certificates name node ids; this name is in every one of them.
 API_NAME = "api.fairway"
+OPTIONS = [
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.enable_http_proxy", 0),
+    # A gRPC server hangs up on clients that ping an idle stream more often than every five minutes.
+    ("grpc.keepalive_time_ms", 310_000),
+    ("grpc.keepalive_timeout_ms", 10_000),
+    ("grpc.http2.ping_timeout_ms", 10_000),
+    ("grpc.http2.max_pings_without_data", 0),
+]
 
 
 @dataclass(frozen=True)
@@ -211,19 +221,9 @@ def _why(place: str, error: OSError) -> str:
 
 
 def _open(target: Target, place: str) -> grpc.Channel:
-    options = [
-        ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-        ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
-        ("grpc.enable_http_proxy", 0),
-        # A gRPC server hangs up on clients that ping an idle stream more often than every five minutes.
-        ("grpc.keepalive_time_ms", 310_000),
-        ("grpc.keepalive_timeout_ms", 10_000),
-        ("grpc.http2.ping_timeout_ms", 10_000),
-        ("grpc.http2.max_pings_without_data", 0),
-    ]
     if place.startswith("/"):
         # Without a plain authority some servers refuse the percent-encoded path.
-        return grpc.insecure_channel(f"unix:{place}", [*options, ("grpc.default_authority", "localhost")])
+        return grpc.insecure_channel(f"unix:{place}", [*OPTIONS, ("grpc.default_authority", "localhost")])
     credentials = grpc.ssl_channel_credentials(
         root_certificates=target.pem["ca"],
         private_key=target.pem["key"],
@@ -231,7 +231,7 @@ def _open(target: Target, place: str) -> grpc.Channel:
     )
     host, port = host_port(place)
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    return grpc.secure_channel(address, credentials, [*options, ("grpc.ssl_target_name_override", API_NAME)])
+    return grpc.secure_channel(address, credentials, [*OPTIONS, ("grpc.ssl_target_name_override", API_NAME)])
 
 
 def _is_refused_by_tls(status: Any) -> bool:

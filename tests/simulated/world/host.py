@@ -18,6 +18,7 @@ from tests.simulated.world.disks.host_disks import HostDisks
 from tests.simulated.world.links import Links
 from tests.simulated.world.machine import SimulatedMachine
 from tests.simulated.world.simulation import Process, Simulation
+from tests.simulated.world.wires import Wires
 
 FIRST_ADDRESS = ipaddress.ip_address("198.18.0.0")
 START_UNIX_S = 1_800_000_000
@@ -64,6 +65,7 @@ class Host:
         self._processes: list[Process] = []
         self._stop = trio.Event()
         self.disks = HostDisks(self)
+        self.wires = Wires(self)
         links.hosts.append(self)
         self.raft = HostRaft(self)
 

@@ -6,13 +6,18 @@ It is no subclass, so a part that lacks its fake is an error and never reaches t
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from contextlib import AbstractAsyncContextManager
+from typing import TYPE_CHECKING, Any
+
+import trio
 
 from daemon.agent.reports import Reports
 from daemon.identity.tls import NodeTls
+from daemon.rpc.peers import Peers
 from raft.member import Member, Peer, RaftSettings
 from tests.simulated.world.disks.parts import FakeHolds, FakeLocalVolumes, FakeMemoryFiles, FakePools, FakeRenewalThread
 from tests.simulated.world.simulation import Process
+from tests.simulated.world.wires import DaemonWires, DirectPortal
 
 if TYPE_CHECKING:
     from tests.simulated.world.host import Host
@@ -23,6 +28,8 @@ class SimulatedMachine:
         self.clock = host.clock
         self._host = host
         self._process = process
+        self._wires = DaemonWires(host.wires.owner(process))
+        self.sockets = self._wires.sockets
 
     # ---- containerd ----------------------------------------------------------------------------------
 
@@ -51,3 +58,15 @@ class SimulatedMachine:
         return self._host.raft.new_member(self._process, settings, known, tls)
 
     # ---- other hosts ---------------------------------------------------------------------------------
+
+    def peers(self, tls: NodeTls) -> Peers:
+        return self._wires.peers(tls)
+
+    def portal(self, nursery: trio.Nursery) -> DirectPortal:
+        return self._wires.portal(nursery)
+
+    def unix_server(self, *arguments: Any) -> AbstractAsyncContextManager[None]:
+        return self._wires.unix_server(*arguments)
+
+    def port_server(self, *arguments: Any) -> AbstractAsyncContextManager[None]:
+        return self._wires.port_server(*arguments)

@@ -1,0 +1,132 @@
+"""All that travels between simulated hosts, except Raft's own messages: gRPC, the join port, probes and datagrams."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import grpc
+import trio
+
+from daemon.errors import Kind, Refused
+from daemon.identity.certificates import certificate_pem
+from daemon.identity.tls import NodeTls
+from daemon.rpc.access import Gate
+from daemon.rpc.peers import MESSAGE_BYTES_MAX, Peers, channel_options, target
+from net.probes.socket import OnNote
+from tests.simulated.world.simulation import Process
+from tests.simulated.world.wires.channel import AsyncChannel, BlockingChannel
+from tests.simulated.world.wires.command_line import Command
+from tests.simulated.world.wires.datagrams import SimulatedProbes
+from tests.simulated.world.wires.http2 import Credentials
+from tests.simulated.world.wires.server import DirectPortal, Server
+from tests.simulated.world.wires.sockets import ANY_ADDRESS, SimulatedSockets
+from tests.simulated.world.wires.tcp import RESET, End, Owner
+
+if TYPE_CHECKING:
+    from tests.simulated.world.host import Host
+
+_LOCAL_OPTIONS = (
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.initial_reconnect_backoff_ms", 20),
+    ("grpc.max_reconnect_backoff_ms", 200),
+)
+
+
+class Wires:
+    """Of one host."""
+
+    def __init__(self, host: Host) -> None:
+        self.listeners: dict[int | str, tuple[Owner, Callable[[End], object]]] = {}  # by port, or by a socket's path
+        self.responder: SimulatedProbes | None = None
+        self.other_addresses: list[str] = []  # at which it answers probes too
+        self.drops_datagrams = False  # as a firewall does that lets only TCP pass
+        self.random = host.simulation.random(f"{host.name}/wires")
+        self._host = host
+        self._owners: dict[Process | None, Owner] = {}
+        host.on_power_cut.append(self._lose_power)
+
+    def local_channel(self) -> AsyncChannel:
+        """A new channel to the daemon's Unix socket, for trio tasks of a test."""
+        return AsyncChannel(self.owner(None), f"unix:{self._host.config.socket_path}", None, _LOCAL_OPTIONS)
+
+    def run_cli(self, *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Runs `fairway` on this host; simulated time passes while it waits. Not for `exec`, `run` and the like."""
+        return Command(self.owner(None), arguments, stdin).run()
+
+    def change_address(self, address: str) -> None:
+        """Connections of the old address fall silent."""
+        self._host.address = address
+        self._host.links.changed(f"{self._host.name} has the address {address}")
+
+    def owner(self, process: Process | None) -> Owner:
+        if process not in self._owners:
+            self._owners[process] = Owner(self._host, process)
+        return self._owners[process]
+
+    def probes(
+        self, process: Process | None, may_ask: Callable[[], Collection[str]], on_note: OnNote | None = None
+    ) -> SimulatedProbes:
+        return SimulatedProbes(self.owner(process), may_ask, on_note)
+
+    def _lose_power(self) -> None:
+        for end in list(self.owner(None).ends):
+            end.lose(RESET)
+
+
+class DaemonWires:
+    """The part of `Machine` that reaches other hosts, for one process."""
+
+    def __init__(self, owner: Owner) -> None:
+        self.sockets = SimulatedSockets(owner)
+        self._owner = owner
+        self._nursery: trio.Nursery | None = None  # of the portal
+
+    def peers(self, tls: NodeTls) -> Peers:
+        return SimulatedPeers(self._owner, tls)
+
+    def portal(self, nursery: trio.Nursery) -> DirectPortal:
+        self._nursery = nursery
+        return DirectPortal()
+
+    def unix_server(
+        self, path: Path, gate: Gate, handlers: Sequence[grpc.GenericRpcHandler], names: Sequence[str]
+    ) -> contextlib.AbstractAsyncContextManager[None]:
+        """Health and reflection, which `names` are for, are not served."""
+        return Server(self._owner, self._nursery, gate, handlers, None).serving(str(path))
+
+    @contextlib.asynccontextmanager
+    async def port_server(
+        self,
+        address: str,
+        port: int,
+        tls: NodeTls,
+        gate: Gate,
+        handlers: Sequence[grpc.GenericRpcHandler],
+        names: Sequence[str],
+    ) -> AsyncIterator[None]:
+        if port in self._owner.host.wires.listeners or not (
+            address in ANY_ADDRESS or self.sockets.is_own_address(address)
+        ):
+            raise Refused(f"cannot listen on {target(address, port)}", Kind.NOT_POSSIBLE)
+        async with Server(self._owner, self._nursery, gate, handlers, lambda: _credentials(tls)).serving(port):
+            yield
+
+
+class SimulatedPeers(Peers):
+    def __init__(self, owner: Owner, tls: NodeTls) -> None:
+        super().__init__(lambda: _credentials(tls))
+        self._owner = owner
+
+    def _open(self, where: str, options: list[tuple[str, Any]]) -> AsyncChannel:
+        return AsyncChannel(self._owner, where, self._credentials(), options)
+
+    def blocking_channel(self, node_id: str, address: str, port: int) -> BlockingChannel:
+        return BlockingChannel(self._owner, target(address, port), self._credentials(), channel_options(node_id))
+
+
+def _credentials(tls: NodeTls) -> Credentials:
+    return Credentials(tls._identity.ca_pem, certificate_pem(tls._identity.certificate))

@@ -1,0 +1,117 @@
+"""Runs the real command line in this process, on simulated time and simulated channels."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import io
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+from unittest import mock
+
+import cli.main
+from cli import connection
+from daemon.identity.places import place_text
+from tests.simulated.world.wires.channel import BlockingChannel
+from tests.simulated.world.wires.http2 import Credentials
+from tests.simulated.world.wires.sockets import error_of
+from tests.simulated.world.wires.tcp import Dial, End, Owner
+
+COMMAND_S_MAX = 900.0
+
+
+class Command:
+    """One run of `fairway` on a host. It outlives a power cut, and sees its connection break."""
+
+    def __init__(self, owner: Owner, arguments: Sequence[str], stdin: str) -> None:
+        self._owner, self._host, self._simulation = owner, owner.host, owner.simulation
+        self._arguments = list(arguments)
+        self._until_s = self._simulation.now_s + COMMAND_S_MAX
+        self._channels: list[BlockingChannel] = []
+        self._output, self._errors = _text(""), _text("")
+        self._replaced: list[tuple[object, str, object]] = [
+            (sys, "stdin", _text(stdin)),
+            (sys, "stdout", self._output),
+            (sys, "stderr", self._errors),
+            (time, "sleep", self._sleep),
+            (time, "monotonic", lambda: self._simulation.now_s),
+            (time, "time_ns", self._host.clock.unix_ns),
+            (connection, "_probe", self._probe),
+            (connection, "_open", self._open),
+        ]
+
+    def run(self) -> subprocess.CompletedProcess[str]:
+        environment = {
+            "FAIRWAY_SOCKET": str(self._host.config.socket_path),
+            "FAIRWAY_CONFIG": str(self._host.folder.parent / "config"),
+        }
+        try:
+            with mock.patch.dict(os.environ, environment), self._swapped():
+                code = cli.main.main(self._arguments)
+        except SystemExit as end:  # of the parser of arguments
+            code = end.code if isinstance(end.code, int) else 1
+        finally:
+            for channel in self._channels:
+                channel.close()
+        return subprocess.CompletedProcess(self._arguments, code, _content(self._output), _content(self._errors))
+
+    @contextlib.contextmanager
+    def _swapped(self) -> Iterator[None]:
+        """Exchanges the command's streams, clocks and channels with those of the process."""
+        self._swap()
+        try:
+            yield
+        finally:
+            self._swap()
+
+    def _swap(self) -> None:
+        before = [(owner, name, getattr(owner, name)) for owner, name, _ in self._replaced]
+        for owner, name, value in self._replaced:
+            setattr(owner, name, value)
+        self._replaced = before
+
+    def _wait(self, condition: Callable[[], object], what: str) -> None:
+        with self._swapped():
+            self._simulation.wait(condition, f"fairway {self._arguments[0]} ends; it waits for {what}", self._left_s())
+
+    def _left_s(self) -> float:
+        return self._until_s - self._simulation.now_s
+
+    def _sleep(self, seconds: float) -> None:
+        over: list[None] = []
+        self._simulation.later(seconds, lambda: over.append(None))
+        self._wait(lambda: over, "a pause to end")
+
+    def _probe(self, place: str) -> None:
+        answers: list[End | OSError] = []
+        where = (None, place) if place.startswith("/") else connection.host_port(place)
+        dial = Dial(self._owner, *where, lambda end: answers.append(end or error_of(errno.ECONNREFUSED)))
+        self._simulation.later(connection.CONNECT_SECONDS_MAX, lambda: answers.append(TimeoutError("timed out")))
+        self._wait(lambda: answers, f"a connection to {place}")
+        dial.cancelled = True
+        if isinstance(answers[0], OSError):
+            raise answers[0]
+        answers[0].close()
+
+    def _open(self, target: connection.Target, place: str) -> BlockingChannel:
+        options: list[tuple[str, Any]] = [*connection.OPTIONS, ("grpc.ssl_target_name_override", connection.API_NAME)]
+        if place.startswith("/"):
+            channel = BlockingChannel(self._owner, f"unix:{place}", None, options)
+        else:
+            credentials = Credentials(target.pem["ca"], target.pem["certificate"])
+            channel = BlockingChannel(self._owner, place_text(*connection.host_port(place)), credentials, options)
+        channel.wait = self._wait
+        self._channels.append(channel)
+        return channel
+
+
+def _text(content: str) -> io.TextIOWrapper:
+    return io.TextIOWrapper(io.BytesIO(content.encode()), "utf-8", write_through=True)
+
+
+def _content(stream: io.TextIOWrapper) -> str:
+    return stream.buffer.getvalue().decode(errors="replace")

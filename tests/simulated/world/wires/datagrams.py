@@ -1,0 +1,92 @@
+"""Stands for `net.probes.socket.ProbeSocket`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from net.probes import frame as frames
+from net.probes.socket import PROBE_SECONDS_MAX, OnNote
+from tests.simulated.world.wires.tcp import Act, Owner
+
+if TYPE_CHECKING:
+    from tests.simulated.world.host import Host
+
+PAYLOAD_BYTES_MAX = 1500 - 28  # of a packet that is not fragmented
+CONTENT_BYTES_MAX = frames.NOTE_BYTES_MAX - frames.FRAME_BYTES_MIN  # more is cut off
+
+
+class SimulatedProbes:
+    def __init__(self, owner: Owner, may_ask: Callable[[], Collection[str]], on_note: OnNote | None) -> None:
+        self.answered_count = 0
+        self.refused_count = 0
+        self._owner = owner
+        self._host = owner.host
+        self._may_ask = may_ask
+        self._on_note = on_note or (lambda _: None)
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        wires = self._host.wires
+        wires.responder = self
+        try:
+            task_status.started()
+            await trio.sleep_forever()
+        finally:
+            if wires.responder is self:
+                wires.responder = None
+
+    async def probe(
+        self,
+        address: str,
+        size_bytes: int = frames.FRAME_BYTES_MIN,
+        dont_fragment: bool = False,
+        timeout_seconds: float = PROBE_SECONDS_MAX,
+    ) -> float | None:
+        if dont_fragment and size_bytes > PAYLOAD_BYTES_MAX:
+            await trio.lowlevel.checkpoint()
+            return None
+        sent_s = trio.current_time()
+        return None if await self._ask(address, None, timeout_seconds) is None else trio.current_time() - sent_s
+
+    async def tell(self, address: str, content: bytes, timeout_seconds: float) -> bytes | None:
+        return await self._ask(address, content[:CONTENT_BYTES_MAX], timeout_seconds)
+
+    async def _ask(self, address: str, note: bytes | None, timeout_seconds: float) -> bytes | None:
+        host, answers, answered = self._host, [], trio.Event()
+        if host.wires.responder is not self:
+            return None
+        far = host.links.host_at(address)
+        far = far or next((each for each in host.links.hosts if address in each.wires.other_addresses), None)
+        source = host.address
+
+        def hear(content: bytes) -> None:
+            if host.address == source:
+                self._owner.run(lambda: (answers.append(content), answered.set()))
+
+        def arrive() -> None:
+            if (responder := far.wires.responder) is not None:
+                responder._owner.run(partial(responder._answer, host, source, note, hear))
+
+        if far is not None:
+            _send(host, far, arrive)
+        with trio.move_on_after(timeout_seconds):
+            await answered.wait()
+        return answers[0] if answers else None
+
+    def _answer(self, asker: Host, source: str, note: bytes | None, hear: Callable[[bytes], None]) -> None:
+        if source not in self._may_ask():
+            self.refused_count += 1
+            return
+        content = b"" if note is None else self._owner.context().run(self._on_note, note)
+        if content is not None:
+            self.answered_count += 1
+            _send(self._host, asker, partial(hear, content[:CONTENT_BYTES_MAX]))
+
+
+def _send(source: Host, target: Host, arrive: Act) -> None:
+    links = source.links
+    if not source.wires.drops_datagrams and not target.wires.drops_datagrams and links.passes(source, target):
+        source.simulation.later(links.latency_s(source, target), arrive)
