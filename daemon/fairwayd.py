@@ -52,7 +52,7 @@ class Fairwayd:
     def __init__(self, config: Config, machine: Machine) -> None:
         self.parts: Parts | None = None
         self.phase = "new"  # or "starting", "member", "removed"
-        self.life = Life(config.host)
+        self.life = Life(config.host, machine.versions())
         self._starting: trio.Event | None = None  # a part in a cluster that is on disk; set when that is over
         self._belongs = False  # to a cluster, by what is on disk
         self._config = config

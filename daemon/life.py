@@ -24,8 +24,9 @@ UPGRADE_LOOK_S = 0.5
 class Life:
     """Two files are there while a daemon runs: one on disk, and one in memory, which a restart of the host takes."""
 
-    def __init__(self, host: HostConfig) -> None:
+    def __init__(self, host: HostConfig, versions: Versions) -> None:
         self._now = DaemonLife()
+        self._versions = versions
         self._on_disk, self._in_memory = host.state_folder / "running", host.run_folder / "running"
 
     def begin(self) -> None:
@@ -36,7 +37,7 @@ class Life:
         elif self._on_disk.exists():
             self._now.last_end = DaemonLife.END_HOST_FAILURE
             logger.warning("this host was not shut down cleanly: it crashed or lost power")
-        self._now.upgrading = Versions().on_trial()
+        self._now.upgrading = self._versions.on_trial()
         for path in (self._on_disk, self._in_memory):
             _mark(path, running=True)
 
@@ -51,12 +52,12 @@ class Life:
         task_status.started()
         while self._now.upgrading:
             await trio.sleep(UPGRADE_LOOK_S)
-            self._now.upgrading = Versions().on_trial()
+            self._now.upgrading = self._versions.on_trial()
             reports.life(self._now)
 
     async def tell(self, stop: DaemonLife.Stop.ValueType, reports: Reports, view: HostView, node_id: str) -> str:
         """Returns the id of this stop when the cluster has stored it, or after TELL_S_MAX."""
-        self._now.stop, self._now.stop_id, self._now.upgrading = stop, new_id(), Versions().on_trial()
+        self._now.stop, self._now.stop_id, self._now.upgrading = stop, new_id(), self._versions.on_trial()
         reports.life(self._now)
         with trio.move_on_after(TELL_S_MAX):
             while (node := view.node(node_id)) is not None and node.life.stop != stop:  # noqa: ASYNC110 no event

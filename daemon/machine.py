@@ -12,23 +12,29 @@ import trio
 from daemon.agent.reports import Reports
 from daemon.config.sections import Config
 from daemon.config.settings import runtime_settings
+from daemon.host.system import System
 from daemon.identity.tls import NodeTls
+from daemon.maintenance.programs import Programs
 from daemon.process.systemd import DescriptorStore
 from daemon.rpc.access import Gate
 from daemon.rpc.peers import Peers
 from daemon.rpc.server import port_server, unix_server
 from daemon.sockets import Sockets
+from daemon.upgrade.versions import Versions
 from daemon.volumes.disks import Disks, holds_of
 from daemon.volumes.renewing import RenewalThread
 from net.network import Network
+from net.overlay.floating import FloatingAddresses
 from net.probes.socket import OnNote
+from net.proxy.model import ProxySettings
+from net.proxy.proxy import Proxy
 from proto.process.clock import Clock
 from proto.process.grpc_trio import Portal
 from raft.member import Member
 from raft.settings import Peer, RaftSettings
 from runtime.runtime import Runtime
 from storage.holds import Holds
-from storage.memory_files import MemoryFiles
+from storage.memory_files import MemoryFiles, mount_memory
 from storage.volumes import LocalVolumes
 
 
@@ -38,6 +44,7 @@ class Machine:
     def __init__(self, config: Config) -> None:
         self.clock = Clock()
         self.sockets = Sockets()
+        self.system = System(config)
         self._config = config
         self._descriptors = DescriptorStore()
 
@@ -58,6 +65,20 @@ class Machine:
             (config.api.port, config.raft.port, config.join.port),
             on_note,
         )
+
+    def floating_addresses(self) -> FloatingAddresses:
+        return FloatingAddresses()
+
+    def proxy(self, settings: ProxySettings) -> Proxy:
+        """Blocking. Raises StorageFailure, OSError."""
+        mount_memory(settings.folder, settings.user_id)
+        return Proxy(settings)
+
+    def programs(self) -> Programs:
+        return Programs(self._config.host.state_folder, self._config.host.run_folder)
+
+    def versions(self) -> Versions:
+        return Versions()
 
     # ---- disks ---------------------------------------------------------------------------------------
 

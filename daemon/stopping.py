@@ -8,7 +8,7 @@ import trio
 
 from daemon.assembly.parts import Parts
 from daemon.life import Life
-from daemon.process.systemd import host_shuts_down, notify
+from daemon.process.systemd import notify
 from daemon.state.tasks import ended
 from proto.nodes_pb2 import DaemonLife
 from raft.features import COMPOSE_LEVEL
@@ -24,7 +24,7 @@ async def say_goodbye(parts: Parts, life: Life) -> None:
     """In bounded time."""
     view, drain_ms_max = parts.agent.view, parts.config.host.shutdown_drain_ms_max
     stop = DaemonLife.STOP_DAEMON
-    if await host_shuts_down():
+    if await parts.machine.system.shuts_down():
         stop = DaemonLife.STOP_HOST_DRAINED if drain_ms_max and len(list(view.nodes)) > 1 else DaemonLife.STOP_HOST
     if view.cluster is None or view.cluster.feature_level < COMPOSE_LEVEL:
         if stop == DaemonLife.STOP_HOST_DRAINED:

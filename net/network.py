@@ -36,6 +36,7 @@ from net.probes.mtu import PathMtu
 from net.probes.observer import PathObserver, payload_bytes
 from net.probes.socket import OnNote, ProbeSocket
 from net.slow_checks import SlowChecks
+from net.tasks.inside import InsideTasks
 from net.tasks.interfaces import Surroundings, TaskInterfaces
 from net.tasks.listeners import Listener, socket_counts
 from net.tasks.networks import TaskNetworks
@@ -90,6 +91,7 @@ class Network:
         self._policy_log = PolicyLog()
         self._kernel: Kernel | None = None
         self._tasks = TaskNetworks(run_folder, interface_prefix)
+        self.inside = InsideTasks()
         self._kernel_lock = trio.Lock()
         self._pending: Change | None = None  # applied to the index, not yet to the kernel
         self._lingering = Lingering()

@@ -3,21 +3,19 @@
 
 from __future__ import annotations
 
-import errno
 import logging
 import os
-import tempfile
 import threading
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import trio
 
 from daemon.agent.reports import Reports
 from daemon.config.sections import Config
-from daemon.host import facts as host_facts
-from daemon.host.conditions import FileSystem, Readings, clock_condition, conditions_of, is_calm
-from daemon.host.facts import CONTAINERD_FOLDER, text_or_empty
+from daemon.host.conditions import FileSystem, clock_condition, conditions_of, is_calm
+from daemon.host.system import System
 from proto.objects_pb2 import NodeCondition
 from proto.process import beat
 
@@ -27,19 +25,19 @@ LOOK_INTERVAL_S = 2.0  # while something is short or broken
 LOOK_S_MAX = 15.0  # a disk that takes longer does not work
 WRITTEN_EVERY_S = 30.0
 SOURCE, CLOCK_SOURCE = "host", "clock"
-_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})  # another condition
 
 
 class ConditionAgent:
     """`containerd_error`: why it does not answer; empty: it does. `run` it."""
 
-    def __init__(self, config: Config, containerd_error: Callable[[], str], reports: Reports) -> None:
+    def __init__(self, config: Config, system: System, containerd_error: Callable[[], str], reports: Reports) -> None:
         self._folders = (
             (config.host.state_folder, "the state"),
             (config.storage.volumes_folder, "the folder of volumes"),
             (config.logs.folder, "the folder of logs"),
-            (CONTAINERD_FOLDER, "containerd's folder"),
+            (system.containerd_folder, "containerd's folder"),
         )
+        self._system = system
         self._containerd_error = containerd_error
         self._reports = reports
         self._answered_s: float | None = None  # when containerd was last all right
@@ -72,12 +70,8 @@ class ConditionAgent:
             systems = [FileSystem("a folder of fairwayd", error="it does not answer")]
         elif write:
             self._written_s = now_s
-        available, total = host_facts.memory_bytes()
-        readings = Readings(
-            memory_available=available / total if total else 1.0,
-            memory_stalled=stalled(text_or_empty("/proc/pressure/memory"), "full", "avg60"),
-            cpu_stalled=stalled(text_or_empty("/proc/pressure/cpu"), "some", "avg300"),
-            pids_used=_threads_used(),
+        readings = replace(
+            self._system.pressure(),
             file_systems=systems,
             containerd_error=error,
             containerd_silent_s=now_s - self._answered_s,
@@ -98,12 +92,12 @@ class ConditionAgent:
     def _file_system(self, folder: Path, where: str, write: bool) -> FileSystem:
         where = f"{where} ({folder})"
         try:
-            status = os.statvfs(folder)
+            status = self._system.statvfs(folder)
         except OSError as error:
             return FileSystem(where, error=error.strerror or str(error))
         read_only = bool(status.f_flag & os.ST_RDONLY)
         if write and not read_only:
-            self._errors[folder] = write_error(folder)
+            self._errors[folder] = self._system.write_error(folder)
         free = status.f_bavail / status.f_blocks if status.f_blocks else 1.0
         inodes = status.f_favail / status.f_files if status.f_files else 1.0
         return FileSystem(where, free, inodes, read_only, self._errors.get(folder, ""))
@@ -122,37 +116,3 @@ class ClockWatch:
             half_ms = took_s * 500
             self._said = clock_condition(now_unix_ms - half_ms - leader_unix_ms, half_ms, bool(self._said))
             self._reports.conditions(CLOCK_SOURCE, self._said)
-
-
-def write_error(folder: Path) -> str:
-    """Why a small file cannot be written to disk there; empty: it can, or there is only no room."""
-    try:
-        with tempfile.TemporaryFile(dir=folder) as file:
-            file.write(b"\0")
-            file.flush()
-            os.fsync(file.fileno())
-    except OSError as error:
-        return "" if error.errno in _FULL else error.strerror or str(error)
-    return ""
-
-
-def stalled(text: str, line: str, window: str) -> float:
-    """A share of the time, of a file of /proc/pressure; 0 where it does not say."""
-    for words in map(str.split, text.splitlines()):
-        if words and words[0] == line:
-            for each in words[1:]:
-                name, _, value = each.partition("=")
-                if name == window:
-                    return float(value) / 100
-    return 0.0
-
-
-def _threads_used() -> float:
-    """Of those that the kernel gives at most (proc_loadavg(5), proc_sys_kernel(5))."""
-    total = text_or_empty("/proc/loadavg").split()
-    limits = [
-        int(text) for text in map(text_or_empty, ("/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max")) if text
-    ]
-    if len(total) < 4 or not limits:
-        return 0.0
-    return int(total[3].partition("/")[2]) / min(limits)

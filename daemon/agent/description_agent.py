@@ -6,17 +6,11 @@ from __future__ import annotations
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.config.sections import Config
-from daemon.host.description import describe_host
-from daemon.host.listeners import HostListeners
-from net import features as network_features
-from net.firewall.host_ports import HostPorts
+from daemon.host.system import System
 from net.network import Network
-from net.overlay.host_addresses import wait_addresses_changed
 from net.tasks.listeners import Listener
 from proto import objects_pb2 as objects
 from proto.process import beat
-from runtime import features as runtime_features
 from runtime.runtime import Runtime
 
 INTERVAL_S = 30.0
@@ -26,11 +20,11 @@ FIRST_ANSWER_S_MAX = 3.0  # for containerd, before the host is described without
 
 
 class DescriptionAgent:
-    def __init__(self, config: Config, runtime: Runtime, network: Network, reports: Reports) -> None:
-        self._config = config
+    def __init__(self, system: System, runtime: Runtime, network: Network, reports: Reports) -> None:
+        self._system = system
         self._runtime = runtime
         self._network = network
-        self._listeners = HostListeners(config.containerd.cgroup_parent)
+        self._listeners = system.listeners()
         self._reports = reports
         self._told: frozenset[Listener] = frozenset()
         self._addresses: list[str] = []
@@ -54,7 +48,7 @@ class DescriptionAgent:
 
             async def addresses() -> None:
                 """Other hosts keep their tasks away from our ports only at the addresses that they know."""
-                await wait_addresses_changed(self._config.network.interface_prefix, self._addresses)
+                await self._system.wait_addresses_changed(self._addresses)
                 nursery.cancel_scope.cancel()
 
             nursery.start_soon(listeners)
@@ -62,25 +56,25 @@ class DescriptionAgent:
             await self._runtime.wait_changed()
             nursery.cancel_scope.cancel()
 
-    async def _look(self) -> tuple[str, ...]:
+    async def _look(self) -> list[str]:
         """What the host lacks to run tasks; it gets no new ones, those that run go on."""
         runtime, error = self._runtime, self._runtime.error
-        missing = tuple(await trio.to_thread.run_sync(network_features.check))
-        missing += tuple(await runtime_features.check(runtime.version))
+        missing = await self._system.missing_features(runtime.version)
         if error:
-            missing = (*missing, f"a containerd that answers ({error})")
+            missing.append(f"a containerd that answers ({error})")
         description = await trio.to_thread.run_sync(self._describe, missing)
         self._addresses = list(description.addresses)
         self._reports.description(description)
         return missing
 
-    def _describe(self, missing: tuple[str, ...]) -> objects.NodeDescription:
-        config = self._config
-        lacks = runtime_features.lacking(config.containerd.user_ids_first, config.storage.volumes_folder)
+    def _describe(self, missing: list[str]) -> objects.NodeDescription:
+        lacks = self._system.containers_lack()
         desired, self._told = self._network.desired, self._network.listeners
-        first_look = HostPorts()
-        if not self._told:  # the network has not looked yet, and a script deploys right after `init`
-            first_look.look()
-        seen = self._told or first_look.listeners
+        seen = self._told or self._listeners.look()  # a script may deploy before the network's first look
         listeners = self._listeners.describe(seen, [desired.local.tunnel_address] if desired is not None else ())
-        return describe_host(config, self._runtime.version, missing, lacks, listeners=listeners)
+        description = self._system.describe()
+        description.containerd_version = self._runtime.version
+        description.missing_features.extend(missing)
+        description.lacks.extend(lacks)
+        description.listeners.extend(listeners)
+        return description

@@ -35,12 +35,14 @@ ONLY_VOTER_LEASE_S = 30.0
 class FloatingAgent:
     """`run` it beside the session with the leader, which says what was acknowledged."""
 
-    def __init__(self, view: HostView, node_id: str, lease_s: float, failsafe: Failsafe | None = None) -> None:
+    def __init__(
+        self, kernel: FloatingAddresses, view: HostView, node_id: str, lease_s: float, failsafe: Failsafe | None = None
+    ) -> None:
         self._view = view
         self._node_id = node_id
         self._lease_s = lease_s
         self._failsafe = failsafe
-        self._kernel = FloatingAddresses()
+        self._kernel = kernel
         self._acknowledged_s: float | None = None  # when the last report was sent that was acknowledged
         self._renewed_s: dict[str, float] = {}  # address that this host is entitled to -> when its lease began
         self._in_kernel_s: dict[str, float] = {}  # the same, as the kernel was last told

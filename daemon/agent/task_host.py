@@ -31,8 +31,6 @@ from daemon.state.tasks import gone, named_volumes
 from net.addresses import GATEWAY_ADDRESS
 from net.errors import NetworkError
 from net.network import Network
-from net.tasks.dialing import connect_within
-from net.tasks.sockets import TaskSockets
 from proto import objects_pb2 as objects
 from runtime.errors import AlreadyExists, CannotStart, NotFound, RuntimeFailure
 from runtime.health.healthcheck import Check, HealthReport, effective, run_healthcheck
@@ -301,7 +299,7 @@ class ContainerHost:
     ) -> None:
         async def connect(port: int) -> trio.abc.Stream:
             try:
-                return await connect_within(pid, address_within(task), port)
+                return await self._network.inside.connect(pid, address_within(task), port)
             except NetworkError as error:
                 raise OSError(f"the task's network is not there: {error}") from error
 
@@ -345,7 +343,7 @@ class ContainerHost:
         if not wanted or task.spec.container.network_shared:  # those who share it may start once it is ready
             return
         poll_s = LISTEN_POLL_S_MIN
-        with await TaskSockets.of_process(pid) as sockets:
+        with await self._network.inside.sockets(pid) as sockets:
             reached = sockets.answering if task.spec.networks else sockets.listening
             while missing := wanted - reached():
                 ports = ", ".join(map(str, sorted(missing)))
@@ -379,7 +377,7 @@ class ContainerHost:
         """See TaskHost."""
         if not task.spec.networks:
             return  # the sockets there may be the whole host's
-        with await TaskSockets.of_process(pid) as sockets:
+        with await self._network.inside.sockets(pid) as sockets:
             while await trio.to_thread.run_sync(sockets.connected):  # noqa: ASYNC110 nothing tells of it
                 await trio.sleep(IDLE_POLL_S)
 

@@ -114,7 +114,7 @@ def joining(parts: Parts) -> Iterator[Feature]:
 
 
 def description(parts: Parts) -> Iterator[Feature]:
-    config, runtime, reports = parts.config, parts.runtime, parts.reports
+    config, system, runtime, reports = parts.config, parts.machine.system, parts.runtime, parts.reports
     devices = DeviceAgent(runtime.cdi, config.resources.shared_devices, reports)
 
     async def find_devices(task_status: trio.TaskStatus[None]) -> None:
@@ -125,8 +125,8 @@ def description(parts: Parts) -> Iterator[Feature]:
         starts=[find_devices],
         side_loops={
             "devices": devices.run,
-            "host conditions": ConditionAgent(config, lambda: runtime.error, reports).run,
-            "host description": DescriptionAgent(config, runtime, parts.network, reports).run,
+            "host conditions": ConditionAgent(config, system, lambda: runtime.error, reports).run,
+            "host description": DescriptionAgent(system, runtime, parts.network, reports).run,
         },
     )
 
@@ -216,7 +216,7 @@ def routes(parts: Parts) -> Iterator[Feature]:
 
 def maintenance(parts: Parts) -> Iterator[Feature]:
     packages = PackageFetcher(parts.images, parts.runtime.images, parts.config.host.state_folder)
-    steps = HostMaintenance(parts.config, parts.subject, parts.reports, packages)
+    steps = HostMaintenance(parts.machine.programs(), parts.subject, parts.reports, packages)
     yield Feature(
         vital_loops=[packages.run],
         side_loops={"pending updates": steps.run},
@@ -230,7 +230,7 @@ def doctor(parts: Parts) -> Iterator[Feature]:
     yield Feature(
         side_loops={"path probes": parts.doctor.run},
         host_handlers=[DoctorApi(parts.doctor)],
-        metrics=[HostMetrics(parts.config, parts.subject)],
+        metrics=[HostMetrics(parts.subject)],
     )
     if parts.voter is not None:
         yield Feature(control_handlers=[ControlDoctor(parts.voter, parts.doctor)])

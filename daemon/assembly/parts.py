@@ -79,7 +79,7 @@ class Parts:
         self.volumes = volumes = machine.volumes()
         node_id = identity.node_id
 
-        room = Room(config.garbage.high_percent, config.garbage.low_percent)
+        room = Room(config.garbage.high_percent, config.garbage.low_percent, machine.system.statvfs)
         self.images = images = ImageAgent(runtime.images, runtime.spaces, view, peers, reports, room, node_id)
         self.pulls = ImagePulls(voter, runtime.images, images.changed) if voter is not None else None
 
@@ -90,7 +90,7 @@ class Parts:
             network_agent,
             images,
             VolumeAgent(volumes, view, reports),
-            FloatingAgent(view, node_id, config.timing.host_down_ms / 1000, failsafe),
+            FloatingAgent(machine.floating_addresses(), view, node_id, config.timing.host_down_ms / 1000, failsafe),
             view,
             reports,
             config.host.state_folder / "host-state.pb",
@@ -109,6 +109,7 @@ class Parts:
 
         self.subject = subject = Subject(
             identity,
+            machine.system,
             runtime,
             network,
             network_agent,
@@ -121,10 +122,10 @@ class Parts:
             lambda: link.connection.connected,
         )
         self.garbage = Collector(config, subject, volumes, images, reports, agent, self.metrics, clock.unix_ms)
-        self.doctor = HostDoctor(config, subject, reports, self.metrics, self.garbage.may_go)
+        self.doctor = HostDoctor(subject, reports, self.metrics, self.garbage.may_go)
 
         sources = partial(secret_sources, voter, peers, link.leader, places.voters)
-        self.proxy = ProxyAgent(proxy_settings(config), node_id, view, reports, sources)
+        self.proxy = ProxyAgent(proxy_settings(config), node_id, view, reports, sources, machine.proxy)
 
         holds = machine.holds()
         host = Host(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)

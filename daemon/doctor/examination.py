@@ -3,45 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 import trio
 
-from daemon.config.sections import Config
 from daemon.doctor.host_findings_plan import CHECKS, MACHINE_CHECKS, RECENT_DRIFT_S, HostFacts, host_findings
-from daemon.doctor.neighbours import Neighbours, look
 from daemon.doctor.subject import Subject
-from daemon.host import facts as host_facts
 from daemon.host.description import fairway_version
-from daemon.host.facts import Disk
-from daemon.host.listeners import THE_KERNEL, HostListeners
+from daemon.host.listeners import THE_KERNEL
+from daemon.host.system import Survey, System
 from daemon.identity.certificates import validity_unix_ms
 from daemon.leader.leadership import Leadership
-from net import features as network_features
-from net.neighbours.filters import other_filters
-from net.neighbours.firewalls import in_the_way
 from net.network import Network
-from net.overlay.address_conflict import interface_of, who_else_has
-from net.probes.observer import connection_count
 from proto.doctor_pb2 import ExamineReply
 from proto.objects_pb2 import NodeCondition
 from proto.process import clock, side_loops
-
-
-@dataclass(frozen=True)
-class Blocking:
-    """What needs a worker thread."""
-
-    disks: list[Disk]
-    missing_features: tuple[str, ...]
-    conflict: str
-    filters: list[str]
-    filters_in_the_way: list[str]
-    neighbours: Neighbours
-    address_missing: bool
-    clock_unsynchronised: bool
-    containerd_error: str
 
 
 class Examiner:
@@ -49,74 +25,60 @@ class Examiner:
 
     def __init__(
         self,
-        config: Config,
+        system: System,
         subject: Subject | None,
         failing: Callable[[], list[NodeCondition]],
         may_go: Callable[[], Mapping[int, str]] = dict,
     ) -> None:
         """`failing`: what this host's probes say now; `may_go`: what frees room on a full file system, by device."""
-        self._config = config
+        self._system = system
         self._subject = subject
         self._failing = failing
         self._may_go = may_go
 
     async def examine(self) -> ExamineReply:
         """Never raises for what is wrong with the host: that is what it is for."""
-        facts = await self._facts()
-        return ExamineReply(
-            findings=[*host_findings(facts), *await trio.to_thread.run_sync(host_facts.runtime_holes)],
-            checks=CHECKS if self._subject is not None else MACHINE_CHECKS,
-            clock_unix_ms=clock.unix_ms(),
-            fairway_version=fairway_version(),
-            containerd_version=self._subject.runtime.version if self._subject is not None else "",
-        )
-
-    async def _facts(self) -> HostFacts:
         subject = self._subject
         address = subject.address() if subject is not None else ""
-        looked = await trio.to_thread.run_sync(self._look, address)
-        own, own_max, used, most = host_facts.descriptors()
-        available, memory = host_facts.memory_bytes()
-        connections, connections_max = connection_count()
-        found: dict[str, Any] = {
-            "containerd_error": looked.containerd_error,
-            "missing_features": looked.missing_features,
-            "disks": looked.disks,
-            "memory_available_bytes": available,
-            "memory_bytes": memory,
-            "own_descriptors": own,
-            "own_descriptors_max": own_max,
-            "descriptors": used,
-            "descriptors_max": most,
-            "connections": connections,
-            "connections_max": connections_max,
-            "clock_unsynchronised": looked.clock_unsynchronised,
-            "other_filters": looked.filters,
-            "filters_in_the_way": looked.filters_in_the_way,
-            "neighbours": looked.neighbours,
-            "address": address,
-            "address_conflict": looked.conflict,
-            "address_missing": looked.address_missing,
-            "member": subject is not None,
-        }
-        if subject is not None:
-            found |= await self._facts_of_member(subject)
-        return HostFacts(**found)
-
-    def _look(self, address: str) -> Blocking:
-        desired = self._subject.network.desired if self._subject is not None else None
+        desired = subject.network.desired if subject is not None else None
         pools = (desired.config.host_pool, desired.config.vip_pool) if desired is not None else ()
-        return Blocking(
-            disks=host_facts.disks(self._config),
-            missing_features=tuple(network_features.check()),
-            conflict=who_else_has(address) if address else "",
-            filters=other_filters(),
-            filters_in_the_way=in_the_way(self._config.network.interface_prefix),
-            neighbours=look(self._config, pools),
-            address_missing=bool(address) and not interface_of(address)[0],
-            clock_unsynchronised=host_facts.clock_unsynchronised(),
-            containerd_error=host_facts.containerd_error(self._config) if self._subject is None else "",
+        survey = await trio.to_thread.run_sync(self._system.survey, address, pools)
+        facts = await self._facts(address, survey)
+        return ExamineReply(
+            findings=[*host_findings(facts), *survey.vulnerabilities],
+            checks=CHECKS if subject is not None else MACHINE_CHECKS,
+            clock_unix_ms=clock.unix_ms(),
+            fairway_version=fairway_version(),
+            containerd_version=subject.runtime.version if subject is not None else "",
         )
+
+    async def _facts(self, address: str, survey: Survey) -> HostFacts:
+        usage = await trio.to_thread.run_sync(self._system.usage)
+        found: dict[str, Any] = {
+            "missing_features": survey.missing_features,
+            "disks": usage.disks,
+            "memory_available_bytes": usage.memory_available_bytes,
+            "memory_bytes": usage.memory_bytes,
+            "own_descriptors": usage.own_descriptors,
+            "own_descriptors_max": usage.own_descriptors_max,
+            "descriptors": usage.descriptors,
+            "descriptors_max": usage.descriptors_max,
+            "connections": usage.connections,
+            "connections_max": usage.connections_max,
+            "clock_unsynchronised": survey.clock_unsynchronised,
+            "other_filters": survey.filters,
+            "filters_in_the_way": survey.filters_in_the_way,
+            "neighbours": survey.neighbours,
+            "address": address,
+            "address_conflict": survey.address_conflict,
+            "address_missing": survey.address_missing,
+            "member": self._subject is not None,
+        }
+        if self._subject is None:
+            found["containerd_error"] = await trio.to_thread.run_sync(self._system.containerd_error)
+        else:
+            found |= {"forwarding": survey.forwarding, **await self._facts_of_member(self._subject)}
+        return HostFacts(**found)
 
     async def _facts_of_member(self, subject: Subject) -> dict[str, Any]:
         network, now_s = subject.network, clock.unix_s()
@@ -127,7 +89,6 @@ class Examiner:
             "renewal_problem": subject.renewal.problem,
             "containerd_error": subject.runtime.error,
             "network_error": subject.network_agent.error,
-            "forwarding": host_facts.forwarding(),
             "drift": [
                 (now_s - at, words) for at, words in network.counters.recent_drift if now_s - at < RECENT_DRIFT_S
             ],
@@ -147,11 +108,11 @@ class Examiner:
         return found
 
     def _ports_taken(self, network: Network) -> list[str]:
-        listeners = HostListeners(self._config.containerd.cgroup_parent).describe(network.taken_ports())
+        listeners = self._system.listeners().describe(network.taken_ports())
         return [f"{each.port}/{each.protocol} ({each.program or THE_KERNEL})" for each in listeners]
 
     async def _ask_upstreams(self, upstreams: tuple[str, ...], found: dict[str, Any]) -> None:
-        found["upstreams_silent"] = await host_facts.silent_upstreams(upstreams)
+        found["upstreams_silent"] = await self._system.silent_upstreams(upstreams)
 
     async def _ask_own_names(self, network: Network, found: dict[str, Any]) -> None:
         found["names_answered"] = await network.names_answer()

@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.config.sections import Config
 from daemon.doctor.examination import Examiner
 from daemon.doctor.metrics import Registry
 from daemon.doctor.prober import Prober
@@ -26,7 +25,6 @@ class HostDoctor:
 
     def __init__(
         self,
-        config: Config,
         subject: Subject,
         reports: Reports,
         metrics: Registry,
@@ -37,7 +35,7 @@ class HostDoctor:
         self._network = subject.network
         self._prober = Prober(subject.network, reports, metrics)
         self._view = subject.view
-        self._examiner = Examiner(config, subject, self._prober.failing, may_go)
+        self._examiner = Examiner(subject.system, subject, self._prober.failing, may_go)
         self._room = trio.CapacityLimiter(AT_ONCE_MAX)
 
     async def run(self) -> None:

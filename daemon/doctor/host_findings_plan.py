@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 
 from daemon.doctor.finding_words import error, note, several, warning
 from daemon.doctor.neighbour_findings_plan import neighbour_findings
-from daemon.doctor.neighbours import Neighbours
 from daemon.host.facts import Disk
+from daemon.host.neighbours import Neighbours
 from net.differences import DEVICE, Difference
 from proto.doctor_pb2 import Finding
 from spec.words import duration_text

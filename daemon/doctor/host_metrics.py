@@ -7,15 +7,13 @@ import os
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from daemon.config.sections import Config
 from daemon.doctor.metrics import Family, Sample
 from daemon.doctor.subject import Subject
-from daemon.host import facts as host_facts
 from daemon.host.description import fairway_version
+from daemon.host.system import Usage
 from daemon.identity.certificates import validity_unix_ms
 from net.differences import KINDS
 from net.errors import NetworkError
-from net.probes.observer import connection_count
 from proto import objects_pb2 as objects
 from proto.process import clock
 from raft.member import Member
@@ -26,8 +24,7 @@ RAFT_ROLES = ("leader", "follower", "candidate", "learner", "stopped")
 class HostMetrics:
     """A collector for a `Registry`."""
 
-    def __init__(self, config: Config, subject: Subject) -> None:
-        self._config = config
+    def __init__(self, subject: Subject) -> None:
         self._subject = subject
         self._started_s = clock.monotonic_s()
 
@@ -35,8 +32,9 @@ class HostMetrics:
         membership = self._subject.identity.membership
         about = {"version": fairway_version(), "node": membership.node_name, "cluster": membership.cluster_name}
         yield Family("fairway_info", "gauge", "Always 1; the labels say who this is.", [Sample(about, 1)])
-        yield from self._process()
-        yield from self._host()
+        usage = self._subject.system.usage()
+        yield from self._process(usage)
+        yield from self._host(usage)
         yield from self._network()
         yield from self._policies()
         yield from self._tasks()
@@ -44,29 +42,26 @@ class HostMetrics:
         if self._subject.member is not None:
             yield from _raft(self._subject.member)
 
-    def _process(self) -> Iterator[Family]:
+    def _process(self, usage: Usage) -> Iterator[Family]:
         times = os.times()
-        own, own_max, _, _ = host_facts.descriptors()
         yield _gauge("fairway_uptime_seconds", "Since the daemon took part.", clock.monotonic_s() - self._started_s)
         yield _counter("fairway_process_cpu_seconds_total", "CPU time of fairwayd.", times.user + times.system)
-        yield _gauge("fairway_process_memory_bytes", "Resident memory of fairwayd.", host_facts.process_memory_bytes())
-        yield _gauge("fairway_process_descriptors", "Open file descriptors of fairwayd.", own)
-        yield _gauge("fairway_process_descriptors_max", "How many it may open; 0: no limit.", own_max)
+        yield _gauge("fairway_process_memory_bytes", "Resident memory of fairwayd.", usage.own_memory_bytes)
+        yield _gauge("fairway_process_descriptors", "Open file descriptors of fairwayd.", usage.own_descriptors)
+        yield _gauge("fairway_process_descriptors_max", "How many it may open; 0: no limit.", usage.own_descriptors_max)
 
-    def _host(self) -> Iterator[Family]:
-        disks = host_facts.disks(self._config)
+    def _host(self, usage: Usage) -> Iterator[Family]:
         yield Family(
             "fairway_disk_free_bytes",
             "gauge",
             "Free on the file systems that fairwayd uses.",
-            [Sample({"path": disk.path}, disk.free_bytes) for disk in disks],
+            [Sample({"path": disk.path}, disk.free_bytes) for disk in usage.disks],
         )
-        available, memory = host_facts.memory_bytes()
+        available, memory = usage.memory_available_bytes, usage.memory_bytes
         yield _gauge("fairway_memory_available_bytes", "Memory that can be had without swapping.", available)
         yield _gauge("fairway_memory_bytes", "Memory of the host.", memory)
-        entries, limit = connection_count()
-        yield _gauge("fairway_conntrack_entries", "Entries of the kernel's connection table.", entries)
-        yield _gauge("fairway_conntrack_entries_max", "How many fit.", limit)
+        yield _gauge("fairway_conntrack_entries", "Entries of the kernel's connection table.", usage.connections)
+        yield _gauge("fairway_conntrack_entries_max", "How many fit.", usage.connections_max)
         yield _gauge("fairway_containerd_up", "1 where containerd answers.", not self._subject.runtime.error)
         yield _gauge(
             "fairway_leader_connected", "1 while the session with a leader is there.", self._subject.connected()

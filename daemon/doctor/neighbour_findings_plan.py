@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from daemon.doctor.finding_words import error, note, several, warning
-from daemon.doctor.neighbours import Neighbours
+from daemon.host.neighbours import Neighbours
 from daemon.identity.network_settings import VXLAN_PORT
 from net.neighbours.programs import Program
 from proto.doctor_pb2 import Finding

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from daemon.agent.network_agent import NetworkAgent
 from daemon.backup.schedule import ScheduledBackups
+from daemon.host.system import System
 from daemon.host.view import HostView
 from daemon.identity.identity import Identity
 from daemon.identity.renewal import Renewal
@@ -21,6 +22,7 @@ class Subject:
     """One host; `member`, `leadership` and `backups` are None where it has no part in consensus."""
 
     identity: Identity
+    system: System
     runtime: Runtime
     network: Network
     network_agent: NetworkAgent

@@ -77,7 +77,7 @@ class Collector:
         self._settled = tasks.settled
         self._now_unix_ms = now_unix_ms
         self._node_id = subject.identity.node_id
-        self._observer = Observer(config, subject.runtime, volumes, subject.view)
+        self._observer = Observer(config, subject.system, subject.runtime, volumes, subject.view)
         self._collecting = trio.Lock()
         self._unused_unix_ms: dict[str, int] = {}  # image digest -> when it was needed last, or seen first
         self._short: dict[int, str] = {}  # file systems that stay full -> why

@@ -14,6 +14,7 @@ from daemon.garbage import items_plan
 from daemon.garbage.garbage_plan import FileSystem, Item
 from daemon.garbage.items_plan import Folder
 from daemon.host.disk_space import used_and_whole_bytes
+from daemon.host.system import System
 from daemon.host.view import HostView
 from daemon.ids import is_id
 from runtime.errors import RuntimeFailure
@@ -39,8 +40,9 @@ class Need:
 class Observer:
     """Of one host."""
 
-    def __init__(self, config: Config, runtime: Runtime, volumes: LocalVolumes, view: HostView) -> None:
+    def __init__(self, config: Config, system: System, runtime: Runtime, volumes: LocalVolumes, view: HostView) -> None:
         self._config = config
+        self._system = system
         self._runtime = runtime
         self._volumes = volumes
         self._view = view
@@ -54,7 +56,7 @@ class Observer:
 
     async def file_systems(self) -> list[FileSystem]:
         """Each once."""
-        return await trio.to_thread.run_sync(_file_systems, self._places(await self.image_folders()))
+        return await trio.to_thread.run_sync(_file_systems, self._system, self._places(await self.image_folders()))
 
     async def items(self, need: Need, now_unix_ms: int) -> list[Item]:
         """Raises RuntimeFailure, OSError, StorageFailure."""
@@ -107,7 +109,7 @@ def _device(path: Path) -> int:
     return 0
 
 
-def _file_systems(places: Iterable[tuple[Path, str]]) -> list[FileSystem]:
+def _file_systems(system: System, places: Iterable[tuple[Path, str]]) -> list[FileSystem]:
     held: dict[int, list[str]] = {}
     paths: dict[int, Path] = {}
     for path, what in places:
@@ -117,7 +119,7 @@ def _file_systems(places: Iterable[tuple[Path, str]]) -> list[FileSystem]:
             held.setdefault(device, []).append(what)
     found = []
     for device, path in paths.items():
-        status = os.statvfs(path)
+        status = system.statvfs(path)
         used, whole = used_and_whole_bytes(status)
         holds = tuple(dict.fromkeys(held[device]))
         inodes_used = status.f_files - status.f_ffree

@@ -6,7 +6,6 @@ import importlib.metadata
 import os
 import platform
 import socket
-from collections.abc import Sequence
 from pathlib import Path
 
 from daemon.config.sections import Config
@@ -25,40 +24,26 @@ _OS_RELEASE_FILES = ("etc/os-release", "usr/lib/os-release")  # os-release(5): i
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386"}
 
 
-def describe_host(
-    config: Config,
-    containerd_version: str = "",
-    missing_features: tuple[str, ...] = (),
-    lacks: tuple[str, ...] = (),
-    root: Path = _ROOT,
-    listeners: Sequence[objects.HostListener] = (),
-) -> objects.NodeDescription:
+def describe_host(config: Config, root: Path = _ROOT) -> objects.NodeDescription:
     """The description now. [resources] of the configuration overrides what the host has.
 
-    `lacks`: what only some tasks need, besides what the network lacks. `root` is where /proc, /sys and /etc are looked
-    for. What cannot be read is left empty (or 0).
+    `root` is where /proc, /sys and /etc are looked for. What cannot be read is left empty (or 0).
     """
+    cpu_millis, memory_bytes = capacity(config, len(os.sched_getaffinity(0)) * 1000, reservable_memory_bytes(root))
     return objects.NodeDescription(
         hostname=socket.gethostname(),
         operating_system=operating_system(root),
         kernel=platform.release(),
         architecture=architecture(platform.machine()),
-        containerd_version=containerd_version,
         fairway_version=fairway_version(),
-        cpu_millis=_part(
-            config.resources.cpu_millis or len(os.sched_getaffinity(0)) * 1000, config.resources.cpu_percent
-        ),
-        memory_bytes=_part(
-            config.resources.memory_bytes or reservable_memory_bytes(root), config.resources.memory_percent
-        ),
-        missing_features=missing_features,
-        lacks=[*network_features.lacking(config.network.host_network_allowed), *lacks],
+        cpu_millis=cpu_millis,
+        memory_bytes=memory_bytes,
+        lacks=network_features.lacking(config.network.host_network_allowed),
         runtimes=installed(config.containerd.runtimes),
         permissions=own_permissions(config),
         cgroup_version=cgroup_version(root),
         feature_level=FEATURE_LEVEL,
         addresses=host_addresses(config.network.interface_prefix),
-        listeners=listeners,
     )
 
 
@@ -71,8 +56,13 @@ def own_permissions(config: Config) -> objects.HostPermissions:
     )
 
 
-def _part(amount: int, percent: int) -> int:
-    return amount * percent // 100
+def capacity(config: Config, cpu_millis: int, memory_bytes: int) -> tuple[int, int]:
+    """The CPU and memory that tasks may reserve on a host that has so much."""
+    resources = config.resources
+    return (
+        (resources.cpu_millis or cpu_millis) * resources.cpu_percent // 100,
+        (resources.memory_bytes or memory_bytes) * resources.memory_percent // 100,
+    )
 
 
 def architecture(machine: str) -> str:

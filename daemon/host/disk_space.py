@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 UNPACKED_TIMES = 2  # an image takes about its size again when it is unpacked
@@ -12,11 +12,14 @@ UNPACKED_TIMES = 2  # an image takes about its size again when it is unpacked
 class Room:
     """Every image of the cluster is fetched ahead, as long as that does not fill the disk."""
 
-    def __init__(self, high_percent: int, low_percent: int) -> None:
+    def __init__(
+        self, high_percent: int, low_percent: int, statvfs: Callable[[Path], os.statvfs_result] = os.statvfs
+    ) -> None:
         self.folders: Sequence[Path] = ()  # where containerd keeps images, once it has said so
         self.given_up: set[str] = set()  # digests that were removed here for want of space
         self._high_percent = high_percent
         self._low_percent = low_percent
+        self._statvfs = statvfs
 
     def has(self, digest: str, size_bytes: int) -> bool:
         """Whether an image may be fetched that nobody here waits for. What was given up comes back only where it would
@@ -24,7 +27,7 @@ class Room:
         percent = self._low_percent if digest in self.given_up else self._high_percent
         for folder in self.folders:
             try:
-                status = os.statvfs(folder)
+                status = self._statvfs(folder)
             except OSError:
                 continue
             used, whole = used_and_whole_bytes(status)

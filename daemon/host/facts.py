@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import ctypes
+import errno
 import functools
 import os
 import resource
 import shutil
 import socket
 import subprocess
+import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,6 +18,7 @@ from pathlib import Path
 import trio
 
 from daemon.config.sections import Config
+from daemon.host.conditions import Readings
 from daemon.host.known_holes import known_holes
 from net.probes import attempts as path_attempts
 from proto.doctor_pb2 import Finding
@@ -27,6 +30,7 @@ VERSION_SECONDS_MAX = 5.0
 UPSTREAMS_ASKED_MAX = 3
 _TIMEX_BYTES = 256
 _TIME_ERROR = 5
+_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})  # another condition
 
 
 def disks(config: Config) -> list[Disk]:
@@ -134,6 +138,51 @@ async def silent_upstreams(servers: Sequence[str]) -> list[str]:
         for server in servers[:UPSTREAMS_ASKED_MAX]:
             nursery.start_soon(ask, server)
     return sorted(silent)
+
+
+def pressure() -> Readings:
+    """Of memory, CPU and processes."""
+    available, total = memory_bytes()
+    return Readings(
+        memory_available=available / total if total else 1.0,
+        memory_stalled=stalled(text_or_empty("/proc/pressure/memory"), "full", "avg60"),
+        cpu_stalled=stalled(text_or_empty("/proc/pressure/cpu"), "some", "avg300"),
+        pids_used=_threads_used(),
+    )
+
+
+def write_error(folder: Path) -> str:
+    """Why a small file cannot be written to disk there; empty: it can, or there is only no room."""
+    try:
+        with tempfile.TemporaryFile(dir=folder) as file:
+            file.write(b"\0")
+            file.flush()
+            os.fsync(file.fileno())
+    except OSError as error:
+        return "" if error.errno in _FULL else error.strerror or str(error)
+    return ""
+
+
+def stalled(text: str, line: str, window: str) -> float:
+    """A share of the time, of a file of /proc/pressure; 0 where it does not say."""
+    for words in map(str.split, text.splitlines()):
+        if words and words[0] == line:
+            for each in words[1:]:
+                name, _, value = each.partition("=")
+                if name == window:
+                    return float(value) / 100
+    return 0.0
+
+
+def _threads_used() -> float:
+    """Of those that the kernel gives at most (proc_loadavg(5), proc_sys_kernel(5))."""
+    total = text_or_empty("/proc/loadavg").split()
+    limits = [
+        int(text) for text in map(text_or_empty, ("/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max")) if text
+    ]
+    if len(total) < 4 or not limits:
+        return 0.0
+    return int(total[3].partition("/")[2]) / min(limits)
 
 
 def text_or_empty(path: str) -> str:

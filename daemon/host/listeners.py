@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from net.addresses import GATEWAY_ADDRESS
+from net.firewall.host_ports import HostPorts
 from net.neighbours.port_owners import Owner, owners
 from net.tasks.listeners import LISTENERS_MAX, Listener
 from proto import objects_pb2 as objects
@@ -19,6 +20,12 @@ class HostListeners:
     def __init__(self, cgroup_parent: str) -> None:
         self._group = f"{cgroup_parent.rstrip('/')}/"
         self._owners: dict[int, Owner] = {}
+
+    def look(self) -> frozenset[Listener]:
+        """What listens now."""
+        ports = HostPorts()
+        ports.look()
+        return ports.listeners
 
     def describe(self, listeners: Iterable[Listener], own_addresses: Iterable[str] = ()) -> list[objects.HostListener]:
         """At most LISTENERS_MAX, by port. `own_addresses`: where fairwayd serves names; no service wants those."""

@@ -25,7 +25,6 @@ from net.proxy.proxy import Proxy
 from proto import objects_pb2 as objects
 from runtime.oci.mount_trees import unmount
 from storage.errors import StorageFailure
-from storage.memory_files import mount_memory
 
 logger = logging.getLogger(__name__)
 
@@ -42,12 +41,14 @@ class ProxyAgent:
         view: HostView,
         reports: Reports,
         sources: Callable[[], Sequence[Source]],
+        open_proxy: Callable[[ProxySettings], Proxy],
     ) -> None:
         self.error = ""
         self.traffic = Traffic(settings, reports)
         self._settings, self._view, self._reports = settings, view, reports
         self._secrets = HeldSecrets(settings, sources)
         self._desired = ProxyView(view, node_id, self._secrets.get)
+        self._open_proxy = open_proxy
         self._proxy: Proxy | None = None
         self._applied: DesiredProxy | None = None
         self._fetch_at_s, self._fetch_back_off_s = 0.0, FETCH_BACK_OFF_S_MIN
@@ -160,8 +161,7 @@ class ProxyAgent:
 
     def _configure(self, wanted: Configuration) -> None:
         if self._proxy is None:
-            mount_memory(self._settings.folder, self._settings.user_id)
-            self._proxy = Proxy(self._settings)
+            self._proxy = self._open_proxy(self._settings)
         self._secrets.save()
         self._proxy.apply(wanted)
 

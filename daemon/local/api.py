@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import socket
 from collections.abc import Awaitable, Callable, Collection
 from typing import Protocol
 
@@ -13,10 +12,10 @@ from daemon.assembly.parts import Parts
 from daemon.config.sections import Config
 from daemon.doctor.consultation import Consultation, alone
 from daemon.doctor.examination import Examiner
-from daemon.doctor.neighbours import own_ports_taken, udp_port_owner
 from daemon.errors import Kind, Refused
-from daemon.host.description import describe_host, fairway_version
+from daemon.host.description import fairway_version
 from daemon.host.listeners import THE_KERNEL
+from daemon.host.system import System
 from daemon.identity import tokens
 from daemon.identity.certificates import ca_fingerprint
 from daemon.identity.identity import Identity
@@ -31,7 +30,6 @@ from daemon.rpc.caller import Caller
 from daemon.rpc.service import Receive
 from net.addresses import tunnel_mac
 from net.errors import KernelRefused
-from net.neighbours.networks import host_networks
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from proto import garbage_pb2 as garbage
@@ -87,7 +85,7 @@ class LocalApi:
             self._require_new("initialise")
             await self._require_free_ports("initialise")
             await self._require_overlay_port(request.network.vxlan_port or VXLAN_PORT)
-            description = await trio.to_thread.run_sync(_describe_newcomer, self._config)
+            description = await trio.to_thread.run_sync(_describe_newcomer, self._machine.system)
             new = initialise(self._config, request, description, clock.unix_ms(), tunnel_mac, self._machine.sockets)
             # A try that failed half-way may have left a log that belongs to no cluster.
             await trio.to_thread.run_sync(shutil.rmtree, self._config.host.state_folder / "raft", True)
@@ -110,7 +108,7 @@ class LocalApi:
             return _joined(parts_now.identity, warnings)
 
     async def _join(self, request: control.JoinClusterRequest) -> tuple[Identity, list[str]]:
-        description = await trio.to_thread.run_sync(_describe_newcomer, self._config)
+        description = await trio.to_thread.run_sync(_describe_newcomer, self._machine.system)
         return await join_cluster(self._config, request, description, clock.unix_ms(), self._machine.sockets)
 
     def _may_join_again(self, token: str) -> bool:
@@ -144,7 +142,9 @@ class LocalApi:
             return await Consultation(parts.voter, parts.doctor).ask()
         if parts is not None:
             return alone(await parts.doctor.examine(), parts.identity.membership.node_name, member=True)
-        return alone(await Examiner(self._config, None, list).examine(), socket.gethostname(), member=False)
+        return alone(
+            await Examiner(self._machine.system, None, list).examine(), self._machine.system.hostname(), member=False
+        )
 
     async def leave(self, request: leaving.LeaveRequest, caller: Caller) -> leaving.LeaveReply:
         async with self._changing:
@@ -161,7 +161,7 @@ class LocalApi:
         if parts is not None:
             examined, name = await parts.doctor.examine(), parts.identity.membership.node_name
         else:
-            examined, name = await Examiner(self._config, None, list).examine(), socket.gethostname()
+            examined, name = await Examiner(self._machine.system, None, list).examine(), self._machine.system.hostname()
         reply = doctor.DoctorReply(checks=examined.checks, hosts_asked=[name], hosts_answered=[name])
         for finding in examined.findings:
             reply.findings.add(where=name).MergeFrom(finding)
@@ -169,7 +169,7 @@ class LocalApi:
 
     async def _require_free_ports(self, what: str) -> None:
         try:
-            taken = await trio.to_thread.run_sync(own_ports_taken, self._config)
+            taken = await trio.to_thread.run_sync(self._machine.system.own_ports_taken)
         except KernelRefused:  # it does not tell who listens: then the ports themselves do, a little later
             return
         if taken:
@@ -181,7 +181,7 @@ class LocalApi:
 
     async def _require_overlay_port(self, port: int) -> None:
         try:
-            owner = await trio.to_thread.run_sync(udp_port_owner, self._config, port)
+            owner = await trio.to_thread.run_sync(self._machine.system.udp_port_owner, port)
         except KernelRefused:
             return
         if owner not in ("", THE_KERNEL):  # VXLAN devices can share a port
@@ -262,10 +262,10 @@ class LocalApi:
         return reply
 
 
-def _describe_newcomer(config: Config) -> objects.NodeDescription:
+def _describe_newcomer(system: System) -> objects.NodeDescription:
     """With the networks that the cluster's address pools would hide."""
-    description = describe_host(config)
-    for network in host_networks(config.network.interface_prefix):
+    description = system.describe()
+    for network in system.networks():
         description.routes.add(cidr=network.cidr, device=network.device)
     return description
 

@@ -16,7 +16,6 @@ from daemon.backup.recover import plan_recovery, survivor
 from daemon.backup.restore import restored
 from daemon.config.sections import Config
 from daemon.errors import Kind, Refused
-from daemon.host.description import describe_host
 from daemon.identity.identity import IdentityBroken
 from daemon.machine import Machine
 from daemon.rpc.service import Receive
@@ -51,7 +50,7 @@ class LocalDisaster:
     async def restore(self, receive: Receive) -> control.RestoreReply:
         """On a host without a cluster; see daemon/backup/restore.py."""
         folder = self._config.host.state_folder / "incoming"
-        description = await trio.to_thread.run_sync(describe_host, self._config)
+        description = await trio.to_thread.run_sync(self._machine.system.describe)
         try:
             await trio.to_thread.run_sync(lambda: folder.mkdir(mode=0o700, parents=True, exist_ok=True))
             with tempfile.TemporaryFile(dir=folder) as file:

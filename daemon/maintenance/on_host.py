@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import logging
-import platform
 import subprocess
 
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.config.sections import Config
 from daemon.doctor.prober import SMALL_PACKET_BYTES
 from daemon.doctor.subject import Subject
 from daemon.host.conditions import REBOOT_NEEDED, SECURITY_UPDATES
-from daemon.maintenance import updates
 from daemon.maintenance.programs import Programs
 from daemon.rpc.asking import ask_each
 from daemon.upgrade.fetching import PackageFetcher
@@ -32,9 +29,10 @@ PROBED_HOSTS_MAX = 8
 class HostMaintenance:
     """`run` it."""
 
-    def __init__(self, config: Config, subject: Subject, reports: Reports, packages: PackageFetcher) -> None:
+    def __init__(self, programs: Programs, subject: Subject, reports: Reports, packages: PackageFetcher) -> None:
         self.packages = packages
-        self._programs = Programs(config.host.state_folder, config.host.run_folder)
+        self._programs = programs
+        self._system = subject.system
         self._subject = subject
         self._reports = reports
 
@@ -44,13 +42,13 @@ class HostMaintenance:
         due_s = 0.0
         while True:
             try:
-                stamp = await trio.to_thread.run_sync(updates.packages_stamp, abandon_on_cancel=True)
+                stamp = await trio.to_thread.run_sync(self._system.packages_stamp, abandon_on_cancel=True)
                 changed, known = stamp != known, stamp
                 if changed or trio.current_time() >= due_s:
                     due_s = trio.current_time() + REBOOT_LOOK_S
                     await self._reboot_needed()
                 if changed:
-                    packages = await trio.to_thread.run_sync(updates.security_updates, abandon_on_cancel=True)
+                    packages = await trio.to_thread.run_sync(self._system.security_updates, abandon_on_cancel=True)
                     self._report(SECURITY_UPDATES, f"for {names_text(packages, 'packages')}" if packages else "")
             except (OSError, subprocess.SubprocessError) as error:
                 logger.warning("cannot tell which updates this host needs: %s", error)
@@ -95,7 +93,7 @@ class HostMaintenance:
         return sorted(problems)
 
     async def _reboot_needed(self) -> bool:
-        reasons = await trio.to_thread.run_sync(updates.reboot_reasons, platform.release(), abandon_on_cancel=True)
+        reasons = await trio.to_thread.run_sync(self._system.reboot_reasons, abandon_on_cancel=True)
         self._report(REBOOT_NEEDED, "; ".join(reasons))
         return bool(reasons)
 

@@ -27,12 +27,6 @@ READ_BYTES_MAX = 256 << 10
 SHELL = "/bin/sh"
 
 
-def boot_id() -> str:
-    """With the start time of process 1, since a host that is a container restarts under the same kernel."""
-    kernel = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    return f"{kernel}/{Path('/proc/1/stat').read_text().rpartition(')')[2].split()[19]}"
-
-
 class Programs:
     """Records are on disk. Scripts, which may hold secrets, are in memory below `run_folder` while they run."""
 
@@ -50,7 +44,7 @@ class Programs:
                     if request.status_only or request.timeout_ms <= 0:
                         return ProgramStatus(state=ProgramStatus.STATE_NOT_STARTED)
                     self._start(record, request, host_name)
-                return _status(record)
+                return self._status(record)
         except (OSError, subprocess.SubprocessError) as error:
             raise Refused(f"it cannot be started: {error}", Kind.NOT_POSSIBLE) from error
 
@@ -71,7 +65,8 @@ class Programs:
         return self._records / run_id
 
     def _start(self, record: Path, request: RunProgramRequest, host_name: str) -> None:
-        if any(_status(each).state == ProgramStatus.STATE_RUNNING for each in self._records.glob(f"*/*{STARTED}")):
+        started = self._records.glob(f"*/*{STARTED}")
+        if any(self._status(each).state == ProgramStatus.STATE_RUNNING for each in started):
             raise Refused("a program of an earlier run is still running", Kind.NOT_POSSIBLE)
         for folder in (self._records, record.parent, self._orders):
             folder.mkdir(mode=0o700, exist_ok=True)
@@ -82,7 +77,7 @@ class Programs:
         order_file, script = self._orders / f"{name}.json", self._orders / name
         order = {
             "record": str(record),
-            "boot": boot_id(),
+            "boot": self._boot_id(),
             "argv": _argv(request, script),
             "timeout_s": request.timeout_ms / 1000,
             "grace_s": STOP_GRACE_S,
@@ -97,6 +92,10 @@ class Programs:
             },
         }
         durable.write(order_file, json.dumps(order).encode(), 0o600)
+        self._supervise(name, order_file, record)
+
+    def _supervise(self, name: str, order_file: Path, record: Path) -> None:
+        """Returns when the supervisor has recorded the start."""
         until_s = time.monotonic() + START_S_MAX
         # Package managers need system calls that fairwayd's unit denies.
         argv = [*detaching(f"fairway-maintenance-{name}"), sys.executable, "-I", supervisor.__file__, str(order_file)]
@@ -105,6 +104,26 @@ class Programs:
             if time.monotonic() > until_s:
                 raise Refused("it does not start; the host's journal says why", Kind.NOT_POSSIBLE)
             time.sleep(0.01)
+
+    def _status(self, record: Path) -> ProgramStatus:
+        """Of a program that was started."""
+        status = ProgramStatus(rebooted=record.with_suffix(STARTED).read_text() != self._boot_id())
+        with record.with_suffix(LOCK).open("a") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                status.state = ProgramStatus.STATE_INTERRUPTED
+            except BlockingIOError:
+                status.state = ProgramStatus.STATE_RUNNING
+        if record.with_suffix(ENDED).exists():
+            result = json.loads(record.with_suffix(ENDED).read_text())
+            status.state = ProgramStatus.STATE_TIMED_OUT if result["timed_out"] else ProgramStatus.STATE_EXITED
+            status.exit_code = result["exit_code"]
+        return status
+
+    def _boot_id(self) -> str:
+        """With the start time of process 1, since a host that is a container restarts under the same kernel."""
+        kernel = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        return f"{kernel}/{Path('/proc/1/stat').read_text().rpartition(')')[2].split()[19]}"
 
 
 def _argv(request: RunProgramRequest, script: Path) -> list[str]:
@@ -119,19 +138,3 @@ def _argv(request: RunProgramRequest, script: Path) -> list[str]:
             interpreter = first[2:].strip().split(maxsplit=1) if first.startswith("#!") else []
             return [*(interpreter or [SHELL]), str(script)]
     raise Refused("its fairwayd does not know this kind of action", Kind.NOT_POSSIBLE)
-
-
-def _status(record: Path) -> ProgramStatus:
-    """Of a program that was started."""
-    status = ProgramStatus(rebooted=record.with_suffix(STARTED).read_text() != boot_id())
-    with record.with_suffix(LOCK).open("a") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            status.state = ProgramStatus.STATE_INTERRUPTED
-        except BlockingIOError:
-            status.state = ProgramStatus.STATE_RUNNING
-    if record.with_suffix(ENDED).exists():
-        result = json.loads(record.with_suffix(ENDED).read_text())
-        status.state = ProgramStatus.STATE_TIMED_OUT if result["timed_out"] else ProgramStatus.STATE_EXITED
-        status.exit_code = result["exit_code"]
-    return status

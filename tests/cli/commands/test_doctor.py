@@ -10,8 +10,8 @@ import pytest
 from cli.commands.doctor import target_and_port
 from cli.failure import CommandFailed
 from daemon.doctor.neighbour_findings_plan import neighbour_findings
-from daemon.doctor.neighbours import Neighbours
 from daemon.host.known_holes import known_holes
+from daemon.host.neighbours import Neighbours
 from net.neighbours.programs import Program
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor

@@ -9,7 +9,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from daemon.agent import floating_agent
 from daemon.agent.floating_agent import FloatingAgent
 from daemon.agent.floating_failsafe import Failsafe, is_cut_off
 from daemon.host.view import HostView
@@ -60,7 +59,6 @@ class Kernel:
 @pytest.fixture
 def kernel(monkeypatch: pytest.MonkeyPatch) -> Iterator[Kernel]:
     made = Kernel()
-    monkeypatch.setattr(floating_agent, "FloatingAddresses", lambda: made)
     monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
     yield made
 
@@ -82,7 +80,7 @@ def view_of(holder: str) -> HostView:
 
 def test_it_is_held_from_the_first_acknowledgement_to_the_end_of_the_lease(kernel: Kernel) -> None:
     async def main() -> None:
-        agent = FloatingAgent(view_of("me"), "me", LEASE_S)
+        agent = FloatingAgent(kernel, view_of("me"), "me", LEASE_S)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(agent.run)
             await trio.sleep(1.0)
@@ -110,7 +108,7 @@ def test_it_is_held_from_the_first_acknowledgement_to_the_end_of_the_lease(kerne
 def test_what_is_given_to_another_goes_at_once(kernel: Kernel) -> None:
     async def main() -> None:
         view = view_of("me")
-        agent = FloatingAgent(view, "me", LEASE_S)
+        agent = FloatingAgent(kernel, view, "me", LEASE_S)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(agent.run)
             agent.acknowledged(trio.current_time())
@@ -165,7 +163,7 @@ class Voters:
 Story = Callable[[FloatingAgent, Voters], Awaitable[None]]
 
 
-def with_voters(story: Story, names: tuple[str, ...] = ("a", "b", "c")) -> None:
+def with_voters(kernel: Kernel, story: Story, names: tuple[str, ...] = ("a", "b", "c")) -> None:
     view, voters = view_of("me"), Voters()
     nodes = [
         objects.Node(meta=objects.Meta(id=each), address="192.0.2.1" if each == "me" else each, voter=True)
@@ -174,7 +172,7 @@ def with_voters(story: Story, names: tuple[str, ...] = ("a", "b", "c")) -> None:
     view.apply(HostState(revision=2, put=[HostItem(key=f"node/{each.meta.id}", node=each) for each in nodes]))
 
     async def main() -> None:
-        agent = FloatingAgent(view, "me", LEASE_S, Failsafe(voters.leader_of, voters))
+        agent = FloatingAgent(kernel, view, "me", LEASE_S, Failsafe(voters.leader_of, voters))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(agent.run)
             await trio.sleep(0.01)
@@ -207,7 +205,7 @@ def test_it_stays_while_only_the_leader_is_silent(kernel: Kernel) -> None:
         voters.leader = ""  # too slow to say it again
         await stays(kernel, False, 10)
 
-    with_voters(story)
+    with_voters(kernel, story)
 
 
 def test_it_yields_to_another_holder_until_the_leader_answers(kernel: Kernel) -> None:
@@ -222,7 +220,7 @@ def test_it_yields_to_another_holder_until_the_leader_answers(kernel: Kernel) ->
         agent.acknowledged(trio.current_time())
         await stays(kernel, True, 10)
 
-    with_voters(story)
+    with_voters(kernel, story)
 
 
 def test_a_restarted_daemon_keeps_what_is_still_there(kernel: Kernel) -> None:
@@ -230,7 +228,7 @@ def test_a_restarted_daemon_keeps_what_is_still_there(kernel: Kernel) -> None:
         await stays(kernel, True, 10)
 
     kernel.until_s[ADDRESS] = 1.0
-    with_voters(story)
+    with_voters(kernel, story)
 
 
 def test_on_the_only_voter_it_outlasts_the_daemon(kernel: Kernel) -> None:
@@ -239,4 +237,4 @@ def test_on_the_only_voter_it_outlasts_the_daemon(kernel: Kernel) -> None:
         await trio.sleep(0.1)
         assert kernel.until_s[ADDRESS] > trio.current_time() + 20
 
-    with_voters(story, ("me",))
+    with_voters(kernel, story, ("me",))

@@ -11,8 +11,8 @@ import pytest
 from daemon.doctor.cluster_findings_plan import Answer, ClusterFacts, cluster_findings
 from daemon.doctor.host_findings_plan import HostFacts, drift_in_words, host_findings
 from daemon.doctor.metrics import LABEL_SETS_MAX, Registry
-from daemon.doctor.neighbours import Neighbours
 from daemon.host.facts import Disk
+from daemon.host.neighbours import Neighbours
 from daemon.leader.conditions_plan import CONDITIONS_MAX, merged
 from daemon.leader.report_plan import plan_reports
 from net.differences import DEVICE, Difference

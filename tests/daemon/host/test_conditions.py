@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from daemon.agent.condition_agent import ClockWatch, ConditionAgent, stalled, write_error
+from daemon.agent.condition_agent import ClockWatch, ConditionAgent
 from daemon.agent.reports import Reports
 from daemon.config.sections import Config, HostConfig, LogsConfig, StorageConfig
 from daemon.host.conditions import (
@@ -27,6 +27,8 @@ from daemon.host.conditions import (
     Readings,
     conditions_of,
 )
+from daemon.host.facts import stalled, write_error
+from daemon.host.system import System
 from daemon.orchestration.balancing.relief import LEAVE_AFTER_MS, plan_relief
 from daemon.orchestration.placement.queue import STARTING_A_HOST_MAX
 from proto import objects_pb2 as objects
@@ -101,7 +103,7 @@ def test_a_host_looks_at_itself(tmp_path: Path) -> None:
         logs=LogsConfig(folder=tmp_path / "logs"),
     )
     reports = Reports()
-    agent = ConditionAgent(config, lambda: "", reports)
+    agent = ConditionAgent(config, System(config), lambda: "", reports)
     trio.run(agent.look)
     assert reports.first("192.0.2.1").conditions_changed
     assert not set(told(reports)) & {READ_ONLY, FAILING, CONTAINERD}

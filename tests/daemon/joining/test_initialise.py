@@ -241,13 +241,12 @@ def test_names_and_labels() -> None:
 
 @pytest.mark.root
 def test_this_host_describes_itself() -> None:
-    description = describe_host(Config(), "1.6.20", ("nothing",))
+    description = describe_host(Config())
     assert description.hostname
     assert description.kernel
     assert description.cpu_millis >= 1000
     assert description.memory_bytes > 64 << 20
     assert description.cgroup_version in ("v1", "v2")
-    assert (description.containerd_version, list(description.missing_features)) == ("1.6.20", ["nothing"])
     assert [architecture(word) for word in ("x86_64", "aarch64", "riscv64")] == ["amd64", "arm64", "riscv64"]
 
 

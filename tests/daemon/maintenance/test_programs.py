@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from daemon.errors import Refused
+from daemon.host.updates import reboot_reasons, security_packages
 from daemon.ids import id_of
 from daemon.maintenance.programs import Programs
 from daemon.maintenance.supervisor import OUTPUT_BYTES_MAX
-from daemon.maintenance.updates import reboot_reasons, security_packages
 from proto.maintenance_pb2 import ProgramStatus, RunProgramRequest
 
 RUN = id_of("run")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from daemon.doctor.neighbour_findings_plan import neighbour_findings
-from daemon.doctor.neighbours import Neighbours, saved_firewalls
+from daemon.host.neighbours import Neighbours, saved_firewalls
 from net.addresses import GATEWAY_ADDRESS
 from net.neighbours.firewalls import in_the_way, locked
 from net.netlink.namespaces import within_namespace

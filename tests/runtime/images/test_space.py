@@ -18,6 +18,7 @@ from daemon.doctor.metrics import Registry
 from daemon.garbage import collector as collecting
 from daemon.garbage.collector import Collector
 from daemon.host.disk_space import Room
+from daemon.host.system import System
 from daemon.host.view import HostView
 from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
@@ -188,7 +189,9 @@ def test_a_disk_that_fills_is_collected_down_to_the_low_watermark(
         items.append(HostItem(key=f"task/{task.meta.id}", task=task))
         view.apply(HostState(complete=True, revision=1, put=items))
         images = ImageAgent(runtime.images, runtime.spaces, view, None, reports, room, "own")  # type: ignore[arg-type]
-        subject = SimpleNamespace(runtime=runtime, view=view, identity=SimpleNamespace(node_id="own"))
+        subject = SimpleNamespace(
+            system=System(config), runtime=runtime, view=view, identity=SimpleNamespace(node_id="own")
+        )
         metrics = Registry()
         volumes = LocalVolumes(config.storage.volumes_folder)
         clock = [1_000]

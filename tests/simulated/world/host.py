@@ -15,6 +15,7 @@ from proto.process import clock
 from raft.store import Store
 from tests.simulated.world.consensus.system import HostRaft
 from tests.simulated.world.disks.host_disks import HostDisks
+from tests.simulated.world.kernel.kernel import Kernel
 from tests.simulated.world.links import Links
 from tests.simulated.world.machine import SimulatedMachine
 from tests.simulated.world.simulation import Process, Simulation
@@ -68,6 +69,7 @@ class Host:
         self.wires = Wires(self)
         links.hosts.append(self)
         self.raft = HostRaft(self)
+        self.kernel = Kernel(self)
 
     def note(self, what: str) -> None:
         self.simulation.note(self.name, what)

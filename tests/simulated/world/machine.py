@@ -7,15 +7,21 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import trio
 
 from daemon.agent.reports import Reports
 from daemon.identity.tls import NodeTls
 from daemon.rpc.peers import Peers
+from daemon.upgrade.versions import Versions
+from net.probes.socket import OnNote
+from net.proxy.model import ProxySettings
 from raft.member import Member, Peer, RaftSettings
 from tests.simulated.world.disks.parts import FakeHolds, FakeLocalVolumes, FakeMemoryFiles, FakePools, FakeRenewalThread
+from tests.simulated.world.kernel.floating import SimulatedFloatingAddresses
+from tests.simulated.world.kernel.network import SimulatedNetwork
+from tests.simulated.world.kernel.programs import SimulatedPrograms
 from tests.simulated.world.simulation import Process
 from tests.simulated.world.wires import DaemonWires, DirectPortal
 
@@ -26,6 +32,7 @@ if TYPE_CHECKING:
 class SimulatedMachine:
     def __init__(self, host: Host, process: Process) -> None:
         self.clock = host.clock
+        self.system = host.kernel.system
         self._host = host
         self._process = process
         self._wires = DaemonWires(host.wires.owner(process))
@@ -34,6 +41,22 @@ class SimulatedMachine:
     # ---- containerd ----------------------------------------------------------------------------------
 
     # ---- the kernel ----------------------------------------------------------------------------------
+
+    def network(self, on_note: OnNote | None) -> SimulatedNetwork:
+        return SimulatedNetwork(self._host, self._process, on_note)
+
+    def floating_addresses(self) -> SimulatedFloatingAddresses:
+        return SimulatedFloatingAddresses(self._host)
+
+    def proxy(self, settings: ProxySettings) -> NoReturn:
+        self._host.simulation.fail("routes and the mesh need Envoy, which is not simulated")
+        raise NotImplementedError("Envoy is not simulated")
+
+    def programs(self) -> SimulatedPrograms:
+        return SimulatedPrograms(self._host)
+
+    def versions(self) -> Versions:
+        return Versions(self._host.folder / "versions")
 
     # ---- disks ---------------------------------------------------------------------------------------
 

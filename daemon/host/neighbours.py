@@ -75,10 +75,15 @@ def udp_port_owner(config: Config, port: int) -> str:
     return next((each.program or THE_KERNEL for each in described), "")
 
 
+def own_ports(config: Config) -> set[tuple[str, int]]:
+    """(protocol, port) at which fairwayd listens."""
+    wanted = {("tcp", port) for port in (config.api.port, config.raft.port, config.join.port)}
+    return wanted | {("udp", PROBE_PORT), ("udp", PORT_BEHIND_RULES), ("tcp", PORT_BEHIND_RULES)}
+
+
 def own_ports_taken(config: Config) -> tuple[str, ...]:
     """Ports that fairwayd is about to need, as "7443/tcp (nginx)". Raises KernelRefused."""
-    wanted = {("tcp", port) for port in (config.api.port, config.raft.port, config.join.port)}
-    wanted |= {("udp", PROBE_PORT), ("udp", PORT_BEHIND_RULES), ("tcp", PORT_BEHIND_RULES)}
+    wanted = own_ports(config)
     own = own_sockets()  # of a part in a cluster that is just ending
     found = [
         each

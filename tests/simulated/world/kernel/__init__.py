@@ -1,0 +1,1 @@
+"""The kernel and operating system of a simulated host."""

@@ -1,0 +1,166 @@
+"""The operating system of a simulated host, as `daemon.host.system.System` reads it. Tests set its attributes."""
+
+from __future__ import annotations
+
+import functools
+import os
+from collections.abc import Collection, Iterable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import trio
+
+from daemon.host.conditions import Readings
+from daemon.host.description import capacity, fairway_version, own_permissions
+from daemon.host.facts import Disk
+from daemon.host.neighbours import Neighbours, own_ports
+from daemon.host.system import Survey, Usage
+from net.features import HOST_NETWORK
+from net.neighbours.networks import HostNetwork
+from net.tasks.listeners import Listener
+from proto import objects_pb2 as objects
+from raft.features import FEATURE_LEVEL
+
+if TYPE_CHECKING:
+    from tests.simulated.world.host import Host
+
+BLOCK_BYTES = 4096
+INODES = 1 << 20
+
+_version = functools.cache(fairway_version)
+
+
+class SimulatedSystem:
+    """The daemon sees a change at its next look."""
+
+    def __init__(self, host: Host) -> None:
+        self.cpu_millis = 4000
+        self.memory_bytes = 8 << 30
+        self.architecture = "amd64"
+        self.version = _version()
+        self.feature_level = FEATURE_LEVEL
+        self.missing: list[str] = []
+        self.lacks: list[str] = []
+        self.readings = Readings(memory_available=0.8)
+        self.disk_bytes = 100 << 30  # of the one file system
+        self.disk_used_bytes = 10 << 30
+        self.disk_read_only = False
+        self.disk_error = ""
+        self.pending_updates: list[str] = []
+        self.reboot_needed: list[str] = []  # reasons, until the next boot
+        self.shutting_down = False
+        self.containerd_folder = host.folder / "containerd"
+        self._host = host
+        host.on_power_cut.append(self._reset)
+
+    def hostname(self) -> str:
+        return self._host.name
+
+    def describe(self) -> objects.NodeDescription:
+        config = self._host.config
+        cpu_millis, memory_bytes = capacity(config, self.cpu_millis, self.memory_bytes)
+        return objects.NodeDescription(
+            hostname=self.hostname(),
+            operating_system="Simulated Linux",
+            kernel="6.1.0",
+            architecture=self.architecture,
+            fairway_version=self.version,
+            cpu_millis=cpu_millis,
+            memory_bytes=memory_bytes,
+            lacks=[] if config.network.host_network_allowed else [HOST_NETWORK],
+            permissions=own_permissions(config),
+            cgroup_version="v2",
+            feature_level=self.feature_level,
+            addresses=[self._host.address],
+        )
+
+    async def missing_features(self, containerd_version: str) -> list[str]:
+        return await trio.to_thread.run_sync(list, self.missing)
+
+    def containers_lack(self) -> tuple[str, ...]:
+        return tuple(self.lacks)
+
+    def networks(self) -> list[HostNetwork]:
+        return [HostNetwork("198.18.0.0/15", "eth0")]
+
+    async def wait_addresses_changed(self, known: Sequence[str]) -> None:
+        await trio.lowlevel.checkpoint()
+        while list(known) == [self._host.address]:
+            await self._host.kernel.touched.wait()
+
+    async def shuts_down(self) -> bool:
+        await trio.lowlevel.checkpoint()
+        return self.shutting_down
+
+    def listeners(self) -> _Listeners:
+        return _Listeners(self._host)
+
+    def own_ports_taken(self) -> tuple[str, ...]:
+        wanted, found = own_ports(self._host.config), sorted(self._host.kernel.listeners.items())
+        return tuple(f"{at.port}/{at.protocol} ({name})" for at, name in found if (at.protocol, at.port) in wanted)
+
+    def udp_port_owner(self, port: int) -> str:
+        return next((name for at, name in self._host.kernel.listeners.items() if at[:3:2] == ("udp", port)), "")
+
+    def statvfs(self, path: Path) -> os.statvfs_result:
+        blocks, free = self.disk_bytes // BLOCK_BYTES, (self.disk_bytes - self.disk_used_bytes) // BLOCK_BYTES
+        flags = os.ST_RDONLY if self.disk_read_only else 0
+        return os.statvfs_result((BLOCK_BYTES, BLOCK_BYTES, blocks, free, free, INODES, INODES, INODES, flags, 255))
+
+    def write_error(self, folder: Path) -> str:
+        return self.disk_error
+
+    def pressure(self) -> Readings:
+        return self.readings
+
+    def usage(self) -> Usage:
+        state, free_bytes = self._host.config.host.state_folder, self.disk_bytes - self.disk_used_bytes
+        disk = Disk(str(state), "state", free_bytes, self.disk_bytes, INODES, INODES, state.stat().st_dev)
+        return Usage([disk], round(self.readings.memory_available * self.memory_bytes), self.memory_bytes)
+
+    def survey(self, address: str, pools: Collection[str]) -> Survey:
+        return Survey(
+            missing_features=tuple(self.missing),
+            address_missing=address not in ("", self._host.address),
+            neighbours=Neighbours(ports_taken=() if pools else self.own_ports_taken()),
+        )
+
+    def containerd_error(self) -> str:
+        return ""
+
+    async def silent_upstreams(self, servers: Sequence[str]) -> list[str]:
+        await trio.lowlevel.checkpoint()
+        return []
+
+    def packages_stamp(self) -> tuple[int, ...]:
+        return (hash((*self.pending_updates, None, *self.reboot_needed)),)
+
+    def security_updates(self) -> list[str]:
+        return sorted(self.pending_updates)
+
+    def reboot_reasons(self) -> list[str]:
+        return list(self.reboot_needed)
+
+    def _reset(self) -> None:
+        self.reboot_needed, self.shutting_down = [], False
+
+
+class _Listeners:
+    """Stands for `HostListeners`."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+
+    def look(self) -> frozenset[Listener]:
+        return frozenset(self._host.kernel.listeners)
+
+    def describe(self, listeners: Iterable[Listener], own_addresses: Iterable[str] = ()) -> list[objects.HostListener]:
+        return [
+            objects.HostListener(
+                protocol=each.protocol,
+                address="" if each.address == "0.0.0.0" else each.address,
+                port=each.port,
+                program=self._host.kernel.listeners.get(each, ""),
+            )
+            for each in sorted(listeners, key=lambda each: (each.port, each))
+        ]
