@@ -47,6 +47,27 @@ class Groups:
             if folder.is_dir()
         ]
 
+    def killed_for_memory(self, container_id: str) -> bool:
+        """True where the kernel killed a process of the container for want of memory; False once removed."""
+        if self.host.version == "v2":
+            path = CGROUP_FOLDER / self.parent.strip("/") / container_id / "memory.events"
+        else:
+            path = CGROUP_FOLDER / "memory" / self.parent.strip("/") / container_id / "memory.oom_control"
+        try:
+            lines = path.read_text().splitlines()
+        except OSError:
+            return False
+        return any(line.startswith("oom_kill ") and line.split()[1] != "0" for line in lines)
+
+    def remove(self, container_id: str) -> bool:
+        """Kills what is left in a container's groups and removes them; True where nothing is left."""
+        clean = True
+        for folder in self.of(container_id):
+            # From the bottom up. runc removes them too: what is gone meanwhile is passed over.
+            for group, _, _ in os.walk(folder, topdown=False):
+                clean &= _remove_one(Path(group))
+        return clean
+
     def protects_memory(self) -> bool:
         return _protected_bytes(CGROUP_FOLDER / self.parent.strip("/")) > 0
 
@@ -98,29 +119,6 @@ def container_folders(host: CgroupHost, parent: str, container_id: str) -> list[
         return [CGROUP_FOLDER / relative]
     hierarchies = sorted(path for path in CGROUP_FOLDER.iterdir() if (path / "cgroup.procs").exists())
     return [hierarchy / relative for hierarchy in hierarchies]
-
-
-def killed_for_memory(host: CgroupHost, parent: str, container_id: str) -> bool:
-    """True where the kernel killed a process of the container for want of memory; False once removed."""
-    if host.version == "v2":
-        path = CGROUP_FOLDER / parent.strip("/") / container_id / "memory.events"
-    else:
-        path = CGROUP_FOLDER / "memory" / parent.strip("/") / container_id / "memory.oom_control"
-    try:
-        lines = path.read_text().splitlines()
-    except OSError:
-        return False
-    return any(line.startswith("oom_kill ") and line.split()[1] != "0" for line in lines)
-
-
-def remove(host: CgroupHost, parent: str, container_id: str) -> bool:
-    """Kills what is left in a container's groups and removes them; True where nothing is left."""
-    clean = True
-    for folder in container_folders(host, parent, container_id):
-        # From the bottom up. runc removes them too: what is gone meanwhile is passed over.
-        for group, _, _ in os.walk(folder, topdown=False):
-            clean &= _remove_one(Path(group))
-    return clean
 
 
 def _remove_one(group: Path) -> bool:

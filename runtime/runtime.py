@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -19,6 +18,7 @@ import trio
 
 from proto import containerd_pb2 as api
 from proto import objects_pb2
+from proto.process import clock
 from runtime import cgroups as cgroup
 from runtime import features, signals
 from runtime.cdi import edits as cdi_edits
@@ -69,14 +69,14 @@ HOME_LABEL = "fairway/home-set"
 
 
 class Runtime:
-    """One per host. `images` is the host's ImageStore."""
+    """One per host. `images` is the host's ImageStore, `groups` are the control groups of its containers."""
 
     def __init__(self, settings: RuntimeSettings, keeper: FifoKeeper | None = None) -> None:
         self._settings = settings
         self._keeper = keeper
-        self._cgroup = cgroup.detect()
+        self.groups = cgroup.Groups(cgroup.detect(), settings.cgroup_parent)
         self._connection = Connection(settings.socket, settings.namespace)
-        self._containers = Containers(self._connection, settings, self._cgroup)
+        self._containers = Containers(self._connection, settings, self.groups)
         self.cdi = CdiFolders(settings.cdi_folders)
         self.images = ImageStore(self._connection, settings.snapshotter, settings.run_folder / "work")
         self.spaces = ImageSpaces(self._connection, self.images, settings.snapshotter)
@@ -93,7 +93,7 @@ class Runtime:
         init_path = settings.init_path if settings.init_path.is_file() else None
         self._host = oci_spec.HostFacts(
             architecture=host_architecture(),
-            cgroup=self._cgroup,
+            cgroup=self.groups.host,
             cgroup_parent=settings.cgroup_parent,
             capabilities=features.bounding_capabilities(),
             seccomp=features.has_seccomp(),
@@ -208,7 +208,7 @@ class Runtime:
         """Lets the process run; returns its process id. Raises CannotStart where its program is missing."""
         async with self._starting:
             process_id = await self._containers.start(container_id)
-        self._started_ms[container_id] = time.time_ns() // 1_000_000
+        self._started_ms[container_id] = clock.unix_ms()
         if len(self._started_ms) > START_TIMES_MAX:
             self._started_ms.popitem(last=False)
         return process_id
@@ -223,11 +223,6 @@ class Runtime:
         if process is None or process.status not in (api.Process.Status.RUNNING, api.Process.Status.PAUSED):
             raise NotFound(f"container {container_id} does not run")
         return process.pid
-
-    @property
-    def groups(self) -> cgroup.Groups:
-        """Where the control groups of its containers are."""
-        return cgroup.Groups(self._cgroup, self._settings.cgroup_parent)
 
     async def stop(self, container_id: str, signal: str | int, grace_ms: int) -> ContainerExit:
         """Asks by `signal` ("": SIGTERM), waits at most `grace_ms`, then kills and waits for the end."""
@@ -434,7 +429,7 @@ class Runtime:
 
     def _exit(self, container_id: str, exit_code: int, unix_ms: int) -> ContainerExit:
         self._task_logs().expect_end(container_id)
-        out_of_memory = container_id in self._out_of_memory or self._containers.killed_for_memory(container_id)
+        out_of_memory = container_id in self._out_of_memory or self.groups.killed_for_memory(container_id)
         return ContainerExit(exit_code, unix_ms, out_of_memory)
 
     def _completed(self, seen: ObservedContainer) -> ObservedContainer:

@@ -12,8 +12,7 @@ import trio
 from google.protobuf.any_pb2 import Any as AnyMessage
 
 from proto import containerd_pb2 as api
-from runtime import cgroups as cgroup
-from runtime.cgroups import CgroupHost
+from runtime.cgroups import Groups, first_process
 from runtime.containerd.connection import Connection
 from runtime.containerd.runtimes import OciRuntime
 from runtime.errors import AlreadyExists, NotFound, NotPossible, RuntimeFailure, Unavailable
@@ -41,10 +40,10 @@ _STATES: dict[int, ContainerState] = {
 
 
 class Containers:
-    def __init__(self, connection: Connection, settings: RuntimeSettings, host: CgroupHost) -> None:
+    def __init__(self, connection: Connection, settings: RuntimeSettings, groups: Groups) -> None:
         self._connection = connection
         self._settings = settings
-        self._host = host
+        self._groups = groups
         self._own_processes: dict[str, dict[str, Any]] = {}
 
     async def create(
@@ -160,14 +159,11 @@ class Containers:
         self._own_processes.pop(container_id, None)
         await self._remove_snapshot(container_id)
         for _ in range(CGROUP_REMOVE_TRIES_MAX):
-            if await trio.to_thread.run_sync(cgroup.remove, self._host, self._settings.cgroup_parent, container_id):
+            if await trio.to_thread.run_sync(self._groups.remove, container_id):
                 break
             await trio.sleep(CGROUP_POLL_MS / 1000)
         else:
             log.warning("container %s: a control group cannot be removed", container_id)
-
-    def killed_for_memory(self, container_id: str) -> bool:
-        return cgroup.killed_for_memory(self._host, self._settings.cgroup_parent, container_id)
 
     async def _delete_task(self, container_id: str) -> None:
         request = api.DeleteTaskRequest(container_id=container_id)
@@ -220,8 +216,7 @@ class Containers:
         """containerd does not know the state of what a shim runs that does not answer; its control group tells."""
         status = api.Process.Status
         if process.status == status.UNKNOWN:
-            groups = cgroup.Groups(self._host, self._settings.cgroup_parent)
-            process.pid = cgroup.first_process(groups.of(process.id or process.container_id))
+            process.pid = first_process(self._groups.of(process.id or process.container_id))
             process.status = status.RUNNING if process.pid else status.STOPPED
             process.exit_status = 0 if process.pid else EXIT_CODE_UNKNOWN
         return process
@@ -241,7 +236,7 @@ class Containers:
             state,
             0 if ended else process.pid,
             process.exit_status if ended else 0,
-            self.killed_for_memory(entry.id),
+            self._groups.killed_for_memory(entry.id),
             started_ms,
             process.exited_at.ToMilliseconds() if ended else 0,
         )

@@ -12,7 +12,6 @@ import logging
 import math
 import shutil
 import socket
-import time
 from collections import deque
 from collections.abc import Callable, Container, Sequence
 from pathlib import Path
@@ -20,6 +19,7 @@ from pathlib import Path
 import trio
 
 from proto.host_pb2 import LogLine
+from proto.process import clock
 from runtime.containerd import fifos as fifo
 from runtime.containerd.fifos import FifoKeeper, NoKeeper
 from runtime.errors import NotFound
@@ -416,7 +416,7 @@ class LogLines:
 
     async def _wait(self, changed: trio.Event) -> bool:
         """For more; False where what comes from now on is not asked for."""
-        left_s = self._choice.until_unix_ms / 1000 - time.time() if self._choice.until_unix_ms else math.inf
+        left_s = self._choice.until_unix_ms / 1000 - clock.unix_s() if self._choice.until_unix_ms else math.inf
         with trio.move_on_after(max(left_s, 0.0)) as waiting:
             await changed.wait()
         return not waiting.cancelled_caught

@@ -27,6 +27,6 @@ def test_groups_that_vanish_meanwhile_are_removed_ones(tmp_path: Path, monkeypat
     monkeypatch.setattr(cgroup, "CGROUP_FOLDER", tmp_path)
     monkeypatch.setattr(os, "walk", walk_beside_runc)
     host = CgroupHost("v2", (), swap_accounting=False)
-    assert cgroup.remove(host, "/tasks", "a")
+    assert cgroup.Groups(host, "/tasks").remove("a")
     assert not task.exists()
-    assert cgroup.remove(host, "/tasks", "a")
+    assert cgroup.Groups(host, "/tasks").remove("a")
