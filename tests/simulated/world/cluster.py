@@ -15,6 +15,8 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.control_pb2_grpc import ControlStub, LocalStub
 from raft.store import Store
+from tests.simulated.world.containerd.container import Container
+from tests.simulated.world.containerd.images import IMAGE, write_archive
 from tests.simulated.world.history import History, logged
 from tests.simulated.world.host import Host
 from tests.simulated.world.links import Links
@@ -110,6 +112,9 @@ class Cluster:
     def serving(self, service: str) -> list[objects.Task]:
         """Those that are ready and meant to run, on hosts with power."""
         return [task for task in self.tasks(service) if serving(task) and self.host_of(task).powered]
+
+    def container(self, task: objects.Task) -> Container:
+        return self.host_of(task).containerd.containers[task.meta.id]
 
     def is_steady(self) -> bool:
         """Whether each host with power is ready and follows the one leader, and the voters are chosen."""
@@ -210,6 +215,10 @@ class Cluster:
         path = self.folder / "compose.yaml"
         path.write_text(text)
         return self.fairway("deploy", str(path), *options, host=host, ok=ok)
+
+    def load_image(self, name: str = IMAGE, version: str = "1") -> None:
+        """By default it serves HTTP on port 8000. containerd/shell.py has the other commands that it can run."""
+        self.fairway("image", "load", str(write_archive(self.folder / "image.tar", name, version)))
 
     def _operator_host(self) -> Host:
         running = [host for host in self.hosts if host.daemon_runs and not host.process.frozen and host.daemon]

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import trio
 
-from daemon.config.sections import Config, HostConfig, StorageConfig
+from daemon.config.sections import Config, HostConfig, LogsConfig, StorageConfig
 from daemon.fairwayd import Fairwayd
 from proto.process import clock
 from raft.store import Store
 from tests.simulated.world.consensus.system import HostRaft
+from tests.simulated.world.containerd.server import Containerd
 from tests.simulated.world.disks.host_disks import HostDisks
 from tests.simulated.world.kernel.kernel import Kernel
 from tests.simulated.world.links import Links
@@ -60,11 +61,13 @@ class Host:
         self.daemon: Fairwayd | None = None
         own = HostConfig(name=self.name, state_folder=self.folder / "state", run_folder=self.folder / "run")
         storage = StorageConfig(volumes_folder=self.folder / "volumes")
-        self.config = Config(**{"host": own, "storage": storage, **settings})
+        logs = LogsConfig(folder=self.folder / "logs")
+        self.config = Config(**{"host": own, "storage": storage, "logs": logs, **settings})
         self.on_power_cut: list[Callable[[], None]] = []  # of the fakes: each forgets what it held in memory
         self.on_consensus: list[Callable[[Store, Process], None]] = []  # a daemon begins its part in it
         self._processes: list[Process] = []
         self._stop = trio.Event()
+        self.containerd = Containerd(self)
         self.disks = HostDisks(self)
         self.wires = Wires(self)
         links.hosts.append(self)

@@ -12,12 +12,14 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import trio
 
 from daemon.agent.reports import Reports
+from daemon.config.settings import runtime_settings
 from daemon.identity.tls import NodeTls
 from daemon.rpc.peers import Peers
 from daemon.upgrade.versions import Versions
 from net.probes.socket import OnNote
 from net.proxy.model import ProxySettings
 from raft.member import Member, Peer, RaftSettings
+from tests.simulated.world.containerd.runtime import SimulatedRuntime
 from tests.simulated.world.disks.parts import FakeHolds, FakeLocalVolumes, FakeMemoryFiles, FakePools, FakeRenewalThread
 from tests.simulated.world.kernel.floating import SimulatedFloatingAddresses
 from tests.simulated.world.kernel.network import SimulatedNetwork
@@ -39,6 +41,9 @@ class SimulatedMachine:
         self.sockets = self._wires.sockets
 
     # ---- containerd ----------------------------------------------------------------------------------
+
+    def runtime(self) -> SimulatedRuntime:
+        return SimulatedRuntime(runtime_settings(self._host.config), self._host.containerd, self._process)
 
     # ---- the kernel ----------------------------------------------------------------------------------
 

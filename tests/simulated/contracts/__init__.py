@@ -1,0 +1,1 @@
+"""The same tests for each fake of the simulation and for the real part."""

@@ -1,0 +1,1 @@
+"""The fake containerd of a simulated host, below the real `Runtime`, `Containers` and `ImageStore`."""
