@@ -37,6 +37,8 @@ _MKFS = {
     XFS: ("mkfs.xfs", "-q", "-K"),
     BTRFS: ("mkfs.btrfs", "-q", "-K", "--metadata=dup"),  # with "single", a full one has no room for a snapshot
 }
+_EMPTY_MOUNT_TABLE = 'mount -n -t tmpfs none /proc; mkdir /proc/self; : >/proc/self/mounts; exec "$@"'
+_WITHOUT_MOUNTS = ("unshare", "--mount", "--propagation=slave", "sh", "-ec", _EMPTY_MOUNT_TABLE, "sh")
 _OPTIONS = {EXT4: "noinit_itable", XFS: "nouuid", BTRFS: "nodiscard"}
 _EXTENTS = (sys.executable, "-I", "-S", extents.__file__)
 POINT = ".point"
@@ -154,7 +156,7 @@ class Image(Driver):
     async def _format(self, image: Path) -> None:
         await trio.Path(image).unlink(missing_ok=True)
         await self._reserve(image)
-        await run([*_MKFS[self.volume.storage.file_system], image])
+        await make_file_system(self.volume.storage.file_system, image)
 
     async def _reserve(self, image: Path) -> None:
         size_bytes = self.volume.storage.size_bytes
@@ -179,6 +181,21 @@ class Image(Driver):
 
     async def _settle(self, fresh: Path, place: Path) -> None:
         await trio.to_thread.run_sync(durable.replace, fresh, place)
+
+
+async def make_file_system(file_system: str, image: Path) -> None:
+    """Formats a new file, which therefore is not mounted."""
+    command: Command = [*_MKFS[file_system], image]
+    try:
+        await run(command)
+    except StorageFailure as failure:
+        if file_system != BTRFS:
+            raise
+        # mkfs.btrfs looks at the file behind every mounted btrfs image, and gives up if one is on a failed disk.
+        try:
+            await run([*_WITHOUT_MOUNTS, *command])
+        except StorageFailure:
+            raise failure from None
 
 
 def _keep_reserved(image: Path, target: Path) -> None:

@@ -1,7 +1,6 @@
 """Runs cases.py in a mount namespace of its own.
 
-`mkfs.btrfs` fails while it sees any image on a disk that is cut off, so other tests must not see these mounts. They
-also go with the process, however it ends.
+Other tests then never see its disks that are cut off, and its mounts go with the process, however it ends.
 """
 
 from __future__ import annotations
