@@ -88,7 +88,9 @@ class FairwayMembers:
 
     name = "fairway"
 
-    def __init__(self, folder_above: Path) -> None:
+    def __init__(self, folder_above: Path, **timing_ms: int) -> None:
+        """`timing_ms`: fields of RaftSettings."""
+        self._timing_ms = timing_ms
         self._folder = Path(tempfile.mkdtemp(prefix="fairway-members-", dir=folder_above))
         self._ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
         self._processes: dict[str, MemberProcess] = {}
@@ -123,6 +125,7 @@ class FairwayMembers:
             "node_id": name,
             "peers": self._ports,
             "bootstrap": name == "a",
+            "timing_ms": self._timing_ms,
         }
         process = self._processes[name] = MemberProcess(arguments)
         return float(process.answer()["started"]) - began

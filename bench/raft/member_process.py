@@ -45,6 +45,7 @@ class Process:
             arguments["peers"][node_id],
             bootstrap=arguments["bootstrap"],
             advertise_address=LOOPBACK,
+            **arguments["timing_ms"],
         )
         self.member = Member(settings, self._peers, BenchTls(folder, node_id))
         self._value = secrets.token_bytes(VALUE_BYTES)

@@ -151,7 +151,7 @@ def test_a_refused_connection_is_a_failure_with_its_reason(patient: None) -> Non
     assert "refused" in next(iter(result.reasons))
 
 
-def test_a_server_that_does_not_answer_costs_the_timeout_and_delays_no_other_request(patient: None) -> None:
+def test_a_server_that_does_not_answer_costs_the_timeout(patient: None) -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         silent.listen(64)
@@ -159,7 +159,19 @@ def test_a_server_that_does_not_answer_costs_the_timeout_and_delays_no_other_req
         result = run_load(plan)
     assert result.sent == result.failed == 20
     assert result.reasons == {"no answer in 0.3 s": 20}
-    assert result.seconds - result.slept_seconds < 4.0  # and not 20 times that
+
+
+def test_a_request_without_an_answer_delays_no_other(patient: None) -> None:
+    def answer_when_all_have_come(server: socket.socket) -> None:
+        for connection in [server.accept()[0] for _ in range(20)]:
+            with connection:
+                connection.recv(4096)
+                connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+
+    with socket.create_server(("127.0.0.1", 0), backlog=64) as server:
+        threading.Thread(target=answer_when_all_have_come, args=(server,), daemon=True).start()
+        plan = LoadPlan("127.0.0.1", server.getsockname()[1], "/", rate_per_second=50, seconds=0.4, timeout_seconds=30)
+        assert run_load(plan).ok == 20
 
 
 def test_a_signal_ends_it_early_with_what_it_has() -> None:

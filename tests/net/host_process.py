@@ -6,6 +6,7 @@ Receives (method, arguments) from the test, and answers each with (whether it wo
 from __future__ import annotations
 
 import ctypes
+import importlib
 import logging
 import os
 import sys
@@ -15,7 +16,7 @@ from pathlib import Path
 
 import trio
 
-from net import check_loop, ipv6_support
+from net import ipv6_support
 from net.network import Network
 
 
@@ -25,10 +26,6 @@ def main(test: Connection, folder: Path, prefix: str, upstream: list[str], envir
     logging.basicConfig(level=logging.WARNING, stream=sys.stderr)
     if ctypes.CDLL(None, use_errno=True).unshare(0x40000000):
         raise OSError(ctypes.get_errno(), "unshare")
-    # So that what is repaired sooner was noticed, not come upon.
-    check_loop.CHECK_EVERY_SECONDS = float(
-        os.environ.get("FAIRWAY_TEST_CHECK_EVERY_SECONDS", check_loop.CHECK_EVERY_SECONDS)
-    )
     if "FAIRWAY_TEST_WITHOUT_IPV6" in os.environ:
         ipv6_support.MARK = Path("/proc/net/no_if_inet6")
     test.send((True, "in its namespace"))
@@ -48,6 +45,14 @@ async def run(test: Connection, folder: Path, prefix: str, upstream: list[str]) 
     return again
 
 
+def set_constant(module: str, name: str, value: object) -> object:
+    """Returns the value that it had."""
+    found = importlib.import_module(module)
+    before = getattr(found, name)
+    setattr(found, name, value)
+    return before
+
+
 async def serve(test: Connection, network: Network) -> bool:
     while True:
         await trio.lowlevel.wait_readable(test)
@@ -59,7 +64,7 @@ async def serve(test: Connection, network: Network) -> bool:
             return True
         method, arguments = asked
         try:
-            result = getattr(network, method)
+            result = set_constant if method == "set_constant" else getattr(network, method)
             if callable(result):
                 result = result(*arguments)
             if hasattr(result, "__await__"):

@@ -5,14 +5,13 @@ from __future__ import annotations
 import fcntl
 import shutil
 import subprocess
-import time
-from dataclasses import dataclass
 from pathlib import Path
 
 from lab import debian_packages
 
 KINDS = ("glibc", "busybox", "musl")
 SECONDS_MAX = 60.0
+RESOLVER_TIMEOUT_SECONDS = 30  # the most that glibc takes
 _PROGRAM = r"""
 #include <netdb.h>
 #include <stdio.h>
@@ -31,12 +30,6 @@ int main(int count, char **words) {
 """
 
 
-@dataclass(frozen=True)
-class Found:
-    addresses: frozenset[str]  # empty: there is no such name
-    seconds: float
-
-
 class Resolver:
     """`folder` keeps its resolv.conf."""
 
@@ -45,28 +38,27 @@ class Resolver:
         self._folder = folder
         self._program = _musl_program() if kind == "musl" else None
 
-    def look_up(self, namespace: Path, name: str, resolv_conf: str) -> Found:
-        """Both families at once, as programs do."""
+    def look_up(self, namespace: Path, name: str, resolv_conf: str) -> frozenset[str]:
+        """Asks for both families at once, as programs do. Fails if an answer is lost: the resolver never gets to
+        ask again."""
         file = self._folder / "resolv.conf"
-        file.write_text(resolv_conf)
+        file.write_text(f"{resolv_conf}options timeout:{RESOLVER_TIMEOUT_SECONDS} attempts:1\n")
         words = {
             "glibc": ["getent", "ahosts", name],
-            "busybox": ["busybox", "nslookup", name],
+            "busybox": ["busybox", "nslookup", f"-timeout={RESOLVER_TIMEOUT_SECONDS}", "-retry=1", name],
             "musl": [str(self._program), name],
         }[self._kind]
         inside = ["sh", "-c", f'mount --bind {file} /etc/resolv.conf && exec "$@"', "sh", *words]
-        began = time.monotonic()
         done = subprocess.run(
             ["nsenter", f"--net={namespace}", "unshare", "--mount", *inside],
             capture_output=True,
             text=True,
-            timeout=SECONDS_MAX,
+            timeout=RESOLVER_TIMEOUT_SECONDS - 1,
         )
-        seconds = time.monotonic() - began
         assert "mount" not in done.stderr, done.stderr
         if self._kind == "busybox":
-            return Found(_addresses_of_nslookup(done.stdout), seconds)
-        return Found(frozenset(line.split()[0] for line in done.stdout.splitlines() if line), seconds)
+            return _addresses_of_nslookup(done.stdout)
+        return frozenset(line.split()[0] for line in done.stdout.splitlines() if line)
 
 
 def _addresses_of_nslookup(output: str) -> frozenset[str]:

@@ -72,6 +72,30 @@ def test_checks_are_rare_only_while_the_kernel_reports_all_changes(
     assert times[-1] - times[-2] == pytest.approx(seconds)
 
 
+@pytest.mark.parametrize("check_seconds", [0.0, 0.01, 0.5])
+def test_a_check_begins_within_a_second_of_a_change(check_seconds: float) -> None:
+    starts: list[float] = []
+
+    async def check() -> None:
+        starts.append(trio.current_time())
+        await trio.sleep(check_seconds)
+
+    async def main() -> None:
+        loop = CheckLoop("unused", check, Counters(), lambda: False)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(loop._check_forever)
+            for pause_seconds in (0.0, 0.0, 0.1, 2.5 * CALM_S):
+                await trio.sleep(check_seconds + pause_seconds)
+                count = len(starts)
+                loop._changed_outside.set()
+                with trio.fail_after(1.02 + check_seconds):  # one may be under way
+                    while len(starts) == count:
+                        await trio.sleep(0.01)
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
 def test_a_waiter_hears_of_a_change_that_follows_a_periodic_check() -> None:
     """It is how a host learns of its new address."""
     loop = CheckLoop("unused", trio.lowlevel.checkpoint, Counters(), lambda: False)

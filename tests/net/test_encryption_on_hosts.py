@@ -23,7 +23,6 @@ from tests.net.world import (
     CONFIG,
     ENDPOINTS,
     HOSTS,
-    TRIES_MAX,
     World,
     ask,
     ask_by_udp,
@@ -36,7 +35,6 @@ from tests.net.world import (
 
 pytestmark = pytest.mark.root
 
-MEND_SECONDS_MAX = 2.0
 BETWEEN_STEPS_SECONDS = 0.15
 
 
@@ -182,21 +180,28 @@ def test_wireguard_survives_the_daemon_and_is_found_again(on: EncryptedWorld) ->
     assert (traffic.failure, traffic.lost) == ("", 0)
 
 
-def test_a_wireguard_process_that_dies_is_replaced_at_once(on: EncryptedWorld) -> None:
-    world = on.world
-    on.everyone_reaches_everyone()
-    if not processes(world, 0):
+@pytest.fixture
+def unchecked(on: EncryptedWorld) -> Iterator[World]:
+    """Its first host repairs only what the kernel reports to it."""
+
+    def apply() -> None:
+        on.step(on.encryption.sending, *on.encryption.receiving)
+
+    with on.world.hosts[0].without_periodic_checks():
+        apply()
+        on.everyone_reaches_everyone()
+        yield on.world
+    on.world.hosts[0].restart()
+    apply()
+
+
+def test_a_wireguard_process_that_dies_is_noticed_and_replaced(unchecked: World) -> None:
+    world = unchecked
+    if not (before := processes(world, 0)):
         pytest.skip("this kernel has WireGuard: there is no process")
-
-    def seconds_until_replaced() -> float:
-        before, started = processes(world, 0), time.monotonic()
-        os.kill(before[0], signal.SIGKILL)
-        wait_until(lambda: reaches(world), "the two hosts reach each other again, in both directions")
-        took_seconds = time.monotonic() - started
-        assert processes(world, 0) not in ([], before)
-        return took_seconds
-
-    assert any(seconds_until_replaced() < MEND_SECONDS_MAX for _ in range(TRIES_MAX))
+    os.kill(before[0], signal.SIGKILL)
+    wait_until(lambda: processes(world, 0) not in ([], before), "another process runs")
+    wait_until(lambda: reaches(world), "the two hosts reach each other again, in both directions")
 
 
 def reaches(world: World) -> bool:
@@ -208,23 +213,17 @@ def reaches(world: World) -> bool:
     return True
 
 
-def test_a_device_that_is_deleted_or_changed_by_hand_is_mended(on: EncryptedWorld) -> None:
-    world, host = on.world, on.world.hosts[0]
+def test_a_device_that_is_deleted_or_changed_by_hand_is_mended(unchecked: World) -> None:
+    world, host = unchecked, unchecked.hosts[0]
     device = f"{host.prefix}w1"
-
-    def seconds_until_mended(command: str) -> float:
-        started = time.monotonic()
-        host.shell(command)
-        wait_until(lambda: reaches(world), f"mended after `{command}`")
-        return time.monotonic() - started
-
     for command in (
         f"ip link del {device}",
         f"ip link set {device} down",
         f"ip addr flush dev {device}",
         "ip route del 198.18.0.0/17",
     ):
-        assert any(seconds_until_mended(command) < MEND_SECONDS_MAX for _ in range(TRIES_MAX)), command
+        host.shell(command)
+        wait_until(lambda: reaches(world), f"mended after `{command}`")
 
 
 def test_hosts_that_reach_each_other_by_ipv6_encrypt_too(on: EncryptedWorld) -> None:

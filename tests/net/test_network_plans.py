@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import time
 from dataclasses import replace
 
 import pytest
@@ -19,6 +18,7 @@ from net.nftables.ruleset import TYPE_MARK, Data, ObservedRuleset, Ruleset, Rule
 from net.overlay.plan import mtu_bytes, overlay_of, replacing
 from tests.net.world import CONFIG, ENDPOINTS, FRONTENDS, HOSTS, NETWORKS
 from tests.tiers import scaled
+from tests.work import counted
 
 TASKS = tuple(LocalTask(each.task_id, each.address, each.networks) for each in ENDPOINTS)
 
@@ -148,7 +148,7 @@ def test_a_set_of_another_shape_or_a_chain_with_another_hook_makes_the_table_ane
         assert "anew" in change.describe()[0]
 
 
-def test_one_change_among_ten_thousand_endpoints_is_small_and_quick() -> None:
+def test_one_change_among_ten_thousand_endpoints_is_small_and_cheap() -> None:
     networks = tuple(NetworkInfo(f"n{n}", n + 1, "default", f"app{n}", "default") for n in range(1000))
     frontends = tuple(
         Frontend(f"s{n}", "web", f"app{n}", "default", f"10.120.{n // 250}.{n % 250}", (Port("tcp", 80),), (f"n{n}",))
@@ -162,15 +162,13 @@ def test_one_change_among_ten_thousand_endpoints_is_small_and_quick() -> None:
     plan, index = RulesetPlan("fwx0", "fwt*"), DesiredIndex()
     desired = DesiredNetwork(CONFIG, HOSTS[0], HOSTS, frontends, endpoints, networks, TASKS)
     advance(plan, index, desired)
-    seconds = []
     for number in range(5):
         place = 5000 + number
         changed = (*endpoints[:place], replace(endpoints[place], ready=False), *endpoints[place + 1 :])
-        started = time.thread_time()  # not what others on this machine take meanwhile
-        change = advance(plan, index, replace(desired, endpoints=changed))
-        seconds.append(time.thread_time() - started)
+        with counted() as work:
+            change = advance(plan, index, replace(desired, endpoints=changed))
+        assert work.lines < 20_000  # about 11,000
         assert sum(len(each) for each in change.new_elements.values()) <= 44  # 11 endpoints of both families, twice
-    assert min(seconds) < 0.02, seconds
 
 
 def withdraw_first_two(plan: RulesetPlan, index: DesiredIndex, desired: DesiredNetwork) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import struct
-import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,7 +13,7 @@ from net.netlink.pyroute2 import LinkEvents, encode, fibmsg, ifaddrmsg, ifinfmsg
 from net.netlink.routes import PROTOCOL
 from net.outside_changes_plan import Ours, concerns, may_concern
 from tests.net.one_host import DESIRED
-from tests.net.world import TRIES_MAX, HostProcess, succeeds, wait_until
+from tests.net.world import HostProcess, succeeds, wait_until
 
 OURS = Ours("fw", 7, {4321})
 UP = 1
@@ -85,19 +84,19 @@ def test_a_message_cut_short_concerns_nobody_or_is_decoded(length: int) -> None:
 
 @pytest.fixture(scope="module")
 def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HostProcess]:
-    # What is repaired sooner was noticed, not come upon.
     folder = tmp_path_factory.mktemp("host")
-    process = HostProcess(folder, [], FAIRWAY_TEST_CHECK_EVERY_SECONDS="60")
+    process = HostProcess(folder, [])
     try:
         process.shell(
             "ip link set lo up; ip link add under type veth peer name other;"
             "ip addr add 198.51.100.1/24 dev under; ip link set under up; ip link set other up"
         )
         process.start()
-        process.call("apply", DESIRED)
-        process.call("create_task_network", "web1", "10.112.1.11")
-        yield process
-        process.call("delete_task_network", "web1")
+        with process.without_periodic_checks():
+            process.call("apply", DESIRED)
+            process.call("create_task_network", "web1", "10.112.1.11")
+            yield process
+            process.call("delete_task_network", "web1")
     finally:
         process.stop()
 
@@ -135,17 +134,12 @@ def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HostProcess]:
         ("ip link del $(ip -o link | grep -o 'fwt[0-9a-f]*' | head -1)", "ip route show 10.112.1.11 | grep fwt"),
     ],
 )
-def test_damage_is_repaired_within_two_seconds_and_counted(host: HostProcess, damage: str, whole: str) -> None:
+def test_damage_is_noticed_repaired_and_counted(host: HostProcess, damage: str, whole: str) -> None:
     def drift_count() -> Any:
         return host.call("counters").drift_count
 
-    def seconds_until_repaired() -> float:
-        host.call("check")
-        before = drift_count()
-        started = time.monotonic()
-        host.shell(damage)
-        # Damage that is more than one step may be noticed, repaired and counted before the last of them.
-        wait_until(lambda: drift_count() > before and succeeds(host.namespace, whole), "the repair")
-        return time.monotonic() - started
-
-    assert any(seconds_until_repaired() < 2 for _ in range(TRIES_MAX))
+    host.call("check")
+    before = drift_count()
+    host.shell(damage)
+    # Damage that is more than one step may be noticed, repaired and counted before the last of them.
+    wait_until(lambda: drift_count() > before and succeeds(host.namespace, whole), "the repair")

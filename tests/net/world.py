@@ -39,7 +39,7 @@ ROOT = Path(__file__).resolve().parents[2]
 CONFIG = NetworkConfig("10.112.0.0/13", "10.120.0.0/16", dns_domain="fairway.internal", ipv6_prefix="fd00:f00d::/96")
 CLIENT = "198.51.100.50"
 RESENT_WITHIN_A_SECOND = 2  # of a connection that lasts: TCP sends again after 0.2, 0.6 and 1.4 s
-TRIES_MAX = 6  # of what must be quick, on a machine that is busy with something else now and then
+NEVER_SECONDS = 3600.0  # for a timer that must not fire during a test
 DEADLINE_SECONDS = 60.0  # for what comes soon: on a busy machine each step may take seconds
 _TCP_INFO_BYTES, _TOTAL_RETRANSMITS = 104, 100  # struct tcp_info of linux/tcp.h, and where tcpi_total_retrans is in it
 
@@ -150,6 +150,21 @@ class HostProcess:
     def call(self, method: str, *arguments: Any) -> Any:
         self._connection.send((method, arguments))
         return self._receive()
+
+    @contextlib.contextmanager
+    def without_timer(self, module: str, constant: str) -> Iterator[None]:
+        before = self.call("set_constant", module, constant, NEVER_SECONDS)
+        try:
+            yield
+        finally:
+            self.call("set_constant", module, constant, before)
+
+    @contextlib.contextmanager
+    def without_periodic_checks(self) -> Iterator[None]:
+        """Whatever is repaired was then reported by the kernel. The host restarts, and needs its state applied."""
+        with self.without_timer("net.check_loop", "CHECK_EVERY_SECONDS"):
+            self.restart()
+            yield
 
     def shell(self, command: str) -> str:
         return shell(self.namespace, command)

@@ -242,7 +242,13 @@ def test_a_killed_process_keeps_every_acknowledged_write(tmp_path: Path) -> None
     trio.run(main)
 
 
-def test_an_idle_member_alone_uses_no_processor(tmp_path: Path) -> None:
+def test_an_idle_member_alone_does_almost_nothing(tmp_path: Path) -> None:
+    calls = 0
+
+    def count(*_: object) -> None:
+        nonlocal calls
+        calls += 1
+
     async def main() -> None:
         async with trio.open_nursery() as nursery:
             cluster = Cluster(tmp_path, nursery)
@@ -251,20 +257,18 @@ def test_an_idle_member_alone_uses_no_processor(tmp_path: Path) -> None:
             with contextlib.closing(sqlite3.connect(tmp_path / "a" / "cluster.sqlite")) as reader:
                 written = "select count(*) from tenants where text is not null"
                 await until(lambda: reader.execute(written).fetchone() == (1,))
-            # Other tests of this process may have left threads, and garbage for a collector.
-            (raft_thread,) = [thread.ident for thread in threading.enumerate() if thread.name == "raft"]
-            clocks = [time.CLOCK_THREAD_CPUTIME_ID, time.pthread_getcpuclockid(raft_thread or 0)]
-            used_seconds = []
-            for _ in range(3):
-                began = sum(map(time.clock_gettime, clocks))
-                await trio.sleep(1.0)  # the window of the measurement
-                used_seconds.append(sum(map(time.clock_gettime, clocks)) - began)
-                if used_seconds[-1] < 0.01:
-                    break
-            assert min(used_seconds) < 0.01
+            began, before = time.monotonic(), calls
+            await trio.sleep(1.0)
+            assert (calls - before) / (time.monotonic() - began) < 5_000  # about 600; a busy machine lowers it
             nursery.cancel_scope.cancel()
 
-    trio.run(main)
+    threading.setprofile(count)  # of threads that start from now on
+    sys.setprofile(count)
+    try:
+        trio.run(main)
+    finally:
+        sys.setprofile(None)
+        threading.setprofile(None)
 
 
 def test_an_ambiguous_write_is_settled_by_its_request_id(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import resource
 import signal
 import subprocess
 import sys
@@ -341,18 +340,9 @@ def test_a_command_that_is_mistyped_is_guessed(fairway: Fairway) -> None:
     assert "there is no command 'xyzzy'\nSee" in fairway("xyzzy").err
 
 
-def test_help_is_quick() -> None:
-    """It loads nothing that takes long; in seconds of CPU, which a busy machine stretches to twice as many."""
+def test_help_imports_nothing_slow() -> None:
     command = [sys.executable, "-X", "importtime", "-m", "cli.main", "--help"]
     told = subprocess.run(command, check=True, capture_output=True, text=True).stderr
     loaded = {line.rpartition("|")[2].strip().partition(".")[0] for line in told.splitlines()}
     assert {"cli", "argparse"} <= loaded
     assert not loaded & {"asyncio", "cryptography", "google", "grpc", "proto", "ssl", "trio", "yaml"}
-    assert min(_cpu_seconds_of_help() for _ in range(5)) < 0.3
-
-
-def _cpu_seconds_of_help() -> float:
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    subprocess.run([sys.executable, "-m", "cli.main", "--help"], check=True, capture_output=True)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime

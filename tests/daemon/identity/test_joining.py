@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -11,6 +10,7 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from daemon.errors import Refused
 from daemon.identity import tokens
@@ -218,22 +218,14 @@ def test_without_a_leader_in_reach_the_host_is_told(tmp_path: Path, place: Leade
     within_deadline(main)
 
 
-async def secure_stream(port: int, tries: int = 1) -> trio.SSLStream[trio.SocketStream]:
-    """`tries`: a busy machine may take longer for the handshake than the port gives it."""
+async def secure_stream(port: int) -> trio.SSLStream[trio.SocketStream]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    while True:
-        stream = trio.SSLStream(await trio.open_tcp_stream(ADDRESS, port), context)
-        tries -= 1
-        try:
-            await stream.do_handshake()
-            await receive_frame(stream, host_pb2.JoinGreeting, REPLY_BYTES_MAX)
-            return stream
-        except Exception:
-            await trio.aclose_forcefully(stream)
-            if not tries:
-                raise
+    stream = trio.SSLStream(await trio.open_tcp_stream(ADDRESS, port), context)
+    await stream.do_handshake()
+    await receive_frame(stream, host_pb2.JoinGreeting, REPLY_BYTES_MAX)
+    return stream
 
 
 async def is_closed(stream: trio.abc.ReceiveStream) -> bool:
@@ -246,7 +238,7 @@ async def is_closed(stream: trio.abc.ReceiveStream) -> bool:
     return True
 
 
-def test_garbage_oversize_frames_and_slow_clients_are_cut_off(tmp_path: Path) -> None:
+def test_garbage_oversize_frames_and_silent_clients_are_cut_off(tmp_path: Path) -> None:
     cluster = SmallCluster(tmp_path / "first")
 
     async def main() -> None:
@@ -262,11 +254,7 @@ def test_garbage_oversize_frames_and_slow_clients_are_cut_off(tmp_path: Path) ->
             garbage = await secure_stream(port)
             await garbage.send_all(b"\0\0\0\4\xff\xff\xff\xff")
             assert await is_closed(garbage)
-            slow = await secure_stream(hasty, tries=20)
-            with contextlib.suppress(trio.BrokenResourceError):  # it was slow already
-                await slow.send_all(b"\0\0")
-            assert await is_closed(slow)
-            for stream in (oversize, garbage, slow):
+            for stream in (oversize, garbage):
                 await trio.aclose_forcefully(stream)
             await raw.aclose()
             await silent.aclose()
@@ -274,6 +262,22 @@ def test_garbage_oversize_frames_and_slow_clients_are_cut_off(tmp_path: Path) ->
         assert cluster.registered_from == [ADDRESS]
 
     within_deadline(main)
+
+
+def test_a_client_that_stalls_after_the_handshake_is_cut_off(tmp_path: Path) -> None:
+    clock = trio.testing.MockClock()
+
+    async def main() -> None:
+        async with join_port(SmallCluster(tmp_path)) as port:
+            slow = await secure_stream(port)
+            await slow.send_all(b"\0\0")
+            clock.jump(JoinLimits().exchange_ms_max / 1000)
+            clock.rate = 1
+            with trio.fail_after(DEADLINE_S):
+                assert await is_closed(slow)
+            await trio.aclose_forcefully(slow)
+
+    trio.run(main, clock=clock)
 
 
 def test_connections_at_once_are_bounded(tmp_path: Path) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Any
 
 from daemon.commands.nodes import plan_remove_node
@@ -13,6 +12,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
+from tests.work import counted
 
 DRAINING = objects.AVAILABILITY_DRAINING
 ACTIVE = objects.AVAILABILITY_ACTIVE
@@ -49,15 +49,12 @@ def test_one_pass_after_a_deploy_assigns_every_task_and_the_next_has_nothing_to_
     assert again.wake_at_unix_ms is None
 
 
-def test_fifty_tasks_on_one_node_are_planned_quickly_in_one_transaction() -> None:
+def test_fifty_tasks_on_one_node_are_planned_with_little_work_in_one_transaction() -> None:
     model = deployed(ClusterModel(1), web=service_spec(50))
-    took_s = []
-    for _ in range(3):  # a collector of garbage may come once
-        started_s = time.thread_time()
+    with counted() as work:
         planned = plan(model.store, model.now_unix_ms, model.new_id)
-        took_s.append(time.thread_time() - started_s)
-        assert len(planned.builder) == 100
-    assert min(took_s) < 0.25  # about 10 ms; wide for a busy machine
+    assert len(planned.builder) == 100
+    assert work.lines < 150_000  # about 50,000
 
 
 def test_scaling_down_stops_the_highest_slots_and_up_makes_new_ones() -> None:

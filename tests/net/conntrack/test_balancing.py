@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import time
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
@@ -13,7 +12,6 @@ from typing import Any
 
 import pytest
 
-from net.conntrack.lingering import LINGER_SECONDS
 from net.model import Balance, Port
 from net.netlink.namespaces import within_namespace
 from tests.net.world import (
@@ -22,7 +20,6 @@ from tests.net.world import (
     ENDPOINTS,
     FRONTENDS,
     HOSTS,
-    TRIES_MAX,
     Server,
     World,
     ask,
@@ -181,29 +178,27 @@ def test_connections_made_straight_to_a_task_on_a_host_that_is_cut_off_are_reset
 
 def test_a_host_that_is_not_heard_of_keeps_its_connections_for_a_moment(world: World) -> None:
     """Its daemon alone may be down: what its tasks were asked they answer. Nobody else is sent there."""
+    others = tuple(each for each in ENDPOINTS if each.node_id != "node2")
+    world.apply()
+    with connect(world.tasks["web1"], "10.112.2.11") as kept, kept.makefile() as lines:
 
-    def is_kept() -> bool:
-        """False: it was looked at too late to say."""
-        world.apply()
-        with connect(world.tasks["web1"], "10.112.2.11") as kept, kept.makefile() as lines:
-            assert lines.readline().startswith("web.2")
-            began = time.monotonic()
-            world.apply(endpoints=tuple(each for each in ENDPOINTS if each.node_id != "node2"))
+        def echoes() -> bool:
             try:
                 kept.sendall(b"still here\n")
-                assert lines.readline() == "still here\n"
+                return lines.readline() == "still here\n"
             except ConnectionResetError:
-                assert time.monotonic() - began > LINGER_SECONDS
                 return False
-            assert "web.2" not in names(world.tasks["one1"], VIP, 80, 20)
-            with pytest.raises(ConnectionResetError):
-                while time.monotonic() - began < LINGER_SECONDS + DEADLINE_SECONDS:
-                    kept.sendall(b"gone?\n")
-                    lines.readline()
-                    time.sleep(0.05)
-            return True
 
-    assert any(is_kept() for _ in range(TRIES_MAX))
+        assert lines.readline().startswith("web.2")
+        with contextlib.ExitStack() as stack:
+            for host in world.hosts:
+                stack.enter_context(host.without_timer("net.conntrack.lingering", "LINGER_SECONDS"))
+            world.apply(endpoints=others)
+            assert "web.2" not in names(world.tasks["one1"], VIP, 80, 20)
+            assert echoes()
+            world.apply()
+        world.apply(endpoints=others)
+        wait_until(lambda: not echoes(), "the connection is reset when the moment is over")
 
 
 def test_a_port_of_the_host_itself_stays_its_own_whoever_was_there_first(world: World) -> None:
@@ -214,7 +209,7 @@ def test_a_port_of_the_host_itself_stays_its_own_whoever_was_there_first(world: 
     own = Server(host, "own", 8080)
     try:
         web(world)
-        for _ in range(TRIES_MAX):
+        for _ in range(6):  # each connection is balanced by itself
             for address in addresses:
                 assert ask(world.client, address, 8080)[0] == "own"
                 assert ask_by_udp(world.client, address, 8081)[0] == "own"

@@ -19,7 +19,7 @@ from net.dns.resolv_conf import write_resolv_conf
 from net.model import Frontend, LocalTask
 from net.netlink.namespaces import within_namespace
 from tests.net import resolvers
-from tests.net.world import DEADLINE_SECONDS, ENDPOINTS, FRONTENDS, TRIES_MAX, World, running_world, wait_until
+from tests.net.world import DEADLINE_SECONDS, ENDPOINTS, FRONTENDS, World, running_world, wait_until
 
 pytestmark = pytest.mark.root
 
@@ -120,15 +120,6 @@ def resolver(request: pytest.FixtureRequest, tmp_path: Path) -> resolvers.Resolv
     return resolvers.Resolver(request.param, tmp_path)
 
 
-def found_at_once(resolver: resolvers.Resolver, namespace: Path, name: str, resolv_conf: str) -> frozenset[str]:
-    """The addresses; asserts that nothing waits for a timeout, of which the shortest is a second."""
-    for _ in range(TRIES_MAX):
-        found = resolver.look_up(namespace, name, resolv_conf)
-        if found.seconds < 1.0:
-            return found.addresses
-    raise AssertionError(f"{name}: {found.seconds:.1f} s, {TRIES_MAX} times")
-
-
 @pytest.mark.parametrize(
     ("name", "addresses"),
     [
@@ -147,7 +138,7 @@ def test_real_resolvers_get_both_families_at_once(
     world: World, upstream: UpstreamServer, resolver: resolvers.Resolver, name: str, addresses: set[str]
 ) -> None:
     text = world.hosts[0].call("resolv_conf", "shop")
-    assert found_at_once(resolver, world.tasks["web1"], name, text) == addresses
+    assert resolver.look_up(world.tasks["web1"], name, text) == addresses
 
 
 def test_more_dots_and_domains_cost_no_time_either(
@@ -157,7 +148,7 @@ def test_more_dots_and_domains_cost_no_time_either(
     assert "search shop.fairway.internal fairway.internal example.org\n" in text
     assert "options ndots:5 timeout:2 attempts:2\n" in text
     for name in ("web", "web.shop"):
-        found = found_at_once(resolver, world.tasks["web1"], name, text)
+        found = resolver.look_up(world.tasks["web1"], name, text)
         # Busybox's nslookup goes through all domains, and this upstream server knows every name.
         assert found - {"203.0.113.7"} == {"10.120.0.1", "fd00:f00d::a78:1"}
 
@@ -209,14 +200,11 @@ def test_the_servers_of_other_hosts_stand_in(world: World) -> None:
 
 
 def test_the_rest_is_asked_upstream_once_and_kept(world: World, upstream: UpstreamServer) -> None:
-    def questions(name: str) -> int:
-        """More than one where the server took long: after half a second it is asked again."""
+    with world.hosts[0].without_timer("net.dns.upstream", "NEXT_ATTEMPT_SECONDS"):
         for _ in range(3):
-            assert exchange(world.tasks["web1"], name) == (0, ["203.0.113.7"])
-        assert exchange(world.tasks["web1"], name.upper(), tcp=True) == (0, ["203.0.113.7"])
-        return upstream.asked[name]
-
-    assert any(questions(f"example{number}.net") == 1 for number in range(TRIES_MAX))
+            assert exchange(world.tasks["web1"], "example.net") == (0, ["203.0.113.7"])
+        assert exchange(world.tasks["web1"], "EXAMPLE.NET", tcp=True) == (0, ["203.0.113.7"])
+    assert upstream.asked["example.net"] == 1
 
 
 def test_nobody_from_outside_gets_an_answer(world: World) -> None:

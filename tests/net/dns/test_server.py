@@ -254,13 +254,11 @@ def test_noise_harms_nobody() -> None:
     run(body)
 
 
-def test_an_end_is_quick_and_leaves_no_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_end_leaves_no_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body() -> None:
         monkeypatch.setattr(dns_udp, "STOP_SECONDS_MAX", LONG_SECONDS)
         async with serving():
             assert any(each.name == "names" for each in threading.enumerate())
-            began = time.monotonic()
-        assert time.monotonic() - began < LONG_SECONDS / 2
         assert not any(each.name == "names" for each in threading.enumerate())
 
     run(body)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from dataclasses import replace
 
 import pytest
@@ -31,6 +30,7 @@ from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo
 from net.nftables.ruleset import Ruleset
 from net.policy import EGRESS, INGRESS, Peer, Policy, PolicyRule, Selector
 from tests.net.firewall.policies import CONFIG, NODES, random_world, task, verdict_of
+from tests.work import counted
 
 OUTSIDERS = ("203.0.113.9", "203.0.113.200", "198.51.100.7", "2001:db8::9")
 
@@ -205,21 +205,19 @@ def test_one_task_more_among_thousands_is_some_elements() -> None:
     desired = DesiredNetwork(CONFIG, NODES[0], NODES, frontends, endpoints, networks, local, policies)
     index, plan = DesiredIndex(), RulesetPlan("fwx0", "fwt*")
     plan.advance(desired, index, index.advance(desired))
-    seconds = []
     for number in range(5):
         more = Endpoint(f"new{number}", f"s1.{101 + number}", "s1", "n2", f"10.114.0.{number}", True, ("A",))
         endpoints = (*endpoints, more)
         after = replace(desired, endpoints=endpoints)
-        started = time.thread_time()  # not what others on this machine take meanwhile
-        change = plan.advance(after, index, index.advance(after))
-        seconds.append(time.thread_time() - started)
+        with counted() as work:
+            change = plan.advance(after, index, index.advance(after))
+        assert work.lines < 80_000  # about 40,000
         added = {name: list(items) for name, items in change.new_elements.items()}
         sets = ["net_1", *(peers_set(peer.services) for peer in rule.peers if peer.services is not None)]
         assert added.keys() == {name + family for name in sets for family in ("", "_ipv6")}
         assert all(items == [packed(more.address)] for items in (added[name] for name in sets))
         assert not change.removed_elements
         assert not change.rewritten_chains
-    assert min(seconds) < 0.1, seconds  # in others, the garbage of all tests before may have been collected
 
 
 def test_tasks_of_a_service_that_is_being_removed_stay_guarded() -> None:

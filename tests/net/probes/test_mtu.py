@@ -185,8 +185,7 @@ def test_a_hole_for_large_packets_is_found_and_connections_go_on(world: World) -
             received = 0
             while received < 100_000:
                 received += len(receiver.recv(65536))
-    # A few bytes less where a busy machine answered a probe too late.
-    wait_until(lambda: 1280 <= route_mtu(world, HOSTS[1].block) <= 1300, "the route says what the path carries")
+    wait_until(lambda: route_mtu(world, HOSTS[1].block) == 1300, "the route says what the path carries")
     # A busy machine may have answered late there, too: the next round says that all is well.
     wait_until(lambda: route_mtu(world, HOSTS[2].block) == 0, "the path to the third host is left alone")
     assert world.hosts[0].call("check") == []

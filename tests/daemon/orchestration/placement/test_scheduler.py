@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import GIB
+from tests.work import counted
 
 IMAGE = objects.Image(manifest_digest="sha256:a", architecture="amd64")
 
@@ -151,9 +150,9 @@ def test_a_full_block_of_addresses_refuses() -> None:
     assert place([small], task(0), task(1))[1] == "no host fits: a has no address left for another task"
 
 
-def test_fifty_tasks_over_a_thousand_hosts_take_no_more_than_seconds() -> None:
+def test_fifty_tasks_over_a_thousand_hosts_take_little_work() -> None:
     nodes = [node(f"h{number:04d}") for number in range(1000)]
-    started = time.thread_time()
-    placed = place(nodes, *(task(n) for n in range(50)))
-    assert time.thread_time() - started < 3
+    with counted() as work:
+        placed = place(nodes, *(task(n) for n in range(50)))
+    assert work.lines < 450_000  # about 150,000
     assert len(set(placed)) == 50
