@@ -39,6 +39,16 @@ def join(parent: str, pid: int) -> None:
             (folder / "cgroup.procs").write_text(str(pid))
 
 
+def weigh(lab: str, processes: int) -> None:
+    """Gives a lab as much of a busy machine's CPU as so many processes get. By default the whole lab counts as one."""
+    for root in hierarchies():
+        if root == _ROOT or root.name == "cpu":
+            name, default = ("cpu.weight", 100) if root == _ROOT else ("cpu.shares", 1024)
+            (folder := root / f"fairway-lab-{lab}").mkdir(exist_ok=True)
+            if (folder / name).exists():  # only with the cpu controller
+                (folder / name).write_text(str(processes * default))
+
+
 def remove(parent: str, timeout_seconds: float = 10.0) -> list[str]:
     """Ends whatever still runs below `parent` and removes it; the folders that would not go are returned."""
     deadline = time.monotonic() + timeout_seconds

@@ -29,6 +29,7 @@ from lab.layout import (
     DEFAULT_NAME,
     HOST_COUNT_MAX,
     RUN_ROOT,
+    SWITCH_ADDRESS,
     LabError,
     LabPaths,
     both_addresses,
@@ -337,6 +338,11 @@ class Lab:
             self._host(host).build = _build(build)
             hosts_on.write_setup(record, self._paths, host)
         return self.restart_daemon(host, number=signal.SIGTERM)
+
+    def change_address(self, host: str, old: str, new: str) -> None:
+        """Replaces a host's IPv4 address as an operator does by hand. `address` still returns the first one."""
+        script = f"ip address del {old}/24 dev eth0; ip address add {new}/24 dev eth0"
+        self.run_in(host, ["sh", "-ec", f"{script}; ip route replace default via {SWITCH_ADDRESS}"])
 
     def partition(self, names: Sequence[str]) -> None:
         """Cuts these hosts (or clients) from all others; among each other they still talk."""

@@ -97,7 +97,7 @@ class Booted(Servers):
     def unharmed(self, step: str, *, moves: bool = False) -> Iterator[None]:
         before, began = self.processes(), time.monotonic()
         url = f"http://{self.lab.address('host-1')}:{OUR_PORT}/"
-        with steady_load(self._cluster, url, seconds=STEP_SECONDS_MAX) as finish:
+        with steady_load(self._cluster, url) as finish:
             yield
             self.wait_whole()
             result = finish()

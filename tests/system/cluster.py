@@ -7,6 +7,7 @@ import contextlib
 import ipaddress
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -31,7 +32,8 @@ ROOT = Path(__file__).parents[2]
 COMMAND_SECONDS_MAX = 120.0
 WAIT_SECONDS_MAX = 60.0
 POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.05, 0.3
-SHORT_LOAD_SECONDS_MAX = 5
+LOAD_SECONDS_MAX = 3600
+LOAD_SECONDS_MIN = 1.5  # of requests at the rate of the load, however long they take to send
 # Commands that leave threads behind, which a process of their own ends.
 WITH_THREADS = frozenset(["attach", "cp", "debug", "port-forward", "run"])
 WITHOUT_TIME_LIMIT = frozenset(["exec", "logs", "stats"])  # of their own
@@ -176,14 +178,29 @@ class Cluster:
         assert "Traceback" not in done.stderr
         return done.stderr
 
-    def serving(self, service: str) -> set[str]:
+    def serving(self, service: str, host: str = "host-1") -> set[str]:
         """Addresses that balancers send traffic of a service to."""
-        return {one["address"] for one in self.json("show", service)["endpoints"] if one["ready"]}
+        return {one["address"] for one in self.json("show", service, host=host)["endpoints"] if one["ready"]}
 
     def wait_served(self, service: str, port: int) -> None:
         """Waits until the balancers of every host take connections to a service's VIP: a deploy ends when its tasks are
         ready, and hosts hear of that one after the other."""
         self.wait_reached(self.vip(service), port, self.lab.hosts())
+
+    def wait_balanced(self, service: str, host: str = "host-1") -> None:
+        """Waits until every host that is on sends a service's traffic to exactly its ready tasks."""
+        backend = re.compile(rf"(?<![\d.]){re.escape(self.vip(service, host))} \. \w+ : ([\d.]+)")
+
+        def backends(of: str) -> set[str]:
+            return set(
+                backend.findall(self.lab.run_in(of, ["nft", "list", "map", "inet", "fairway_fw", "backends"]).stdout)
+            )
+
+        def balanced() -> bool:
+            ready = self.serving(service, host)
+            return all(backends(each) == ready for each in filter(self.lab.is_on, self.lab.hosts()))
+
+        self.wait(balanced, f"every host balances over the ready tasks of {service}")
 
     def wait_reached(self, address: str, port: int, sources: Sequence[str]) -> None:
         """Waits until each of these hosts or clients gets a connection."""
@@ -262,14 +279,14 @@ class Cluster:
         """Waits until any command may be given once, through any host."""
         self.wait(lambda: steadiness.is_steady(self.lab), "the cluster is steady")
 
-    def wait(self, condition: Callable[[], bool], what: str, seconds_max: float = WAIT_SECONDS_MAX) -> float:
-        """Seconds until `condition` held; Failed, naming `what`, where it did not in time."""
+    def wait(self, condition: Callable[[], bool], what: str, seconds_max: float = WAIT_SECONDS_MAX) -> None:
+        """Waits until `condition` holds; Failed, naming `what`, if it never does."""
         began = time.monotonic()
         last = ""
         while time.monotonic() - began < seconds_max:
             try:
                 if condition():
-                    return time.monotonic() - began
+                    return
                 last = ""
             except (Failed, LabError, json.JSONDecodeError, LookupError, StopIteration) as error:
                 last = str(error) or repr(error)
@@ -350,28 +367,30 @@ def _meta(row: dict[str, Any]) -> dict[str, Any]:
 
 @contextlib.contextmanager
 def steady_load(
-    cluster: Cluster, url: str, client: str = "client", rate: int = 100, seconds: int = 120
+    cluster: Cluster, url: str, client: str = "client", rate: int = 100
 ) -> Iterator[Callable[[], dict[str, Any]]]:
-    """A load from a client's namespace, under way inside the block; the yielded function gives its result, at its end
-    by itself where it lasts no longer than a few seconds, else at once. It begins when every host on its way
-    knows the service."""
+    """A load from a client's namespace that runs inside the block; the yielded function ends it and returns its
+    result. It begins when every host on its way knows the service."""
     target = urllib.parse.urlsplit(url)
     address = ipaddress.ip_address(target.hostname or "")
     by_any_host = any(address in ipaddress.ip_network(pool) for pool in CLUSTER_POOLS)
     sources = list(filter(cluster.lab.is_on, cluster.lab.hosts())) if by_any_host else [client]
     cluster.wait_reached(str(address), target.port or 80, sources)
-    command = [sys.executable, "-m", "lab.load", url, "--rate", str(rate), "--seconds", str(seconds), "--json"]
+    command = [sys.executable, "-m", "lab.load", url, "--rate", str(rate), "--json"]
+    command += ["--seconds", str(LOAD_SECONDS_MAX)]
     with tempfile.TemporaryFile("w+") as output:
         process = cluster.lab.popen(
             client, command, stdout=output, cwd=ROOT, env=dict(os.environ, PYTHONPATH=str(ROOT))
         )
         try:
             _wait_until_it_sends(process)
+            enough = _connections_made(process) + LOAD_SECONDS_MIN * rate
 
             def finish() -> dict[str, Any]:
-                if seconds > SHORT_LOAD_SECONDS_MAX:
-                    process.terminate()
-                process.wait(timeout=SHORT_LOAD_SECONDS_MAX + 30)
+                assert process.poll() is None, "the load ended before the test did"
+                cluster.wait(lambda: _connections_made(process) >= enough, "the load has sent enough requests")
+                process.terminate()
+                process.wait(timeout=WAIT_SECONDS_MAX)
                 output.seek(0)
                 result: dict[str, Any] = json.loads(output.read())
                 if result["failed"]:
@@ -387,6 +406,20 @@ def steady_load(
             if process.poll() is None:
                 process.kill()
             process.wait()
+
+
+def assert_serves(cluster: Cluster, url: str, client: str = "client", rate: int = 100) -> None:
+    """No request of a short load fails."""
+    with steady_load(cluster, url, client, rate) as finish:
+        result = finish()
+    assert result["ok"] and not result["failed"], result["reasons"]
+
+
+def _connections_made(load: subprocess.Popen[Any]) -> int:
+    """TCP connections that were opened in its network namespace."""
+    lines = Path(f"/proc/{load.pid}/net/snmp").read_text().splitlines()
+    names, numbers = (line.split() for line in lines if line.startswith("Tcp:"))
+    return int(numbers[names.index("ActiveOpens")])
 
 
 def _wait_until_it_sends(load: subprocess.Popen[Any]) -> None:

@@ -9,9 +9,11 @@ import subprocess
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from lab import cgroups
 from lab.cluster import Lab
 from tests.system.cluster import APP, Cluster
 
@@ -23,7 +25,8 @@ COUNTS_ALL = frozenset(
 SMALL_DISK_BYTES = 320 << 20
 SHARED_CLUSTERS = frozenset(["cluster", "lonely", "disaster", "grown", "mixed"])  # fixtures
 # Beside other labs on two processors, a daemon may need more than the 10 s after which its tasks are replaced.
-SLOW_RESTARTS = "[timing]\nhost_restart_ms = 30000\nwithdraw_wait_ms_max = 32000\n"
+SLOW_RESTARTS = "host_restart_ms = 30000\nwithdraw_wait_ms_max = 32000\n"
+CPU_WEIGHT_PER_HOST = 2  # in processes: fairwayd, and containerd with the tasks
 
 _shared: list[Cluster] = []  # `cluster`, while it is up
 
@@ -53,7 +56,7 @@ def lonely(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = tmp_path_factory.mktemp("small-disk")
     with contextlib.ExitStack() as stack:
         stack.enter_context(_small_disk(folder))
-        lab = stack.enter_context(Lab.make(unique_name(), 1, state_folder=folder / "disk/lab", progress=_log))
+        lab = stack.enter_context(make_lab(1, state_folder=folder / "disk/lab"))
         made = Cluster(lab, tmp_path_factory.mktemp("lonely"))
         made.load_image("busybox")
         yield made
@@ -98,10 +101,12 @@ def _steady_for_module() -> None:
         made.make_whole()
 
 
-def make_lab(hosts: int, build: Path | None = None) -> Lab:
-    """For tests that restart daemons, and expect their tasks to stay however busy the machine is."""
-    settings = {f"host-{number + 1}": SLOW_RESTARTS for number in range(hosts)}
-    return Lab.make(unique_name(), hosts, build=build, settings=settings, progress=_log)
+def make_lab(hosts: int, timing: str = SLOW_RESTARTS, settings: dict[str, str] | None = None, **options: Any) -> Lab:
+    """A lab whose daemons keep up on a busy machine. `timing`: the keys of `[timing]`. The rest is as in `Lab.make`."""
+    name, names = unique_name(), [f"host-{number + 1}" for number in range(hosts)]
+    tables = {host: f"[timing]\n{timing}{(settings or {}).get(host, '')}" for host in names}
+    cgroups.weigh(name, CPU_WEIGHT_PER_HOST * hosts)
+    return Lab.make(name, hosts, settings=tables, progress=_log, **options)
 
 
 def unique_name() -> str:

@@ -114,7 +114,7 @@ def patch_and_reboot_all(cluster: Cluster) -> None:
     with contextlib.ExitStack() as stack:
         stack.enter_context(outside_balancer(cluster))
         urls = [f"http://{BALANCER}:{port}/healthz" for port in (8097, 8098)]
-        loads = [stack.enter_context(steady_load(cluster, url, seconds=900)) for url in urls]
+        loads = [stack.enter_context(steady_load(cluster, url)) for url in urls]
         said = cluster.fairway(*words, "--deadline", "2m").stdout
         results = [finish() for finish in loads]
     logging.info("%s(answered, failed): %s", said, [(result["ok"], result["failed"]) for result in results])

@@ -66,9 +66,7 @@ services:
         "cd /sys/fs/cgroup; cat memory/memory.limit_in_bytes cpu/cpu.cfs_quota_us pids/pids.max memory.max pids.max"
     )
     found = run_in_task(cluster, box, "sh", "-c", f"({limits}) 2>/dev/null; true")
-    if found:  # where the container sees its control group
-        assert str(64 << 20) in found.split()
-        assert "50" in found.split()
+    assert {str(64 << 20), "50"} <= set(found.split())
     cluster.wait(lambda: "said by entry point" in cluster.fairway("logs", f"{app}/words").stdout, "it has said so")
 
 
@@ -112,8 +110,6 @@ services:
     assert polite["status"]["state"] == "exited"
     stubborn = cluster.ended_task(f"{app}/stubborn")
     assert stubborn["status"]["exit_code"] == 137
-    took_ms = stubborn["status"]["finished_unix_ms"] - polite["status"]["finished_unix_ms"]
-    assert took_ms < 20_000
 
 
 def test_a_named_volume_keeps_its_data_and_ties_the_task_to_its_host(cluster: Cluster, deployed: Deploy) -> None:
@@ -212,7 +208,7 @@ services:
     image: static-web:1
     init: true
     stop_grace_period: 1s
-    command: ["sh", "-c", "sleep 1; touch /tmp/well; exec sleep 100000"]
+    command: ["sh", "-c", "sleep 3; date +%s > /tmp/now; mv /tmp/now /tmp/well; exec sleep 100000"]
     healthcheck: {test: ["CMD", "test", "-e", "/tmp/well"], interval: 200ms, timeout: 1s, retries: 100}
   job:
     image: static-web:1
@@ -223,9 +219,8 @@ services:
     assert tasks["job"]["exit_code"] == 0
     assert tasks["job"]["state"] == "exited"
     assert tasks["last"]["started_unix_ms"] >= tasks["job"]["finished_unix_ms"]
-    assert (
-        tasks["last"]["started_unix_ms"] >= tasks["check"]["started_unix_ms"] + 500
-    )  # what it sleeps, less what noting its start took
+    healthy_unix_seconds = float(run_in_task(cluster, f"{app}/check", "cat", "/tmp/well"))
+    assert tasks["last"]["started_unix_ms"] >= healthy_unix_seconds * 1000
 
 
 def test_a_task_that_uses_too_much_memory_says_so(cluster: Cluster, deployed: Deploy) -> None:

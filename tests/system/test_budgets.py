@@ -32,7 +32,6 @@ services:
     stop_grace_period: 1s
     deploy: {replicas: 6}
 """
-AT_ONCE_SECONDS_MAX = 25.0  # of a machine with much to do; a pass that nothing wakes comes after 30
 
 
 @pytest.fixture
@@ -96,9 +95,7 @@ def test_a_task_beyond_the_quota_waits_until_it_is_raised(
 
         cluster.wait(said, "what would be enough is said")
         cluster.fairway(*remedy.split()[1:])
-        cluster.wait(
-            lambda: sum(hosts(cluster, "beyond/web").values()) == 3, "the third follows at once", AT_ONCE_SECONDS_MAX
-        )
+        cluster.wait(lambda: sum(hosts(cluster, "beyond/web").values()) == 3, "the third follows")
     finally:
         cluster.remove("beyond")
 

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
-import logging
 import os
 import signal
 import threading
-import uuid
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -17,17 +14,14 @@ import pytest
 
 from cli.printing import output
 from lab import formation
-from lab.cluster import Lab
 from lab.layout import SWITCH_ADDRESS
 from proto import control_pb2, control_pb2_grpc
 from tests.system.cluster import APP, Cluster, Failed
+from tests.system.conftest import SLOW_RESTARTS, make_lab
 
 pytestmark = pytest.mark.lab
 
 HOSTS = ("host-1", "host-2", "host-3")
-JOIN_TRIES_MAX = 6
-SETTLE_SECONDS_MAX = 15.0
-SETTINGS = dict.fromkeys(HOSTS, "[timing]\nvoter_replace_ms = 5000\n")
 BACKING_UP = "host-2"
 BACKUPS = """
 [backup]
@@ -43,7 +37,7 @@ MOTD = "from the project's folder"
 @pytest.fixture(scope="module")
 def disaster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three hosts with quick replacement of voters, one with frequent backups, and the site on them."""
-    with Lab.make(f"d{uuid.uuid4().hex[:6]}", 3, settings=SETTINGS, progress=logging.info) as lab:
+    with make_lab(3, timing=f"{SLOW_RESTARTS}voter_replace_ms = 5000\n") as lab:
         made = Cluster(lab, tmp_path_factory.mktemp("disaster"))
         (made.folder / "passphrase").write_text(PASSPHRASE + "\n")
         schedule_backups(made)
@@ -90,24 +84,9 @@ def is_whole(cluster: Cluster, host: str, names: set[str]) -> bool:
     return found["quorum"] and up == names
 
 
-def join(cluster: Cluster, host: str, address: str, token: str, of: str = "host-1") -> None:
-    """Makes a host one of the cluster of another. The answer of a join may be lost while the host changes over, and
-    each try begins anew: so what came of the one before is waited for first."""
-
-    def settled() -> bool:
-        leaders = [cluster.json("status", host=each)["leader_id"] for each in (host, of)]
-        return bool(leaders[0]) and leaders[0] == leaders[1]
-
-    said = ""
-    for _ in range(JOIN_TRIES_MAX):
-        done = cluster.fairway("join", address, "--token", token, host=host, ok=False)
-        if done.returncode == 0:
-            return
-        said = done.stderr
-        with contextlib.suppress(Failed):
-            cluster.wait(settled, f"{host} is in the cluster", seconds_max=SETTLE_SECONDS_MAX)
-            return
-    raise Failed(f"{host} has not joined: {said}")
+def join(cluster: Cluster, host: str, address: str, token: str) -> None:
+    cluster.wait(lambda: cluster.local_status(host)["phase"] != "starting", f"{host} has started")
+    cluster.fairway("join", address, "--token", token, host=host)
 
 
 def backup(cluster: Cluster, name: str, host: str = "host-1") -> Path:
@@ -193,12 +172,14 @@ def test_scheduled_backups_come_by_themselves_and_only_the_newest_are_kept(disas
 def test_a_leader_that_stops_hands_over_first(disaster: Cluster) -> None:
     leader = disaster.leader()
     other = next(host for host in HOSTS if host != leader)
+    term = status(disaster, other)["term"]
     path = disaster.lab.paths.log(leader, "fairwayd")
     seen = path.stat().st_size
     os.kill(disaster.lab.process_ids(leader)["fairwayd"], signal.SIGTERM)
     disaster.wait(lambda: disaster.leader(other) != leader, "another host leads")
     # What a leader says when the election that it asked for is over; nobody waited for its heartbeats in vain.
     disaster.wait(lambda: b"leads now" in path.read_bytes()[seen:], "it has handed over")
+    assert status(disaster, other)["term"] == term + 1, "it took one election"
     disaster.wait(lambda: is_whole(disaster, other, set(HOSTS)), "all three vote again")
 
 
@@ -207,8 +188,8 @@ def test_a_drained_leader_hands_over(disaster: Cluster) -> None:
     other = next(host for host in HOSTS if host != leader)
     disaster.fairway("node", "drain", leader, host=other)
     disaster.wait(lambda: disaster.leader(other) != leader, "another host leads")
-    activate = ("node", "activate", leader)
-    disaster.wait(lambda: disaster.fairway(*activate, host=other, ok=False).returncode == 0, "it is active again")
+    disaster.wait_steady()
+    disaster.fairway("node", "activate", leader, host=other)
 
 
 def test_a_host_may_change_its_address(disaster: Cluster) -> None:
@@ -226,10 +207,9 @@ def test_a_host_may_change_its_address(disaster: Cluster) -> None:
     disaster.wait(lambda: member(disaster, host, seen_by)["address"] == f"{new}:7444", "the new address is known")
     disaster.wait(lambda: is_whole(disaster, seen_by, set(HOSTS)), "it votes at its new address")
 
-    def listed() -> set[str]:
-        return {view["node"]["address"] for view in disaster.json("node", "ls", host=seen_by)}
-
-    disaster.wait(lambda: new in listed(), "the new address is listed")
+    disaster.wait(
+        lambda: disaster.json("node", "show", host, host=seen_by)["node"]["address"] == new, "the new address is listed"
+    )
     back = change.replace(new, "OLD").replace(old, new).replace("OLD", old)
     disaster.lab.run_in(host, ["sh", "-c", back])
     disaster.lab.restart_daemon(host)
@@ -333,7 +313,7 @@ def test_a_backup_is_restored_on_a_fresh_host_and_an_old_one_joins_it(disaster: 
     assert all("fairwayd" in each for each in refusals[:-1]), refusals
     token = disaster.fairway("token", "create", "-q", host=fresh).stdout.strip()
     address = disaster.lab.address(fresh)
-    join(disaster, "host-1", address, token, fresh)
+    join(disaster, "host-1", address, token)
     disaster.wait(lambda: disaster.ready("web", 3, fresh), "the application runs again, with host-1's image")
     done = disaster.fairway("exec", "web", "--", "cat", "/etc/motd", host=fresh)
     assert done.stdout == MOTD

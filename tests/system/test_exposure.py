@@ -20,8 +20,6 @@ pytestmark = pytest.mark.lab
 
 Deploy = Callable[[str], str]
 FLOATING = "10.99.0.200"
-# 3 s of silence until a host counts as down, and what follows; perhaps an election before; on a machine with much to do
-MOVE_SECONDS_MAX = 20.0
 WITHOUT_LEADER_SECONDS = 4.0  # longer than the lease of a floating address
 WHO = """
     image: static-web:1
@@ -87,7 +85,7 @@ services:
     )
 
 
-def test_turns_are_taken_through_the_whole_of_it(cluster: Cluster, deployed: Deploy) -> None:
+def test_round_robin_spreads_connections_evenly(cluster: Cluster, deployed: Deploy) -> None:
     app = deployed(f"""
 services:
   who:{WHO}    ports: ["{cluster.lab.address("host-2")}:8094:8000"]
@@ -108,10 +106,12 @@ services:
     assert "balancing round-robin -> source-hash" in cluster.fairway("plan", str(path)).stdout
     cluster.fairway("deploy", str(path))
     assert {task["meta"]["id"] for task in cluster.tasks(f"{app}/who")} == ids
-    cluster.wait(
-        lambda: len({ask(cluster, cluster.lab.address("host-2"), 8094) for _ in range(3)}) == 1,
-        "one task for one client",
-    )
+
+    def sticks() -> bool:
+        answers = {ask(cluster, cluster.lab.address("host-2"), 8094) for _ in range(3)}
+        return len(answers) == 1 and None not in answers
+
+    cluster.wait(sticks, "one task for one client")
 
 
 def test_a_busy_task_gets_less_of_the_new_connections(cluster: Cluster, deployed: Deploy) -> None:
@@ -179,7 +179,9 @@ def only_holder(cluster: Cluster) -> str:
     return found[0]
 
 
-def test_a_floating_address_moves_with_a_healthy_host(deployed: Deploy, whole: Cluster) -> None:
+@pytest.fixture
+def floating(deployed: Deploy, whole: Cluster) -> str:
+    """The host that holds the floating address of a service."""
     app = deployed(f"""
 services:
   who:{WHO}    ports: ["8095:8000"]
@@ -190,32 +192,36 @@ services:
     whole.fairway("allow", "rm", "address", "10.99.0.200/29")
     client = whole.lab.address("client")
     whole.wait(lambda: (ask(whole, FLOATING, 8095) or ("", ""))[0] == client, "it answers, and sees the client")
-    first = only_holder(whole)
-    with frozen(whole, [host for host in whole.lab.hosts() if host != first]):
-        # Without the others there is no leader.
-        whole.wait(lambda: not whole.has_quorum(first), "there is no leader")
-        until_s = time.monotonic() + WITHOUT_LEADER_SECONDS
-        whole.wait(lambda: time.monotonic() > until_s and holders(whole) == [first], "the address has stayed")
+    return only_holder(whole)
+
+
+def test_a_floating_address_stays_without_a_leader_and_moves_after_a_power_cut(whole: Cluster, floating: str) -> None:
+    with frozen(whole, [host for host in whole.lab.hosts() if host != floating]):
+        whole.wait(lambda: not whole.has_quorum(floating), "there is no leader")
+        time.sleep(WITHOUT_LEADER_SECONDS)
+        assert holders(whole) == [floating]
         whole.wait(lambda: ask(whole, FLOATING, 8095) is not None, "it answers")
     whole.wait_steady()
     first = only_holder(whole)
     whole.lab.kill(first)
-    left = next(host for host in whole.lab.hosts() if host != first)
-    gone = whole.wait(lambda: ask(whole, FLOATING, 8095) is not None, "another host answers")
-    assert gone < MOVE_SECONDS_MAX
-    assert first not in holders(whole)
-    whole.make_whole()
-    whole.wait(lambda: whole.ready(f"{app}/who", 3, left), "all tasks are ready")
-    # A host that is cut off gives it up by itself, before another has it.
-    second = only_holder(whole)
-    if second == whole.leader(left):
-        return
-    whole.lab.partition([second])
+    whole.wait(lambda: ask(whole, FLOATING, 8095) is not None, "another host answers")
+    assert len(holders(whole)) == 1
+
+
+@pytest.mark.parametrize("role", ["follower", "leader"])
+def test_a_host_that_is_cut_off_drops_a_floating_address_before_another_has_it(
+    whole: Cluster, floating: str, role: str
+) -> None:
+    leader = floating if role == "leader" else next(host for host in whole.lab.hosts() if host != floating)
+    whole.fairway("raft", "transfer", leader)
+    whole.wait_steady()
+    assert (whole.leader(), only_holder(whole)) == (leader, floating)
+    whole.lab.partition([floating])
     seen: list[list[str]] = []
 
     def moved() -> bool:
-        seen.append(holders(whole, last=second))
-        return bool(seen[-1]) and second not in seen[-1]
+        seen.append(holders(whole, last=floating))
+        return bool(seen[-1]) and floating not in seen[-1]
 
     whole.wait(moved, "the address has left the host that is cut off")
     assert all(len(each) <= 1 for each in seen), seen

@@ -6,9 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab.cluster import Lab
 from tests.system.cluster import Cluster, run_in_task
-from tests.system.conftest import unique_name
+from tests.system.conftest import make_lab
 
 pytestmark = pytest.mark.lab
 
@@ -42,7 +41,7 @@ secrets: {of-workers: {external: true}}
 @pytest.fixture(scope="module")
 def grown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Seven hosts, of which the lab joins five as voters and two by a worker's token; an app on all of them."""
-    with Lab.make(unique_name(), HOSTS) as lab:
+    with make_lab(HOSTS) as lab:
         cluster = Cluster(lab, tmp_path_factory.mktemp("grown"))
         cluster.load_image("busybox")
         cluster.wait_steady()  # a host that is silent for a moment gets no task
@@ -112,13 +111,7 @@ def test_a_drained_host_leaves_and_comes_back_with_a_new_token(grown: Cluster) -
 
 def join(cluster: Cluster, host: str, token: str) -> None:
     address = cluster.lab.address(host)
-
-    def joined() -> bool:
-        """The answer may be lost while the host changes over; it is in the cluster then."""
-        words = ("join", cluster.lab.address("host-1"), "--token", token, "--address", address)
-        return cluster.fairway(*words, host=host, ok=False).returncode == 0 or ready(cluster, host)
-
-    cluster.wait(joined, f"{host} has joined")
+    cluster.fairway("join", cluster.lab.address("host-1"), "--token", token, "--address", address, host=host)
     cluster.wait(lambda: ready(cluster, host), f"{host} is ready")
 
 

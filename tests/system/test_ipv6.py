@@ -8,17 +8,15 @@ from collections.abc import Callable
 
 import pytest
 
-from lab.cluster import Lab
 from lab.layout import both_addresses
 from net.addresses import ipv6_of
 from tests.system.cluster import Cluster, run_in_task
-from tests.system.conftest import unique_name
+from tests.system.conftest import make_lab
 from tests.system.test_reaching import GET, WHO
 
 pytestmark = pytest.mark.lab
 
 PORT = 8092
-SECONDS_MAX = 25.0  # of a machine with much to do; a look that nothing wakes comes after 30
 
 
 def who(cluster: Cluster, host: str, family: int) -> str:
@@ -65,7 +63,7 @@ def test_a_service_is_reached_by_ipv6_and_sees_who_asks(cluster: Cluster, deploy
 
 
 def test_hosts_reach_each_other_by_ipv6(tmp_path_factory: pytest.TempPathFactory) -> None:
-    with Lab.make(unique_name(), 2, ipv6_underlay=True) as lab:
+    with make_lab(2, ipv6_underlay=True) as lab:
         cluster = Cluster(lab, tmp_path_factory.mktemp("ipv6"))
         cluster.load_image("static-web")
         lab.client()
@@ -99,4 +97,4 @@ def changes_its_address(cluster: Cluster, host: str) -> None:
     def known() -> bool:
         return new in {view["node"]["address"] for view in cluster.json("node", "ls")}
 
-    cluster.wait(known, "the new address is known", SECONDS_MAX)
+    cluster.wait(known, "the new address is known")

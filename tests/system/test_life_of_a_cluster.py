@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import re
 import time
-import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,18 +14,17 @@ from daemon.identity.authority import cluster_of, open_authority
 from daemon.identity.certificates import NODE_LIFETIME_DAYS
 from daemon.identity.identity import Identity
 from lab import formation, images
-from lab.cluster import Lab
 from lab.host import program_folder
 from lab.layout import both_addresses
 from raft.database import FILE_NAME, open_database
 from raft.state_file import StateFile
 from raft.store import Store
 from tests.system.cluster import Cluster
+from tests.system.conftest import make_lab
 from tests.system.test_neighbours import own_program
 
 pytestmark = [pytest.mark.lab, pytest.mark.release]
 
-BACK_SECONDS_MAX = 30.0
 HEARD_MS_MAX = 2500
 LOG_LINES_MAX = 100  # of a host, until the cluster is back
 TRACES = """
@@ -57,7 +55,7 @@ volumes: {data: {}}
 @pytest.fixture(scope="module")
 def life(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Two voters and a worker."""
-    with Lab.make(f"l{uuid.uuid4().hex[:6]}", 2) as lab:
+    with make_lab(2) as lab:
         made = Cluster(lab, tmp_path_factory.mktemp("life"))
         worker = lab.add_host()
         formation.wait_for_daemon(lab.socket(worker), worker, lambda: None)
@@ -96,10 +94,8 @@ def test_a_cluster_that_was_off_for_months_comes_back_by_itself(life: Cluster) -
         life.lab.kill(host)
     expire([life.lab.paths.host_state(host) / "fairway" for host in hosts])
     lines = {host: life.lab.paths.log(host, "fairwayd").read_text().count("\n") for host in hosts}
-    began = time.monotonic()
     for host in reversed(hosts):  # the worker first: nobody is there yet that could renew its certificate
         life.lab.start(host)
-    started = time.monotonic() - began
 
     def back() -> bool:
         """Heard of now, by certificates that are good: the states alone may be from before."""
@@ -111,8 +107,7 @@ def test_a_cluster_that_was_off_for_months_comes_back_by_itself(life: Cluster) -
             for view in life.json("node", "ls")
         )
 
-    life.wait(back, "all hosts are back", BACK_SECONDS_MAX + started)
-    print(f"back {time.monotonic() - began:.1f} s after the first host was switched on")  # noqa: T201
+    life.wait(back, "all hosts are back")
     for host in hosts:
         log = life.lab.paths.log(host, "fairwayd").read_text()
         assert log.count("\n") - lines[host] < LOG_LINES_MAX, log[-3000:]

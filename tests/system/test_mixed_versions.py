@@ -19,7 +19,6 @@ pytestmark = [pytest.mark.lab, pytest.mark.release]
 
 HOSTS = ("host-1", "host-2", "host-3")
 OLD_VERSION = importlib.metadata.version("fairway")
-LOAD_SECONDS_MAX = 400
 SITE = APP.replace("static-web:1", "shop-api:1")  # the listen queue of busybox's httpd overflows on a busy machine
 DATABASE = "/var/lib/fairway/raft/cluster.sqlite"
 STOPPED = (
@@ -90,7 +89,7 @@ def running_containers(cluster: Cluster, host: str) -> set[str]:
 def test_an_upgrade_host_by_host_fails_no_request_and_the_level_rises_at_its_end(mixed: Cluster, build: Path) -> None:
     assert set(versions(mixed).values()) == {OLD_VERSION}
     first = next(host for host in HOSTS if host != mixed.leader())
-    with steady_load(mixed, f"http://{mixed.vip('web')}:8000/healthz", seconds=LOAD_SECONDS_MAX) as finish:
+    with steady_load(mixed, f"http://{mixed.vip('web')}:8000/healthz") as finish:
         change_build(mixed, first, build, next_build.VERSION)
         assert sorted(versions(mixed).values()) == sorted([OLD_VERSION, OLD_VERSION, next_build.VERSION])
         mixed.deploy(
@@ -128,9 +127,10 @@ def test_an_upgrade_host_by_host_fails_no_request_and_the_level_rises_at_its_end
 
 
 def test_an_older_build_comes_back_too_late_and_says_so(mixed: Cluster, build: Path) -> None:
-    """After the test before: the cluster is at the new level."""
-    if level(mixed) == FEATURE_LEVEL:
-        pytest.skip("the upgrade did not get to its end")
+    for each in HOSTS:
+        if mixed.lab.build(each) is None:  # if the test of the upgrade has not run
+            change_build(mixed, each, build, next_build.VERSION)
+    mixed.wait(lambda: level(mixed) == next_build.LEVEL, "the cluster is at the new level")
     host = next(host for host in HOSTS if host != mixed.leader())
     other = next(name for name in HOSTS if name != host)
     before = running_containers(mixed, host)

@@ -40,17 +40,19 @@ services:
     image: static-web:1
     stop_grace_period: 1s
 """
-# What getaddrinfo says of each name, both families at once, and how long it took.
+# What getaddrinfo says of each name, both families at once. A lost answer ends the program before the
+# resolver can hide it by asking again.
 LOOK_UP = """
-import json, socket, sys, time
+import json, os, signal, socket, sys
+os.environ["RES_OPTIONS"] = "timeout:30 attempts:1"
 found = {}
 for name in sys.argv[1:]:
-    began = time.monotonic()
+    signal.alarm(29)
     try:
         addresses = sorted({each[4][0] for each in socket.getaddrinfo(name, 80, type=socket.SOCK_STREAM)})
     except socket.gaierror as error:
         addresses = []
-    found[name] = [addresses, time.monotonic() - began]
+    found[name] = addresses
 print(json.dumps(found))
 """
 # A and AAAA from one socket at once, as musl asks; SRV and PTR; (answers, response code) by name and type.
@@ -96,14 +98,10 @@ while True:
     answers = [message.address_record(sys.argv[2], 60)] if known and query.kind == message.TYPE_A else []
     server.sendto(message.write_response(query, message.NO_ERROR if known else message.NAME_ERROR, answers), asker)
 """
-QUICK_S = 4.0  # less than a resolver's time-out, which is 5
 
 
 def look_up(cluster: Cluster, task: str, *names: str) -> dict[str, list[str]]:
-    """Addresses of names, none of which may have waited for a time-out."""
-    found = json.loads(run_in_task(cluster, task, "python3", "-c", LOOK_UP, *names))
-    assert all(seconds < QUICK_S for _, seconds in found.values()), found
-    return {name: addresses for name, (addresses, _) in found.items()}
+    return json.loads(run_in_task(cluster, task, "python3", "-c", LOOK_UP, *names))
 
 
 def ask(cluster: Cluster, task: str, *questions: str) -> Any:

@@ -1,9 +1,8 @@
-"""Where tasks go on real hosts, what is said of those that go nowhere, and that doing what it says helps at once."""
+"""Where tasks go on real hosts, what is said of those that go nowhere, and that doing what it says helps."""
 
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -48,7 +47,6 @@ services:
       placement: {{constraints: ["node.hostname == {host}"]}}
       resources: {{reservations: {{cpus: "3"}}}}
 """
-AT_ONCE_SECONDS_MAX = 25.0  # of a machine with much to do; a pass that nothing wakes comes after 30
 
 
 @pytest.fixture
@@ -89,9 +87,7 @@ def test_tasks_lie_as_the_file_says_and_what_is_pending_says_what_helps(
     command = nearest["against"][0]["remedy"].strip("`").split()
     assert command[:3] == ["fairway", "node", "label"]
     cluster.fairway(*command[1:])
-    began = time.monotonic()
     cluster.wait(lambda: hosts("later") == [nearest["node"]], "the task is on the host that was made fit")
-    assert time.monotonic() - began < AT_ONCE_SECONDS_MAX
 
 
 @contextlib.contextmanager

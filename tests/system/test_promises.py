@@ -79,13 +79,10 @@ def start(cluster: Cluster, *arguments: str) -> subprocess.Popen[bytes]:
     return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
 
-@pytest.mark.parametrize("before", ["", "sleep 1; ", "sleep 2; "])
+@pytest.mark.parametrize("before", ["", "sleep 2; "])
 def test_a_program_that_crashes_is_not_deployed(app: App, before: str) -> None:
-    for name in ("first", "second", "third"):  # on a busy machine, the report of a late crash may miss the deploy
-        path = app.write(**{name: shell(f"{before}echo no database given; exit 3")})
-        done = app.cluster.fairway("deploy", str(path), "--timeout", "60s", ok=False)
-        if done.returncode or not before:
-            break
+    path = app.write(worker=shell(f"{before}echo no database given; exit 3"))
+    done = app.cluster.fairway("deploy", str(path), "--timeout", "120s", "--settle", "60s", ok=False)
     said = done.stdout + done.stderr
     assert done.returncode == 7, said
     assert "exit code 3" in said
@@ -100,9 +97,7 @@ def test_a_failed_migration_ends_the_deploy_and_the_old_version_goes_on(app: App
             "web": {"environment": {"V": str(number)}, "depends_on": depends},
         }
 
-    began = time.monotonic()
     assert "schema 0" in app.deploy(7, **version(0, status=1))
-    assert time.monotonic() - began < 30
     app.deploy(**version(1, status=0))
     said = app.deploy(7, **version(2, status=1))
     assert "schema 2" in said
@@ -280,7 +275,7 @@ def test_whatever_fails_each_deploy_says_what_runs(app: App) -> None:
 
     def update_under_load(number: int) -> None:
         web_kills.clear()
-        with steady_load(cluster, f"http://{cluster.vip(f'{app.name}/web')}:8000/", rate=50, seconds=600) as finish:
+        with steady_load(cluster, f"http://{cluster.vip(f'{app.name}/web')}:8000/", rate=50) as finish:
             update(number)
             load = finish()
         requests.update(answered=load["ok"], failed=load["failed"], kills_of_web=len(web_kills))

@@ -1,28 +1,17 @@
-"""What an earlier release has stored opens whole in this one, and its tasks run on.
-
-The release comes from this repository's history; without it there is nothing to compare with.
-"""
+"""What an earlier release has stored opens whole in this one, its tasks run on, and its client and hosts still work."""
 
 from __future__ import annotations
 
-import json
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
-from raft.features import FEATURE_LEVEL
-from tests.system.cluster import ROOT, Cluster, run_in_task, steady_load
-from tests.system.conftest import keep_logs, make_lab
-from tests.system.test_mixed_versions import all_ready, let_lead
+from tests.system.cluster import run_in_task, steady_load
+from tests.system.releases import COPIED, Released, released
+from tests.system.test_mixed_versions import let_lead, rows
 
 pytestmark = pytest.mark.lab
 
-DATABASE = "/var/lib/fairway/raft/cluster.sqlite"
-RELEASED = "7d1748f"  # 0.1.0, feature level 2
 APP = """
 name: site
 services:
@@ -55,104 +44,129 @@ services:
     environment: {{LEADER: {leader}}}
     deploy: {{mode: global, update_config: {{parallelism: 0}}}}
 """
+ROUTED = """
+name: shop
+services:
+  front:
+    image: static-web:1
+    init: true
+    volumes: ["files:/files", "cache:/cache"]
+    x-fairway: {http: {port: 8000, routes: [{hosts: shop.test, tls: cluster}]}}
+volumes:
+  files: {driver: image, x-fairway: {size: 300m, filesystem: btrfs}}
+  cache: {driver: memory, driver_opts: {size: 8m}}
+"""
 TABLES = ("apps", "services", "volumes", "networks", "task_files", "tenants", "leases")
-
-
-@pytest.fixture(scope="module")
-def build(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The release's source tree: one for all tests, so that it is compiled once."""
-    build = tmp_path_factory.mktemp("released")
-    packed = subprocess.run(["git", "-C", ROOT, "archive", RELEASED], capture_output=True, check=False)
-    if packed.returncode:
-        pytest.skip(f"the history of this clone does not reach back to {RELEASED}")
-    subprocess.run(["tar", "x", "-C", build], input=packed.stdout, check=True)
-    return build
+TABLES_SINCE_0_3 = ("certificates", "maintenances", "schedules", "webhooks")
+FIRST_VERSIONS = ["0.1.0", pytest.param("0.2.0", marks=pytest.mark.release)]
+VERSIONS_SINCE_0_3 = ["0.3.0", pytest.param("0.4.0", marks=pytest.mark.release)]
 
 
 @pytest.fixture
-def released(build: Path, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Hosts that run the release: one, unless the test asks for more."""
-    with make_lab(getattr(request, "param", 1), build=build) as lab:
-        yield Cluster(lab, tmp_path)
-        keep_logs(lab)
+def one_host(version: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Released]:
+    with released(version, 1, tmp_path_factory) as cluster:
+        cluster.load_image("static-web")
+        yield cluster
 
 
-def stored(cluster: Cluster) -> dict[str, list[str]]:
-    """Each object as people read it with sqlite3."""
-    asked = {table: f"select text from {table} order by id" for table in TABLES}
-    return {
-        table: cluster.lab.run_in("host-1", ["sqlite3", "-cmd", ".timeout 10000", DATABASE, query]).stdout.splitlines()
-        for table, query in asked.items()
-    }
+@pytest.fixture
+def three_hosts(version: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Released]:
+    with released(version, 3, tmp_path_factory) as cluster:
+        cluster.load_image("static-web")
+        yield cluster
 
 
-def containers(cluster: Cluster) -> set[str]:
-    return {task["meta"]["id"] for task in cluster.tasks("web") if task["status"]["state"] == "running"}
+def deploy_by_old_client(cluster: Released, text: str) -> str:
+    """Returns the file's path."""
+    path = cluster.folder / f"{text.split()[1]}.yaml"
+    path.write_text(text)
+    cluster.old_client("deploy", str(path))
+    return str(path)
 
 
-def by_released_client(cluster: Cluster, build: Path, *arguments: str) -> str:
-    """What the release's own command line prints."""
-    environment = {"FAIRWAY_SOCKET": str(cluster.lab.socket("host-1")), "PYTHONPATH": str(build), "NO_COLOR": "1"}
-    command = [sys.executable, "-P", "-m", "cli.main", *arguments]
-    done = subprocess.run(command, env=os.environ | environment, cwd=build, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+def check_upgrade_keeps_state(cluster: Released, tables: tuple[str, ...]) -> None:
+    """Deploys APP, upgrades, and goes on with the old client."""
 
+    def stored() -> dict[str, list[str]]:
+        query = "select coalesce(json(text), 'pending') from {} order by id"
+        return {table: rows(cluster, "host-1", query.format(table)).splitlines() for table in tables}
 
-def test_state_of_the_release_before_opens_whole(released: Cluster, build: Path, tmp_path: Path) -> None:
-    cluster = released
-    cluster.load_image("static-web")
     cluster.fairway("secret", "create", "password", "-", text_in="hush")
     cluster.fairway("config", "create", "settings", "-", text_in="plain")
-    (tmp_path / "compose.yaml").write_text(APP)
-    file = str(tmp_path / "compose.yaml")
-    by_released_client(cluster, build, "deploy", file)
+    file = deploy_by_old_client(cluster, APP)
     run_in_task(cluster, "site/web", "sh", "-c", "echo kept > /data/file")
-    cluster.wait(lambda: all(rows and all(rows) for rows in stored(cluster).values()), "each row has its text")
-    before, running = stored(cluster), containers(cluster)
-    assert len(running) == 2
+    cluster.wait(lambda: all(each and "pending" not in each for each in stored().values()), "each row has its text")
+    before, running, web = stored(), cluster.running(), cluster.running("site/web")
+    assert len(web) == 2
 
-    cluster.lab.change_build("host-1", None)
-    cluster.wait(lambda: cluster.json("status")["cluster"]["feature_level"] == FEATURE_LEVEL, "the level rises")
-    cluster.wait_steady()
-    assert stored(cluster) == before
-    assert containers(cluster) == running
+    cluster.upgrade_all()
+    assert stored() == before
+    assert cluster.running() == running
     kept = run_in_task(cluster, "site/web", "cat", "/data/file", "/run/secrets/password", "/settings")
     assert kept.split() == ["kept", "hushplain"]
     assert "services: 2 unchanged" in cluster.fairway("plan", file).stdout
 
-    by_released_client(cluster, build, "deploy", file)
-    by_released_client(cluster, build, "scale", "web=3")
+    cluster.old_client("deploy", file)
+    cluster.old_client("scale", "web=3")
     cluster.wait(lambda: cluster.ready("web", 3, "host-1"), "the third task runs")
-    assert len(json.loads(by_released_client(cluster, build, "ps", "web", "-o", "json"))) == 3
-    assert "kept" in by_released_client(cluster, build, "exec", "site/web", "--", "cat", "/data/file")
-    assert containers(cluster) > running
+    assert len(cluster.old_json("ps", "web")) == 3
+    assert "kept" in cluster.old_client("exec", "site/web", "--", "cat", "/data/file")
+    assert cluster.running("web") > web
 
     cluster.fairway("scale", "web=0")
-    cluster.wait(lambda: not containers(cluster), "its tasks have stopped")
-    (folder,) = cluster.lab.paths.host_state("host-1").glob("fairway/volumes/*/data")
-    folder.parent.rename(folder.parents[2] / "elsewhere")
+    cluster.wait(lambda: not cluster.running("web"), "its tasks have stopped")
+    pool = cluster.lab.paths.host_state("host-1") / "fairway/volumes"
+    (pool / cluster.volumes()["site/data"]["meta"]["id"]).rename(pool.parent / "elsewhere")
     cluster.fairway("scale", "web=1")
-    cluster.wait(
-        lambda: "its data are missing" in cluster.fairway("ps", "web").stdout, "the old volume is not made anew"
+    cluster.wait(lambda: "its data are missing" in cluster.fairway("ps", "web").stdout, "no empty volume replaces it")
+
+
+@pytest.mark.parametrize("version", FIRST_VERSIONS)
+def test_state_and_client_of_a_release_work_after_an_upgrade(one_host: Released) -> None:
+    check_upgrade_keeps_state(one_host, TABLES)
+
+
+@pytest.mark.parametrize("version", VERSIONS_SINCE_0_3)
+def test_volume_drivers_routes_and_maintenance_of_a_release_work_after_an_upgrade(one_host: Released) -> None:
+    cluster = one_host
+    file = deploy_by_old_client(cluster, ROUTED)
+    run_in_task(cluster, "shop/front", "sh", "-c", "echo first | tee /files/a > /cache/a; sync")
+    cluster.fairway("volume", "snapshot", "shop/files", "before")
+    run_in_task(cluster, "shop/front", "sh", "-c", "echo second > /files/a")
+    cluster.fairway("maintenance", "run", "--hosts", "host-1", "--no-drain", "--command", "echo patched")
+    cluster.fairway(
+        "maintenance", "schedule", "set", "monthly", "--window", "last Sunday 02:00-05:00", "--command", "true"
     )
+    cluster.fairway("webhook", "create", "team", "--url", "http://127.0.0.1:9/", "--event", "network")
+    (authority := cluster.folder / "ca.pem").write_text(cluster.fairway("route", "ca").stdout)
+    request = ["curl", "-sSf", "--noproxy", "*", "--cacert", str(authority), "https://shop.test/"]
+    request += ["--connect-to", f"::{cluster.lab.address('host-1')}:"]
+    client = cluster.lab.client()
+    cluster.wait(lambda: bool(cluster.lab.run_in(client, request)), "the route is served")
+
+    check_upgrade_keeps_state(cluster, TABLES + TABLES_SINCE_0_3)
+    cluster.lab.run_in(client, request)
+    assert "services: 1 unchanged" in cluster.fairway("plan", file).stdout
+    assert run_in_task(cluster, "shop/front", "cat", "/files/a", "/cache/a").split() == ["second", "first"]
+    assert "shop.test" in cluster.old_client("route", "ls")
+    assert "host-1 | patched" in cluster.old_client("maintenance", "logs")
+    assert [each["meta"]["name"] for each in cluster.old_json("maintenance", "schedule", "ls")] == ["monthly"]
+    cluster.fairway("scale", "shop/front=0")
+    cluster.wait(lambda: bool(cluster.fairway("volume", "export", "shop/files", "/dev/null")), "no task uses it")
+    cluster.old_client("volume", "restore", "shop/files", "before")
+    cluster.fairway("scale", "shop/front=1")
+    cluster.wait(lambda: cluster.ready("shop/front", 1, "host-1"), "a task of this version mounts the volume")
+    assert run_in_task(cluster, "shop/front", "cat", "/files/a") == "first\n"
 
 
-@pytest.mark.parametrize("released", [3], indirect=True)
-def test_hosts_of_the_release_and_of_this_version_work_together_whoever_leads(released: Cluster) -> None:
-    cluster, old, new = released, "host-1", "host-2"
-    cluster.load_image("static-web")
+def check_mixed_hosts(cluster: Released) -> None:
+    """Upgrades one host. Deploys, exec and logs work through either version while the other one leads."""
+    old, new = "host-1", "host-2"
     cluster.deploy(WEB.format(leader="first"))
     cluster.wait_served("web", 8000)
     cluster.lab.client()
-
-    def upgraded() -> bool:
-        levels = [view["node"]["description"]["feature_level"] for view in cluster.json("node", "ls", host=new)]
-        return FEATURE_LEVEL in levels and all_ready(cluster)
-
     with steady_load(cluster, f"http://{cluster.lab.address(new)}:8080/", rate=50) as finish:
-        cluster.lab.change_build(new, None)
-        cluster.wait(upgraded, "one host is upgraded")
+        cluster.upgrade(new)
         for leader, asked in ((new, old), (old, new)):
             # The release refuses until the restarted host is connected to the leader again.
             cluster.wait(lambda leader=leader: cluster.leader() == leader or let_lead(cluster, leader), "it leads")
@@ -163,3 +177,27 @@ def test_hosts_of_the_release_and_of_this_version_work_together_whoever_leads(re
             cluster.fairway("logs", "web", host=asked)
         result = finish()
     assert result["failed"] == 0, result["reasons"]
+
+
+@pytest.mark.parametrize("version", FIRST_VERSIONS)
+def test_hosts_of_a_release_and_of_this_version_work_together_whoever_leads(three_hosts: Released) -> None:
+    check_mixed_hosts(three_hosts)
+
+
+@pytest.mark.parametrize("version", VERSIONS_SINCE_0_3)
+def test_a_volume_with_a_copy_keeps_its_task_and_data_through_a_rolling_upgrade(three_hosts: Released) -> None:
+    cluster = three_hosts
+    cluster.app("db", {"data": COPIED}, image="static-web:1")
+    cluster.sh("db", "echo old > /data/file; sync")
+    cluster.wait(lambda: cluster.copied("db/data"), "it has a copy")
+    task = cluster.running("db/s")
+
+    check_mixed_hosts(cluster)
+    cluster.upgrade_all()
+    assert cluster.running("db/s") == task
+    cluster.sh("db", "echo new >> /data/file")
+    copy = cluster.node_names()[cluster.volumes()["db/data"]["copies"][0]["node_id"]]
+    cluster.old_client("volume", "move", "db/data", copy)
+    cluster.wait(lambda: cluster.ready("db/s", 1, "host-1"), "it runs again")
+    assert cluster.home("db/data") == copy
+    assert cluster.sh("db", "cat /data/file").split() == ["old", "new"]

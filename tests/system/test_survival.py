@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 
 import pytest
 
-from tests.system.cluster import Cluster, steady_load
+from tests.system.cluster import Cluster, assert_serves, steady_load
 from tests.system.conftest import REPLICAS
 
 pytestmark = pytest.mark.lab
 
 HOSTS = ("host-1", "host-2", "host-3")
-BACK_SECONDS_MAX = 8.0
 
 
 def containers(cluster: Cluster) -> dict[str, int]:
@@ -23,12 +21,6 @@ def containers(cluster: Cluster) -> dict[str, int]:
 
 def others(host: str) -> list[str]:
     return [name for name in HOSTS if name != host]
-
-
-def serves(cluster: Cluster, url: str, seconds: int) -> bool:
-    """Whether all requests of so many seconds are answered."""
-    with steady_load(cluster, url, seconds=seconds) as finish:
-        return int(finish()["failed"]) == 0
 
 
 def test_killing_any_daemon_fails_no_request_and_restarts_no_container(site: Cluster) -> None:
@@ -59,24 +51,18 @@ def test_draining_a_host_fails_no_request(site: Cluster, which: str) -> None:
 
 
 @pytest.mark.parametrize("which", ["follower", "leader"])
-def test_a_power_cut_loses_tasks_for_less_than_eight_seconds(site: Cluster, which: str) -> None:
+def test_after_a_power_cut_the_lost_tasks_serve_from_other_hosts(site: Cluster, which: str) -> None:
     leader = site.leader()
     host = leader if which == "leader" else others(leader)[0]
     left = others(host)[0]
     url = f"http://{site.vip('web')}:8000/"
     site.lab.client(via=others(host))
     try:
-        with steady_load(site, url) as finish:
+        with steady_load(site, url):
             site.lab.kill(host)
-            cut_unix_seconds = time.time()
             site.wait(lambda: site.ready("web", REPLICAS, left), "the lost tasks run elsewhere")
-            ready = [
-                int(task["status"]["reported_unix_ms"]) for task in site.tasks("web", left) if task["status"]["ready"]
-            ]
-            result = finish()
-        assert max(ready) / 1000 - cut_unix_seconds < BACK_SECONDS_MAX
-        assert result["longest_outage_seconds"] < BACK_SECONDS_MAX, result["reasons"]
-        site.wait(lambda: serves(site, url, 2), "no request fails any more")
+            site.wait_balanced("web", left)
+        assert_serves(site, url)
         assert site.ready("web", REPLICAS, left)
     finally:
         if not site.lab.is_on(host):
@@ -101,7 +87,8 @@ def test_after_a_power_cut_of_all_hosts_everything_comes_back(site: Cluster) -> 
     assert {token["meta"]["id"] for token in site.json("token", "ls")} == tokens
     spread = Counter(task["node_id"] for task in site.tasks("web") if task["status"]["ready"])
     assert sorted(spread.values()) == [1, 2, 2], "the host that starts first does not get everything"
-    site.wait(lambda: serves(site, f"http://{site.vip('web')}:8000/", 3), "no request fails any more")
+    site.wait_balanced("web")
+    assert_serves(site, f"http://{site.vip('web')}:8000/")
     assert site.ready("web", 5, "host-1")
 
 

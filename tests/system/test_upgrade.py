@@ -15,11 +15,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from daemon.upgrade.package import BUILD_IN_PACKAGE
 from daemon.upgrade.versions import FOLDER
 from lab import formation
-from lab.cluster import Lab
 from proto.formats.packages import signed_text
 from raft.features import FEATURE_LEVEL
 from tests.system.cluster import APP, Cluster, steady_load
-from tests.system.conftest import unique_name
+from tests.system.conftest import make_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.release]
 
@@ -48,7 +47,7 @@ def package(folder: Path, version: str, daemon: str) -> str:
 def test_a_host_goes_back_from_a_crash_and_then_upgrades(tmp_path: Path) -> None:
     crashing = package(tmp_path, "8", 'test "$3" = --check')
     good = package(tmp_path, "9", f'exec {sys.executable} -m daemon.main "$@"')
-    with Lab.make(unique_name(), 1) as lab:
+    with make_lab(1) as lab:
         cluster, host = Cluster(lab, tmp_path), lab.add_host()
         formation.wait_for_daemon(lab.socket(host), host, lambda: None)
         token = cluster.fairway("token", "create", "-q", "--role", "worker").stdout.strip()

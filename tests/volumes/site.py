@@ -11,10 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from lab.cluster import Lab
 from proto.process import durable
 from tests.system.cluster import Cluster, run_in_task
-from tests.system.conftest import keep_logs, unique_name
+from tests.system.conftest import keep_logs, make_lab
 
 DISK_BYTES = 32 << 30
 # Each record goes to the volume, and then to a file that all hosts share: that one has the order of all writes.
@@ -125,7 +124,7 @@ def site_with_pools(folder: Path, pool_bytes: int = 2 << 30) -> Iterator[Site]:
                 f'[[storage.pools]]\nname = "fast"\npath = "/var/lib/fairway/fast"\n'
                 f'classes = ["ssd"]\nsize_bytes = {pool_bytes}\n'
             ) + "".join(f'[[storage.pools]]\nname = "{name}"\npath = "{path}"\n' for name, path in more.items())
-        lab = stack.enter_context(Lab.make(unique_name(), 3, settings=settings, disk_bytes=DISK_BYTES))
+        lab = stack.enter_context(make_lab(3, timing="", settings=settings, disk_bytes=DISK_BYTES))
         for host in lab.hosts():
             durable.make_folder(lab.paths.disk(host) / "fast")
             (folder / "disk" / host).symlink_to(lab.paths.disk(host) / "fast")

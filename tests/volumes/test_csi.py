@@ -11,10 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from lab.cluster import Lab
 from tests.storage import csi_driver
 from tests.storage.csi_driver import ALL, NAME, SECRET, state_of
-from tests.system.conftest import keep_logs, unique_name
+from tests.system.conftest import keep_logs, make_lab
 from tests.volumes.site import Site
 
 pytestmark = pytest.mark.lab
@@ -28,7 +27,7 @@ DATA = {"driver": "csi", "driver_opts": {"tier": "fast"}, "x-fairway": {"plugin"
 def site(tmp_path: Path) -> Iterator[Site]:
     (tmp_path / "secrets.toml").write_text(f'key = "{SECRET}"')
     settings = f'[[storage.csi]]\nsocket = "{SOCKET}"\nsecrets_file = "{tmp_path}/secrets.toml"\n'
-    with Lab.make(unique_name(), 3, settings=dict.fromkeys(ZONES, settings)) as lab, contextlib.ExitStack() as stack:
+    with make_lab(3, timing="", settings=dict.fromkeys(ZONES, settings)) as lab, contextlib.ExitStack() as stack:
         for host, zone in ZONES.items():
             command = [sys.executable, csi_driver.__file__, str(tmp_path), SOCKET, host, zone, *ALL]
             stack.enter_context(lab.popen(host, command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))

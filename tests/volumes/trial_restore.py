@@ -38,7 +38,7 @@ def test_the_data_are_found_where_they_are_now(tmp_path):
         for host in (first, site.other(first, second), second):
             site.lab.start(host)
             site.wait(lambda host=host: "belongs to" in site.fairway("init", host=host, ok=False).stderr, "it answers")
-            join(site, host, site.lab.address(fresh), said("token", "create", "-q").strip(), fresh)
+            join(site, host, site.lab.address(fresh), said("token", "create", "-q").strip())
             if host == first:
                 site.wait(lambda: "its data are missing" in said("ps", "plain"), "the task says why it waits")
             assert "plain/data" not in said("prune", "--volumes")

@@ -2,28 +2,18 @@
 
 from __future__ import annotations
 
-import subprocess
-
 import pytest
 
-from raft.features import FEATURE_LEVEL
-from tests.system.cluster import ROOT
-from tests.system.conftest import make_lab
-from tests.volumes.site import Site
+from tests.system.releases import COPIED, released
 
 pytestmark = pytest.mark.lab
 
-RELEASED = "e6a954dd"
-IMAGE = {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "2s"}}
-APPS = {"plain": {}, "copied": IMAGE}
+APPS = {"plain": {}, "copied": COPIED}
 
 
-def test_tasks_and_data_stay_and_a_copy_still_takes_over(tmp_path):
-    (build := tmp_path / "released").mkdir()
-    packed = subprocess.run(["git", "-C", ROOT, "archive", RELEASED], capture_output=True, check=True)
-    subprocess.run(["tar", "x", "-C", build], input=packed.stdout, check=True)
-    with make_lab(3, build=build) as lab:
-        site = Site(lab, tmp_path)
+def test_tasks_and_data_stay_and_a_copy_still_takes_over(tmp_path_factory):
+    with released("0.3.0", 3, tmp_path_factory) as site:
+        lab = site.lab
 
         def tasks() -> set[str]:
             return {task["meta"]["id"] for task in site.json("ps", "-a")}
@@ -35,11 +25,7 @@ def test_tasks_and_data_stay_and_a_copy_still_takes_over(tmp_path):
         site.fairway("volume", "snapshot", "copied/data", "before")
         site.wait(lambda: site.copied("copied/data"), "it has a copy")
         before = tasks()
-        for host in lab.hosts():
-            old = lab.change_build(host, None)
-            site.wait(lambda host=host, old=old: lab.process_ids(host)["fairwayd"] != old, "the new build starts")
-            site.wait_steady()
-        site.wait(lambda: site.json("status")["cluster"]["feature_level"] == FEATURE_LEVEL, "the level rises")
+        site.upgrade_all()
         assert [site.sh(app, "cat /data/file") for app in APPS] == ["kept", "kept"]
         assert tasks() == before
 

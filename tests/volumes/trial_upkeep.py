@@ -57,5 +57,7 @@ def test_a_removed_host_gives_up_its_claims(site):
     cut_s = time.monotonic()
     site.wait(lambda: "down" in site.fairway("node", "ls", host=site.other(home)).stdout, "it is down")
     site.fairway("node", "rm", "--force", home, host=site.other(home))
-    took_s = site.wait(lambda: site.witnessed("last")[-1].fence > 1, "another host writes")
+    removed_s = time.monotonic()
+    site.wait(lambda: site.witnessed("last")[-1].fence > 1, "another host writes")
+    took_s = time.monotonic() - removed_s
     print(f"writes again {took_s:.1f} s after the removal, {time.monotonic() - cut_s:.1f} s after the power cut")
