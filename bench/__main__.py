@@ -21,6 +21,7 @@ from bench import (
     maintenance,
     overlay,
     pull,
+    recovery,
     rollout,
     schedule,
     start,
@@ -51,6 +52,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "fetch": ("an image of 200 MB to three hosts at once, beside `ctr content fetch` on each", fetch.measure),
     "pull": ("an image of 200 MB out of a registry, beside `ctr image pull` and skopeo", pull.measure),
     "maintenance": ("three hosts with 30 services, drained in turn, beside Docker Swarm", maintenance.measure),
+    "recovery": ("how long traffic fails after a power cut, a new address or damage to the network", recovery.measure),
     "rollout": ("a rolling update of ten tasks, two at a time, beside Docker Swarm", rollout.measure),
     "schedule": (
         "placements a second, balance and memory of the scheduler, in simulation, beside published numbers",

@@ -157,11 +157,11 @@ class FairwaySide:
 
         def are_back() -> bool:
             anew = all(self.lab.process_ids(host).get("fairwayd", pid) != pid for host, pid in before.items())
-            return anew and self._schedulable()
+            return anew and self.all_ready()
 
         wait(are_back, "fairwayd is back", REMOVAL_SECONDS_MAX, POLL_SECONDS)
 
-    def _schedulable(self) -> bool:
+    def all_ready(self) -> bool:
         try:
             return all(node.state == objects_pb2.NODE_STATE_READY for node in self.nodes())
         except grpc.RpcError:

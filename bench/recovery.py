@@ -1,0 +1,146 @@
+"""How long a client's requests fail after a power cut, a change of address, or damage to a host's network."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+
+from bench.fairway_side import IMAGE, FairwaySide
+from bench.programs import ROOT, wait
+from bench.table import Report, Row
+from lab.images import base_root
+from lab.layout import LabError, host_address
+
+HOSTS = 3
+RUNS = 3
+RATE_PER_SECOND = 100
+LOAD_BEFORE_SECONDS = 1.0
+WAIT_SECONDS_MAX = 60.0
+POLL_SECONDS = 0.2
+PORT = 8080
+FLOATING = "10.99.0.200"
+NEW_ADDRESS = host_address(40)
+SERVICE = {
+    "image": IMAGE,
+    "command": ["httpd", "-f", "-p", "8000", "-h", "/www"],
+    "ports": [f"{PORT}:8000"],
+    "stop_grace_period": "0s",
+    "deploy": {"replicas": 6},
+    "x-fairway": {"floating_addresses": [FLOATING]},
+}
+Fault = Callable[[FairwaySide, str], contextlib.AbstractContextManager[None]]
+
+
+@dataclass(frozen=True)
+class Case:
+    """`role`: of the host with the fault. `entry`: the client asks that "host", an "other" or "floating"."""
+
+    what: str
+    fault: Fault
+    role: str
+    entry: str
+    seconds_max: float
+    encrypted: bool = False
+
+
+@contextlib.contextmanager
+def _power_cut(side: FairwaySide, host: str) -> Iterator[None]:
+    side.lab.kill(host)
+    yield
+    side.lab.start(host)
+
+
+@contextlib.contextmanager
+def _new_address(side: FairwaySide, host: str) -> Iterator[None]:
+    side.lab.change_address(host, side.lab.address(host), NEW_ADDRESS)
+    yield
+    side.lab.change_address(host, NEW_ADDRESS, side.lab.address(host))
+
+
+def _command(script: str) -> Fault:
+    @contextlib.contextmanager
+    def fault(side: FairwaySide, host: str) -> Iterator[None]:
+        side.lab.run_in(host, ["sh", "-ec", script])
+        yield
+
+    return fault
+
+
+CASES = (
+    Case("power cut of a follower", _power_cut, "follower", "other", 8.0),
+    Case("power cut of the leader", _power_cut, "leader", "other", 8.0),
+    Case("power cut of the host with a floating address", _power_cut, "follower", "floating", 8.0),
+    Case("new address of a follower", _new_address, "follower", "other", 2.0),
+    Case("new address of the leader", _new_address, "leader", "other", 2.0),
+    Case("nftables flushed", _command("nft flush ruleset"), "follower", "host", 2.0),
+    Case("overlay device deleted", _command("ip link del fwx0"), "follower", "host", 2.0),
+    Case(
+        "WireGuard device deleted",
+        _command("ip link del $(ip -o link | grep -o 'fww[0-9]')"),
+        "follower",
+        "host",
+        2.0,
+        True,
+    ),
+)
+
+
+def measure(_sides: Sequence[str]) -> Report:
+    root = base_root()
+    root.add_text("www/index.html", "ok\n")
+    report = Report("recovery", f"From the first failed request to the last, on {HOSTS} hosts; medians of {RUNS} runs")
+    with FairwaySide(root, HOSTS) as side:
+        side.lab.client()
+        side.deploy("site", json.dumps({"name": "site", "services": {"web": SERVICE}}))
+        for case in CASES:
+            if case.encrypted:
+                side.fairway("net", "encryption", "set", "wireguard")
+            seconds = [_one_run(side, case) for _ in range(RUNS)]
+            print(f"{case.what}: {', '.join(f'{each:.2f}' for each in seconds)} s", file=sys.stderr, flush=True)
+            bar = f"under {case.seconds_max:g} s in every run"
+            report.rows.append(Row(case.what, "s", seconds, "", [], "", None, bar, max(seconds) < case.seconds_max))
+    report.notes.append(
+        f"A client opens {RATE_PER_SECOND} connections a second to a published port of six tasks. A request fails\n"
+        "if it has no answer in 0.5 s, so one that TCP has to send again counts as failed."
+    )
+    return report
+
+
+def _one_run(side: FairwaySide, case: Case) -> float:
+    wait(lambda: _is_balanced(side), "all hosts are ready and have their tasks", WAIT_SECONDS_MAX, POLL_SECONDS)
+    hosts = side.lab.hosts()
+    host = hosts[-1]
+    if case.entry == "floating":
+        host = next(each for each in hosts if f" {FLOATING}/" in side.lab.run_in(each, ["ip", "address"]).stdout)
+    other = next(each for each in hosts if each != host)
+    side.fairway("raft", "transfer", host if case.role == "leader" else other)
+    address = {"host": side.lab.address(host), "other": side.lab.address(other), "floating": FLOATING}[case.entry]
+    wait(lambda: not _result(_load(side, address, 1.0))["failed"], "no request fails", WAIT_SECONDS_MAX, POLL_SECONDS)
+    with _load(side, address, LOAD_BEFORE_SECONDS + case.seconds_max + 2) as load:
+        time.sleep(LOAD_BEFORE_SECONDS)
+        with case.fault(side, host):
+            return _result(load)["failing_span_seconds"]
+
+
+def _is_balanced(side: FairwaySide) -> bool:
+    try:
+        side.fairway("rebalance", "--moves-per-minute", "600")
+        side.fairway("rebalance", "site/web")
+        return len({task.node_id for task in side.tasks("site") if task.status.ready}) == HOSTS and side.all_ready()
+    except LabError:  # a host is still starting
+        return False
+
+
+def _load(side: FairwaySide, address: str, seconds: float) -> subprocess.Popen[bytes]:
+    options = ["--rate", str(RATE_PER_SECOND), "--seconds", str(seconds), "--timeout", "0.5", "--json"]
+    command = [sys.executable, "-m", "lab.load", f"http://{address}:{PORT}/", *options]
+    return side.lab.popen("client", command, stdout=subprocess.PIPE, cwd=ROOT)
+
+
+def _result(load: subprocess.Popen[bytes]) -> dict[str, float]:
+    return dict(json.loads(load.communicate(timeout=WAIT_SECONDS_MAX)[0]))
