@@ -141,12 +141,6 @@ services:
     cluster.wait(lambda: weights()[busy] == weights()[idle] > 0, "both weigh the same again")
 
 
-@pytest.fixture
-def whole(cluster: Cluster) -> Iterator[Cluster]:
-    yield cluster
-    cluster.make_whole()
-
-
 def holders(cluster: Cluster, last: str = "") -> list[str]:
     """Hosts that have the floating address, as their kernels say one after the other. Where only `last` can lose it
     meanwhile, two of them have it at the same moment."""
@@ -180,7 +174,7 @@ def only_holder(cluster: Cluster) -> str:
 
 
 @pytest.fixture
-def floating(deployed: Deploy, whole: Cluster) -> str:
+def floating(deployed: Deploy, cluster: Cluster) -> Iterator[str]:
     """The host that holds the floating address of a service."""
     app = deployed(f"""
 services:
@@ -188,40 +182,41 @@ services:
     deploy: {{replicas: 3}}
     x-fairway: {{floating_addresses: [{FLOATING}]}}
 """)
-    assert "10.99.0.200/29" in whole.fairway("allow", "address", "10.99.0.200/29", "--app", app).stdout
-    whole.fairway("allow", "rm", "address", "10.99.0.200/29")
-    client = whole.lab.address("client")
-    whole.wait(lambda: (ask(whole, FLOATING, 8095) or ("", ""))[0] == client, "it answers, and sees the client")
-    return only_holder(whole)
+    assert "10.99.0.200/29" in cluster.fairway("allow", "address", "10.99.0.200/29", "--app", app).stdout
+    cluster.fairway("allow", "rm", "address", "10.99.0.200/29")
+    client = cluster.lab.address("client")
+    cluster.wait(lambda: (ask(cluster, FLOATING, 8095) or ("", ""))[0] == client, "it answers, and sees the client")
+    yield only_holder(cluster)
+    cluster.make_whole()
 
 
-def test_a_floating_address_stays_without_a_leader_and_moves_after_a_power_cut(whole: Cluster, floating: str) -> None:
-    with frozen(whole, [host for host in whole.lab.hosts() if host != floating]):
-        whole.wait(lambda: not whole.has_quorum(floating), "there is no leader")
+def test_a_floating_address_stays_without_a_leader_and_moves_after_a_power_cut(cluster: Cluster, floating: str) -> None:
+    with frozen(cluster, [host for host in cluster.lab.hosts() if host != floating]):
+        cluster.wait(lambda: not cluster.has_quorum(floating), "there is no leader")
         time.sleep(WITHOUT_LEADER_SECONDS)
-        assert holders(whole) == [floating]
-        whole.wait(lambda: ask(whole, FLOATING, 8095) is not None, "it answers")
-    whole.wait_steady()
-    first = only_holder(whole)
-    whole.lab.kill(first)
-    whole.wait(lambda: ask(whole, FLOATING, 8095) is not None, "another host answers")
-    assert len(holders(whole)) == 1
+        assert holders(cluster) == [floating]
+        cluster.wait(lambda: ask(cluster, FLOATING, 8095) is not None, "it answers")
+    cluster.wait_steady()
+    first = only_holder(cluster)
+    cluster.lab.kill(first)
+    cluster.wait(lambda: ask(cluster, FLOATING, 8095) is not None, "another host answers")
+    assert len(holders(cluster)) == 1
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
 def test_a_host_that_is_cut_off_drops_a_floating_address_before_another_has_it(
-    whole: Cluster, floating: str, role: str
+    cluster: Cluster, floating: str, role: str
 ) -> None:
-    leader = floating if role == "leader" else next(host for host in whole.lab.hosts() if host != floating)
-    whole.fairway("raft", "transfer", leader)
-    whole.wait_steady()
-    assert (whole.leader(), only_holder(whole)) == (leader, floating)
-    whole.lab.partition([floating])
+    leader = floating if role == "leader" else next(host for host in cluster.lab.hosts() if host != floating)
+    cluster.fairway("raft", "transfer", leader)
+    cluster.wait_steady()
+    assert (cluster.leader(), only_holder(cluster)) == (leader, floating)
+    cluster.lab.partition([floating])
     seen: list[list[str]] = []
 
     def moved() -> bool:
-        seen.append(holders(whole, last=floating))
+        seen.append(holders(cluster, last=floating))
         return bool(seen[-1]) and floating not in seen[-1]
 
-    whole.wait(moved, "the address has left the host that is cut off")
+    cluster.wait(moved, "the address has left the host that is cut off")
     assert all(len(each) <= 1 for each in seen), seen
