@@ -44,6 +44,25 @@ def test_a_killed_process_runs_no_clean_up_and_its_files_are_closed() -> None:
         assert [what for _, _, what in simulation.trace] == ["tick", "closed"]
 
 
+def test_a_thread_runs_on_while_its_process_stalls_and_is_frozen_and_killed_with_it() -> None:
+    with simulated(1) as simulation:
+        process = ticking(simulation, "main")
+        thread = process.new_thread()
+        simulation.sleep(0.5)
+        process.stall(2)
+        assert (process.frozen, thread.frozen) == (True, False)
+        simulation.sleep(2.5)
+        assert [at_s for at_s, _, _ in simulation.trace] == [2.5]
+        thread.stall(1)
+        process.freeze()
+        simulation.sleep(2)
+        assert thread.frozen
+        process.thaw()
+        assert not thread.frozen
+        process.kill()
+        assert not thread.alive
+
+
 def test_the_seed_decides_the_order_of_tasks_and_all_randomness() -> None:
     def digest(seed: int) -> str:
         with simulated(seed) as simulation:

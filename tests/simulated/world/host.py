@@ -122,6 +122,11 @@ class Host:
         self.note("fairwayd is frozen")
         self.process.freeze()
 
+    def stall_daemon(self, seconds: float) -> None:
+        """Its main loop is blocked; consensus goes on in its own thread."""
+        self.note(f"the main loop of fairwayd stalls for {seconds:.3f} s")
+        self.process.stall(seconds)
+
     def thaw_daemon(self) -> None:
         self.note("fairwayd is thawed")
         self.process.thaw()

@@ -60,6 +60,9 @@ class Process:
         self.held: list[trio.lowlevel.Task] = []  # could run, if it were not frozen
         self._simulation = simulation
         self._at_exit: list[Callable[[], object]] = []
+        self._threads: list[Process] = []
+        self._stopped = False
+        self._stalls = 0
 
     def start(self, main: Callable[[], Awaitable[object]]) -> None:
         """The process ends when `main` does."""
@@ -79,13 +82,42 @@ class Process:
         """For what a kernel does when a process ends: it closes files and sockets."""
         self._at_exit.append(close)
 
+    def new_thread(self) -> Process:
+        """It is frozen, thawed and killed with this process, but stalls separately."""
+        thread = self._simulation.process(self.name)
+        thread.context = self.context.copy()
+        thread.context.run(_process.set, thread)
+        self._threads.append(thread)
+        self.at_exit(thread.kill)
+        return thread
+
     def freeze(self) -> None:
-        self.frozen = True
-        self._simulation.hold_back()
+        self._stop(True)
 
     def thaw(self) -> None:
-        if self.alive:
-            self.frozen = False
+        self._stop(False)
+
+    def stall(self, seconds: float) -> None:
+        """As a blocking call: its own tasks wait, and its threads run on."""
+
+        def count(step: int) -> None:
+            self._stalls += step
+            self._hold_or_release()
+
+        count(1)
+        self._simulation.later(seconds, lambda: count(-1))
+
+    def _stop(self, stopped: bool) -> None:
+        self._stopped = stopped
+        self._hold_or_release()
+        for thread in self._threads:
+            thread._stop(stopped)
+
+    def _hold_or_release(self) -> None:
+        self.frozen = (self._stopped or self._stalls > 0 or not self.alive) and not self._simulation.unwinding
+        if self.frozen:
+            self._simulation.hold_back()
+        else:
             self._simulation.release(self)
 
     def kill(self) -> None:
@@ -128,6 +160,7 @@ class Simulation:
         self.trace: list[tuple[float, str, str]] = []
         self.problems: list[str] = []
         self.ending = False
+        self.unwinding = False
         self.nursery: trio.Nursery
         self._cause: BaseException | None = None
         self._raised = 0
@@ -292,11 +325,10 @@ class Simulation:
 
     def _end(self) -> None:
         """Trio ends only when all tasks have, so those of killed processes are unwound now."""
-        self.ending, self._raised = True, len(self.problems)
+        self.ending, self.unwinding, self._raised = True, True, len(self.problems)
         self.nursery.cancel_scope.cancel()
         for process in self._processes:
-            process.frozen = False
-            self.release(process)
+            process.thaw()
         self.wait(lambda: self._outcome, "all tasks end", UNWIND_S_MAX)
         for process in self._processes:
             process.alive = False

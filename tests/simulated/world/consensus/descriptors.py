@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import trio
 
-from tests.simulated.world.simulation import Simulation, current_process
+from tests.simulated.world.wires.tcp import Owner
 
 WAKE_S = (0.00002, 0.0003)  # until another thread runs
 
@@ -31,14 +31,14 @@ class Descriptor:
 
 
 class FakeBell(Descriptor):
-    def __init__(self, simulation: Simulation, dice: random.Random) -> None:
+    def __init__(self, owner: Owner, dice: random.Random) -> None:
         super().__init__()
-        self._simulation, self._dice = simulation, dice
+        self._owner, self._dice = owner, dice
         self._rung = False
 
     def ring(self) -> None:
         self._rung = True
-        self._simulation.later(self._dice.uniform(*WAKE_S), self.notify)
+        self._owner.later(self._dice.uniform(*WAKE_S), self.notify)
 
     def clear(self) -> None:
         self._rung = False
@@ -55,32 +55,22 @@ class FakeReadiness:
         await trio.sleep_forever()
 
     async def serve(self, descriptor: Descriptor, read: Callable[[], bool]) -> None:
-        process, context = current_process(), contextvars.copy_context()
-        parked = trio.lowlevel.ParkingLot()
-        ended, errors = False, []
+        context, ended, errors = contextvars.copy_context(), trio.Event(), []
 
         def drain() -> None:
-            nonlocal ended
             try:
-                while not ended and descriptor.readable():
-                    ended = not read()
+                while descriptor.readable() and not ended.is_set():
+                    if not read():
+                        ended.set()
             except Exception as error:
-                ended = True
+                ended.set()
                 errors.append(error)
 
-        def on_readable() -> None:
-            if not process.frozen:
-                context.run(drain)
-            if ended or process.frozen:  # the task runs when the process does, and reads what has gathered
-                parked.unpark_all()
-
-        descriptor.on_readable = on_readable
+        descriptor.on_readable = lambda: context.run(drain)
         try:
             await trio.lowlevel.checkpoint()
             drain()
-            while not ended:
-                await parked.park()
-                drain()
+            await ended.wait()
         finally:
             descriptor.on_readable = None
         if errors:

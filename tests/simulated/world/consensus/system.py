@@ -19,8 +19,9 @@ from raft.database import open_database
 from raft.member import Member, Peer, RaftSettings, RaftStatus
 from raft.simulation.disk import Disk
 from tests.simulated.world.consensus.descriptors import FakeBell, FakeReadiness
-from tests.simulated.world.consensus.tcp import Listener, Socket, Tcp
+from tests.simulated.world.consensus.line import FakeLine, Listener, connect
 from tests.simulated.world.simulation import Process
+from tests.simulated.world.wires.tcp import Owner
 
 if TYPE_CHECKING:
     from tests.simulated.world.host import Host
@@ -52,13 +53,15 @@ class HostRaft:
     def __init__(self, host: Host) -> None:
         self.member: Member | None = None  # of the daemon that runs
         self.disk = RaftDisk(b"")
-        self.tcp = Tcp(host)
         self.on_status: list[Callable[[RaftStatus], None]] = []
         self.dice = host.simulation.random(f"{host.name}/raft")
         self._host = host
+        self._thread: Owner | None = None
+        host.links.on_change.append(self._keep_alive)
 
     def new_member(self, process: Process, settings: RaftSettings, known: Sequence[Peer], tls: NodeTls) -> Member:
-        self.member = Member(settings, known, tls, FakeSystem(self._host))
+        self._thread = Owner(self._host, process.new_thread())
+        self.member = Member(settings, known, tls, FakeSystem(self._thread))
         process.at_exit(self._release)
         for observe in self._host.on_consensus:
             observe(self.member.store, process)
@@ -66,7 +69,13 @@ class HostRaft:
 
     def status(self) -> RaftStatus:
         """Its role is "stopped" while no member runs."""
-        return RaftStatus() if self.member is None else self._host.process.context.copy().run(self.member.status)
+        return RaftStatus() if self.member is None else self._thread.context().run(self.member.status)
+
+    def stall(self, seconds: float) -> None:
+        """As a slow disk: the raft thread stands still, and the rest of the daemon runs on."""
+        self._host.note(f"the raft thread stalls for {seconds:.3f} s")
+        if self.member is not None:
+            self._thread.process.stall(seconds)
 
     async def report(self) -> None:
         async for status in self.member.role_changes():
@@ -75,39 +84,51 @@ class HostRaft:
             for observe in self.on_status:
                 observe(status)
 
+    def _keep_alive(self) -> None:
+        for end in self._thread.ends if self._thread is not None else ():
+            end.upper.keep_alive()
+
     def _release(self) -> None:
         self.member = None
-        self.tcp.close_all()
         self.disk.close()
 
 
 class FakeSystem:
-    def __init__(self, host: Host) -> None:
-        self._host, self._raft = host, host.raft
+    def __init__(self, thread: Owner) -> None:
+        self._thread, self._raft = thread, thread.host.raft
 
     async def run_thread(self, main: Callable[[], Awaitable[None]]) -> None:
+        ended = trio.Event()
+
+        async def run() -> None:
+            try:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._raft.report)
+                    await main()
+                    nursery.cancel_scope.cancel()
+            finally:
+                ended.set()
+
+        self._thread.process.start(run)
         with trio.CancelScope(shield=True):
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._raft.report)
-                await main()
-                nursery.cancel_scope.cancel()
+            await ended.wait()
 
     def open_database(self, path: Path) -> sqlite3.Connection:
         return self._raft.disk.open(path)
 
     def bell(self) -> FakeBell:
-        return FakeBell(self._host.simulation, self._raft.dice)
+        return FakeBell(self._thread, self._raft.dice)
 
     def readiness(self) -> FakeReadiness:
         return FakeReadiness()
 
     async def listen(self, address: str, port: int) -> list[Listener]:
-        return [self._raft.tcp.listen(address, port)]
+        return [Listener(self._thread, port)]
 
-    async def connect(self, address: str, port: int) -> Socket:
-        return await self._raft.tcp.connect(address, port)
+    async def connect(self, address: str, port: int) -> FakeLine:
+        return await connect(self._thread, address, port)
 
-    async def secure(self, plain: Socket, tls: NodeTls, settings: RaftSettings, server_side: bool) -> Socket:
+    async def secure(self, plain: FakeLine, tls: NodeTls, settings: RaftSettings, server_side: bool) -> FakeLine:
         """The three messages of a TLS 1.3 handshake. Each side checks the other's certificate by its own clock."""
         identity = tls._identity
         own = identity.certificate.public_bytes(Encoding.DER)
@@ -130,13 +151,13 @@ class FakeSystem:
         return plain
 
 
-def _send(socket: Socket, content: bytes) -> None:
-    socket.queue(content)
-    socket.push()
+def _send(line: FakeLine, content: bytes) -> None:
+    line.queue(content)
+    line.push()
 
 
-async def _receive(socket: Socket) -> bytes:
-    if not (content := await socket.receive()):
+async def _receive(line: FakeLine) -> bytes:
+    if not (content := await line.receive()):
         raise _ssl_error("UNEXPECTED_EOF_WHILE_READING")
     return content
 
