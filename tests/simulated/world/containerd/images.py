@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import gzip
 import io
+import re
 import tarfile
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 
 IMAGE = "static-web:1"
 ACTIVE = 2
+CONTENT, SNAPSHOT = "content", "snapshot"
+_REFERENCE = re.compile(r"containerd\.io/gc\.ref\.(\w+)")
 _ACTION = api.WriteContentRequest.Action
 
 
@@ -57,7 +60,7 @@ class Images:
         self.names: dict[str, api.Image] = {}
         self.blobs: dict[str, tuple[api.ContentInfo, bytes]] = {}
         self.snapshots: dict[str, Snapshot] = {}
-        self.leases: dict[str, set[str]] = {}  # digests and snapshots that each protects
+        self.leases: dict[str, set[tuple[str, str]]] = {}  # (kind, name) of what each protects
         self._host = host
         self._in_use = in_use
         self._writes: dict[str, bytes] = {}
@@ -108,7 +111,7 @@ class Images:
 
     def _write(self, request: api.WriteContentRequest, lease: str) -> api.WriteContentResponse:
         digest = request.expected
-        self.leases[lease].add(digest)
+        self.leases[lease].add((CONTENT, digest))
         if digest in self.blobs:
             self._writes.pop(request.ref, None)
             raise AlreadyExists(f"content {digest}: already exists")
@@ -144,7 +147,7 @@ class Images:
         files = self.snapshot(request.parent).files if request.parent else {}
         self.snapshots[request.key] = Snapshot(request.parent, dict(files))
         if lease:
-            self.leases[lease].add(request.key)
+            self.leases[lease].add((SNAPSHOT, request.key))
         return api.MountsResponse(mounts=[api.Mount(type="simulated", source=request.key)])
 
     def _apply(self, request: api.ApplyRequest, _lease: str) -> api.ApplyResponse:
@@ -159,7 +162,7 @@ class Images:
             raise AlreadyExists(f'snapshot "{request.name}": already exists')
         self.snapshot(request.key).committed = True
         self.snapshots[request.name] = self.snapshots.pop(request.key)
-        self.leases[lease].add(request.name)
+        self.leases[lease].add((SNAPSHOT, request.name))
 
     def _remove_snapshot(self, request: api.SnapshotKeyRequest, _lease: str) -> None:
         self.snapshot(request.key)
@@ -184,17 +187,19 @@ class Images:
         self._collect()
 
     def _collect(self) -> None:
-        waiting = [image.target.digest for image in self.names.values()] + self._in_use()
-        waiting += [name for protected in self.leases.values() for name in protected]
+        waiting = [(CONTENT, image.target.digest) for image in self.names.values()]
+        waiting += [(SNAPSHOT, key) for key in self._in_use()]
+        waiting += [each for protected in self.leases.values() for each in protected]
         kept = set()
         while waiting:
-            if (name := waiting.pop()) in kept:
+            if (each := waiting.pop()) in kept:
                 continue
-            kept.add(name)
-            if name in self.snapshots:
-                waiting.append(self.snapshots[name].parent)
-            if name in self.blobs:
+            kept.add(each)
+            kind, name = each
+            if kind == SNAPSHOT and name in self.snapshots:
+                waiting.append((SNAPSHOT, self.snapshots[name].parent))
+            if kind == CONTENT and name in self.blobs:
                 labels = self.blobs[name][0].labels
-                waiting += [value for key, value in labels.items() if key.startswith("containerd.io/gc.ref.")]
-        self.blobs = {digest: blob for digest, blob in self.blobs.items() if digest in kept}
-        self.snapshots = {name: snapshot for name, snapshot in self.snapshots.items() if name in kept}
+                waiting += [(found[1], labels[key]) for key in labels if (found := _REFERENCE.match(key))]
+        self.blobs = {digest: blob for digest, blob in self.blobs.items() if (CONTENT, digest) in kept}
+        self.snapshots = {name: snapshot for name, snapshot in self.snapshots.items() if (SNAPSHOT, name) in kept}

@@ -21,7 +21,7 @@ from runtime.cgroups import NEEDED_CONTROLLERS, CgroupHost, Groups
 from runtime.containerd import connection
 from runtime.containerd.containers import Containers
 from runtime.containerd.events import EventFan
-from runtime.errors import NotFound, NotPossible, RuntimeFailure, Unavailable
+from runtime.errors import NotFound, RuntimeFailure, Unavailable
 from runtime.exec.exec import ProcessRequest
 from runtime.images.accounts import Accounts
 from runtime.images.manifests import host_architecture
@@ -262,18 +262,22 @@ class SimulatedExec:
     """As `ExecSession`. No simulated program reads its input or has a terminal."""
 
     def __init__(self, container: Container, request: ProcessRequest) -> None:
-        self.exit_code: int | None = None
+        self._exit_code: int | None = None
         self._exited = trio.Event()
         self._send, self._receive = trio.open_memory_channel[tuple[str, bytes]](math.inf)
         self._container, self._request = container, request
         self._program = container.spawn(request.process, self._write, self._ended)
+
+    @property
+    def exit_code(self) -> int | None:
+        return self._exit_code
 
     def outputs(self) -> AsyncIterable[tuple[str, bytes]]:
         return self._receive
 
     async def wait(self) -> int:
         await self._exited.wait()
-        return self.exit_code
+        return self._exit_code
 
     async def signal(self, name_or_number: str | int) -> None:
         self._program.signal(signals.number_of(name_or_number))
@@ -297,11 +301,11 @@ class SimulatedExec:
         await self.close()
 
     def _write(self, stream: str, data: bytes) -> None:
-        if self.exit_code is None:
+        if self._exit_code is None:
             self._send.send_nowait(("stdout" if self._request.merge_output or self._request.tty else stream, data))
 
     def _ended(self, code: int) -> None:
-        self.exit_code = code
+        self._exit_code = code
         self._container.healthy |= code == 0 and self._request.merge_output  # only `run_check` merges
         self._exited.set()
         self._send.close()
@@ -364,7 +368,7 @@ class SimulatedRuntime(Runtime):
         def start() -> SimulatedExec:
             container = self._containerd.task(request)
             if container.state == "stopped":
-                raise NotPossible("cannot exec in a stopped state")
+                raise RuntimeFailure("cannot exec in a stopped state")
             check_program(request.process["args"][0])
             return SimulatedExec(container, request)
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from proto import containerd_pb2 as api
-from runtime.errors import AlreadyExists, CannotStart, NotFound, NotPossible
+from runtime.errors import AlreadyExists, CannotStart, NotFound, NotPossible, RuntimeFailure
 from runtime.logs import files as log_files
 from runtime.logs import ids as log_ids
 from runtime.logs.format import LineSplitter
@@ -180,7 +180,7 @@ class Containerd:
     def _start_task(self, request: api.StartRequest, _lease: str) -> api.StartResponse:
         container = self.task(request)
         if container.state != "created":
-            raise NotPossible(f"cannot start a {container.state} process")
+            raise RuntimeFailure(f"cannot start a {container.state} process")
         container.start()
         return api.StartResponse(pid=container.pid)
 
