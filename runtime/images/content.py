@@ -56,8 +56,10 @@ class ContentStore:
                     yield data
             return
         request = api.ReadContentRequest(digest=digest, offset=offset_bytes)
-        async for reply in self._connection.read("content.v1.Content/Read", request, api.ReadContentResponse):
-            yield reply.data
+        replies = self._connection.read("content.v1.Content/Read", request, api.ReadContentResponse)
+        async with contextlib.aclosing(replies):
+            async for reply in replies:
+                yield reply.data
 
     async def read_document(self, digest: str) -> bytes:
         """A small blob as a whole."""
