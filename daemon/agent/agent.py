@@ -61,6 +61,7 @@ class Agent:
         images: ImageAgent,
         volumes: VolumeAgent,
         floating: FloatingAgent,
+        loads: LoadAgent,
         view: HostView,
         reports: Reports,
         view_path: Path,
@@ -87,7 +88,7 @@ class Agent:
         self._followers: Sequence[Callable[[], None]] = ()
         self._runners: dict[str, TaskRunner] = {}
         self._logs = LogAgent(runtime, view, self._runners.__contains__)
-        self._loads = LoadAgent(view, reports, runtime.groups)
+        self._loads = loads
         self._containers: dict[str, ObservedContainer] = {}
         self._containers_known = False
         self._gone: deque[str] = deque(maxlen=GONE_REMEMBERED_MAX)  # ids, which are never used again

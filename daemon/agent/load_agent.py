@@ -10,10 +10,9 @@ import trio
 from daemon.agent.own_network import address_within
 from daemon.agent.reports import Reports
 from daemon.agent.scraping import Scraping, Source
-from daemon.agent.task_load import connections_of
 from daemon.host.view import HostView
 from net.errors import NetworkError
-from net.tasks.sockets import TaskSockets
+from net.tasks.inside import InsideTasks
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
 from proto.process import beat, clock
@@ -36,12 +35,13 @@ class _Measured:
 class LoadAgent:
     """Does nothing while no service of this host is balanced or scaled by load."""
 
-    def __init__(self, view: HostView, reports: Reports, groups: Groups) -> None:
+    def __init__(self, view: HostView, reports: Reports, groups: Groups, inside: InsideTasks) -> None:
         self._view = view
         self._reports = reports
         self._groups = groups
+        self._inside = inside
         self._cpu: dict[str, tuple[float, float]] = {}  # task id -> (when, CPU seconds until then)
-        self._scraping = Scraping()
+        self._scraping = Scraping(inside)
         self._wanted = trio.Event()  # set while a service is measured
 
     def changed(self) -> None:
@@ -109,7 +109,7 @@ class LoadAgent:
         before, self._cpu = self._cpu, {}
         for task in tasks:
             now_s = clock.monotonic_s()
-            connections = connections_of(task.process_id)
+            connections = self._inside.socket_count(task.process_id)
             if connections is None:
                 continue
             load = TaskLoad(task_id=task.task_id, connections=connections)
@@ -119,18 +119,18 @@ class LoadAgent:
                 if now_s > since_s:
                     load.cpu_millis = max(round(1000 * (cpu_s - used_s) / (now_s - since_s)), 0)
                     load.cpu_known = True
-            _measure_more(task, self._groups, load)
+            _measure_more(task, self._groups, self._inside, load)
             loads.append(load)
         return loads, clock.thread_cpu_s() - began_s
 
 
-def _measure_more(task: _Measured, groups: Groups, load: TaskLoad) -> None:
+def _measure_more(task: _Measured, groups: Groups, inside: InsideTasks, load: TaskLoad) -> None:
     """What takes longer to find out, and only scaling asks for."""
     if task.scale.memory_percent:
         load.memory_bytes = usage.memory_bytes(groups, task.task_id)
     if task.scale.connections:
         try:
-            with TaskSockets.within(task.process_id) as sockets:
+            with inside.sockets_blocking(task.process_id) as sockets:
                 load.clients, load.clients_known = sockets.client_count(), True
         except (NetworkError, OSError):
             pass  # it has ended, or the kernel does not tell

@@ -12,7 +12,7 @@ import trio
 from daemon.agent.prometheus_text import value_of
 from daemon.state.services import key_of
 from net.errors import NetworkError
-from net.tasks.dialing import connect_within
+from net.tasks.inside import InsideTasks
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
 from runtime.errors import RuntimeFailure
@@ -49,7 +49,8 @@ class _Page:
 class Scraping:
     """Knows the last answers of each task."""
 
-    def __init__(self) -> None:
+    def __init__(self, inside: InsideTasks) -> None:
+        self._inside = inside
         self._asked_s: dict[tuple[str, int, str], float] = {}  # by page
         self._values: dict[str, dict[bytes, ScrapedValue]] = {}  # by task and metric
         self._counters: dict[tuple[str, bytes], tuple[float, float]] = {}  # (when, value)
@@ -83,7 +84,7 @@ class Scraping:
 
     async def _ask(self, page: _Page, metrics: Sequence[objects.ScrapedMetric], seats: trio.CapacityLimiter) -> None:
         async with seats:
-            text, problem = await _fetch(page)
+            text, problem = await _fetch(self._inside, page)
             values = await trio.to_thread.run_sync(_values_of, text, metrics)
         now_s, task_id = trio.current_time(), page.source.task_id
         for metric, value in zip(metrics, values, strict=True):
@@ -106,12 +107,12 @@ def _values_of(text: str, metrics: Sequence[objects.ScrapedMetric]) -> list[floa
     return [value_of(text, metric.name, dict(metric.labels)) if text else None for metric in metrics]
 
 
-async def _fetch(page: _Page) -> tuple[str, str]:
+async def _fetch(inside: InsideTasks, page: _Page) -> tuple[str, str]:
     """(text, what is wrong in words)."""
     words = f"no answer within {ANSWER_S_MAX:.0f} s"
     with trio.move_on_after(ANSWER_S_MAX):
         try:
-            async with await connect_within(page.source.process_id, page.source.address, page.port) as stream:
+            async with await inside.connect(page.source.process_id, page.source.address, page.port) as stream:
                 host = f"{page.source.address}:{page.port}"
                 status, body = await get(stream, host, page.path, [_ACCEPT], ANSWER_BYTES_MAX)
             if status == 200:

@@ -13,6 +13,7 @@ from daemon.agent.file_agent import FileAgent
 from daemon.agent.floating_agent import FloatingAgent
 from daemon.agent.floating_failsafe import Failsafe, leader_of
 from daemon.agent.image_agent import ImageAgent
+from daemon.agent.load_agent import LoadAgent
 from daemon.agent.network_agent import NetworkAgent
 from daemon.agent.permissions import HostGuard
 from daemon.agent.reports import Reports
@@ -91,6 +92,7 @@ class Parts:
             images,
             VolumeAgent(volumes, view, reports),
             FloatingAgent(machine.floating_addresses(), view, node_id, config.timing.host_down_ms / 1000, failsafe),
+            LoadAgent(view, reports, runtime.groups, network.inside),
             view,
             reports,
             config.host.state_folder / "host-state.pb",

@@ -17,7 +17,7 @@ MEMORY, CPU, DISK, PIDS = "memory pressure", "CPU pressure", "disk pressure", "P
 READ_ONLY, FAILING, CONTAINERD, CLOCK = "read-only file system", "file system", "containerd", "clock skew"
 PROXY, FAILING_ROUTES = "proxy", "failing routes"
 POOL_FULL, POOL_FAILING, CSI_DRIVER = "pool full", "pool failing", "CSI driver"
-REBOOT_NEEDED, SECURITY_UPDATES = "reboot needed", "security updates"  # daemon/maintenance/updates.py
+REBOOT_NEEDED, SECURITY_UPDATES = "reboot needed", "security updates"  # daemon/host/updates.py
 
 # What keeps new tasks away: what such a host has, and what would end it.
 BARRING = {

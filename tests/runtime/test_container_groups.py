@@ -13,6 +13,7 @@ from daemon.agent.load_agent import LoadAgent
 from daemon.agent.reports import Reports
 from daemon.chaos.on_host import HostFaults
 from daemon.host.view import HostView
+from net.tasks.inside import InsideTasks
 from proto import objects_pb2 as objects
 from proto.chaos_pb2 import HoldFaultRequest, TaskFault
 from proto.host_pb2 import HostItem, HostState
@@ -137,7 +138,7 @@ def test_the_load_of_a_task_includes_the_groups_that_it_made(settings: RuntimeSe
             task = objects.Task(meta=objects.Meta(id=container_id), service_id="s", status=status)
             items = [HostItem(key="frontend/s", frontend=frontend), HostItem(key=f"task/{container_id}", task=task)]
             view.apply(HostState(complete=True, revision=1, put=items))
-            nursery.start_soon(LoadAgent(view, reports, runtime.groups).run)
+            nursery.start_soon(LoadAgent(view, reports, runtime.groups, InsideTasks()).run)
             await until(lambda: any(each.cpu_millis and each.memory_bytes >= 24 * MIB for each in reports.next().loads))
             nursery.cancel_scope.cancel()
 

@@ -15,6 +15,7 @@ from daemon.agent import scraping
 from daemon.agent.prometheus_text import value_of
 from daemon.agent.scraping import Scraping, Source
 from daemon.state.services import key_of
+from net.tasks.inside import InsideTasks
 from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
 
@@ -85,7 +86,7 @@ def scrape(port: int, times: int, per_second: bool = False) -> list[ScrapedValue
     loads: list[ScrapedValue] = []
 
     async def main() -> None:
-        asked = Scraping()
+        asked = Scraping(InsideTasks())
         for _ in range(times):
             await asked.run_once([source])
             load = TaskLoad(task_id="a")

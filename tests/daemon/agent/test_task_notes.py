@@ -29,7 +29,9 @@ async def daemon(folder: Path, state: int, found: list[ObservedContainer]) -> As
     task = objects.Task(meta=objects.Meta(id="a"), desired=RUN, status=objects.TaskStatus(state=state))
     view, runtime, idle = HostView(), Mock(list=AsyncMock(return_value=found)), Mock()
     view.apply(host.HostState(complete=True, revision=1, put=[host.HostItem(key="task/a", task=task)]))
-    agent = Agent(runtime, idle, idle, idle, idle, view, Reports(), folder / "view", TaskNotes(folder), str, int, 1)
+    agent = Agent(
+        runtime, idle, idle, idle, idle, idle, view, Reports(), folder / "view", TaskNotes(folder), str, int, 1
+    )
     async with trio.open_nursery() as nursery:
         agent._host, agent._nursery = ScriptedHost(), nursery
         await agent._list()

@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 
 from daemon.agent.load_agent import LoadAgent
 from daemon.agent.reports import Reports
-from daemon.agent.task_load import connections_of
 from daemon.host.view import HostView
 from daemon.leader.load_weights import FRESH_S_MAX, Loads
 from daemon.leader.load_weights_plan import AVERAGE, HYSTERESIS, STEPS, plan_weights, step, weights
 from daemon.state.endpoints import endpoints
+from net.tasks.inside import InsideTasks
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState, TaskLoad
 from runtime import cgroups
@@ -88,17 +88,17 @@ def test_old_loads_do_not_count() -> None:
 
 
 def test_a_process_shows_its_connections() -> None:
-    before = connections_of(os.getpid())
+    before = InsideTasks().socket_count(os.getpid())
     assert before is not None
     with socket.create_server(("127.0.0.1", 0)) as server:
         clients = [socket.create_connection(server.getsockname()) for _ in range(50)]
         accepted = [server.accept()[0] for _ in clients]
-        now = connections_of(os.getpid())
+        now = InsideTasks().socket_count(os.getpid())
         for each in (*clients, *accepted):
             each.close()
     assert now is not None
     assert now - before >= 50  # others on this machine may end some of theirs meanwhile
-    assert connections_of(2**22 + 1) is None
+    assert InsideTasks().socket_count(2**22 + 1) is None
 
 
 def test_a_host_measures_the_tasks_of_services_balanced_by_load_only() -> None:
@@ -113,7 +113,7 @@ def test_a_host_measures_the_tasks_of_services_balanced_by_load_only() -> None:
 
     async def main() -> list[TaskLoad]:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(LoadAgent(view, reports, cgroups.Groups(cgroups.detect(), "/none")).run)
+            nursery.start_soon(LoadAgent(view, reports, cgroups.Groups(cgroups.detect(), "/none"), InsideTasks()).run)
             with trio.fail_after(60):
                 while not (loads := list(reports.next().loads)):
                     await trio.sleep(0.01)

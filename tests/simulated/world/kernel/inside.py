@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import errno
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import trio
 
 from net.errors import NetworkError
 
 if TYPE_CHECKING:
+    from tests.simulated.world.containerd.container import Container
     from tests.simulated.world.host import Host
 
 
@@ -40,7 +41,7 @@ class SimulatedInsideTasks:
 class Sockets:
     """Stands for `TaskSockets`."""
 
-    def __init__(self, container: Any) -> None:
+    def __init__(self, container: Container) -> None:
         self.container = container
 
     def __enter__(self) -> Sockets:
@@ -65,7 +66,7 @@ class Sockets:
 class _Connection(trio.abc.Stream):
     """The container answers one HTTP request and closes."""
 
-    def __init__(self, container: Any, port: int) -> None:
+    def __init__(self, container: Container, port: int) -> None:
         self._container, self._port = container, port
         self._request, self._response = b"", b""
         self._answered = trio.Event()

@@ -128,7 +128,7 @@ class Kernel:
             self.notify("interface", task_id)
 
     def notify(self, event: str, subject: str) -> None:
-        for observer in self.observers:
+        for observer in list(self.observers):
             observer(event, subject)
 
     def _follow_address(self) -> None:
