@@ -9,6 +9,7 @@ from pathlib import Path
 
 import trio
 
+import daemon.orchestration.plan  # noqa: F401 - else the first leader of a process loads it, and its trace differs
 from daemon.config.sections import Config, HostConfig, LogsConfig, StorageConfig
 from daemon.fairwayd import Fairwayd
 from proto.process import clock
