@@ -226,9 +226,10 @@ class Cluster:
         return (voters or running or self.hosts)[0]
 
     def make_whole(self) -> None:
-        """Ends all faults of power, daemons and links, and waits until the cluster is steady."""
+        """Ends all faults of power, daemons, disks and links, and waits until the cluster is steady."""
         self.links.heal()
         for host in self.hosts:
+            host.disks.repair()
             if not host.powered:
                 host.power_on()
             elif not host.daemon_runs:

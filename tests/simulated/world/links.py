@@ -19,6 +19,7 @@ class Links:
     def __init__(self, simulation: Simulation) -> None:
         self.hosts: list[Host] = []
         self.on_change: list[Callable[[], None]] = []
+        self.dropped_ports: set[int] = set()
         self._simulation = simulation
         self._random = simulation.random("links")
         self._cut: set[tuple[str, str]] = set()
@@ -48,12 +49,18 @@ class Links:
             self._cut |= {(far, name) for name in names for far in others}
         self.changed(f"cut {' '.join(names)} {'->' if one_way else '<->'} {' '.join(others)}")
 
+    def drop_port(self, port: int) -> None:
+        """Drops all packets of TCP connections to this port, as a firewall on each host would."""
+        self.dropped_ports.add(port)
+        self.changed(f"port {port} is dropped")
+
     def slow_down(self, host: Host, seconds: float) -> None:
         """Each packet to or from the host takes about so much longer."""
         self._slow_s[host.name] = seconds
         self.changed(f"{host.name} has a latency of {seconds:.3f} s")
 
     def heal(self) -> None:
+        self.dropped_ports.clear()
         self._cut.clear()
         self._slow_s.clear()
         self.changed("healed")

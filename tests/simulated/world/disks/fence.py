@@ -44,9 +44,10 @@ class FakeFence:
         self._host.simulation.later(next_s - clock() + self._disks.random.uniform(*LATE_S), lambda: self._look(start))
 
     def _kill(self, task_id: str) -> bool:
-        found = [each for each in self._host.containerd.running() if each.id.startswith(task_id)]
+        containers = self._host.containerd.containers.values()
+        found = [each for each in containers if each.id.startswith(task_id) and each.pid and each.state != "stopped"]
         for container in found:
-            self._host.note(f"the fence kills {container.id}")
+            self._host.note(f"the fence kills {container.name}")
             container.kill()
         return bool(found)
 

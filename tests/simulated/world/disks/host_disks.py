@@ -14,11 +14,15 @@ import trio
 from daemon.volumes.disks import mounts_folder
 from proto.storage_pb2 import Pool
 from spec.volumes.storage import DEFAULT_POOL
+from storage.holds import Holds
 from storage.pools import PoolPlace
 from storage.trees import remove_tree
+from tests.simulated.world.disks.drivers import LIVE
 from tests.simulated.world.disks.fence import FakeFence
+from tests.simulated.world.disks.writers import Record, Writers, is_named, read_records
 
 if TYPE_CHECKING:
+    from tests.simulated.world.containerd.container import Container
     from tests.simulated.world.host import Host
 
 DISK_BYTES = 64 << 30
@@ -36,6 +40,8 @@ class HostDisks:
         self.pools = {DEFAULT_POOL: storage.volumes_folder} | {each.name: each.path for each in storage.pools}
         self.filled_bytes: dict[str, int] = {}  # by volume id; set it to fill an image or a volume in memory
         self.fence = FakeFence(self)
+        self._writers = Writers(self)
+        self.written = self._writers.written  # all records that containers of this host have stored
         self._hanging: dict[Path, trio.Event] = {}
         self._full: set[Path] = set()
         self._failed: set[Path] = set()
@@ -47,6 +53,25 @@ class HostDisks:
     def mounted(self) -> set[str]:
         """Ids of volumes."""
         return {each.name for each in self.mounts_folder.glob("*") if each.is_symlink()}
+
+    def stored(self) -> set[str]:
+        """Ids of the named volumes with a folder in a pool, also of copies."""
+        return {each.name for pool in self.pools.values() for each in pool.glob("*") if is_named(each.name)}
+
+    def volumes_of(self, container: Container) -> set[str]:
+        """Ids of the named volumes that it may write to."""
+        return {*self._writers.sources(container)}
+
+    def records(self, volume_id: str) -> list[Record]:
+        """What a task would find in the volume on this host."""
+        folders = (pool / volume_id / top for pool in self.pools.values() for top in ("data", f"image/{LIVE}/data"))
+        return [record for folder in folders for record in read_records(folder)]
+
+    def leftovers(self) -> set[str]:
+        """Ids of the tasks and volumes that have a hold, a mount or secrets."""
+        holds = Holds(self.mounts_folder, "", "", list)
+        secrets = {each.name for each in (self.host.config.host.run_folder / "secrets").glob("*")}
+        return {*holds, *(task for hold in holds.values() for task in hold.tasks), *self.mounted(), *secrets}
 
     # ---- faults ---------------------------------------------------------------------------------------
 
@@ -66,7 +91,8 @@ class HostDisks:
         self._failed.add(self.pools[pool])
 
     def repair(self) -> None:
-        self.host.note("all pools work")
+        if self._full or self._failed or self._hanging:
+            self.host.note("all pools work")
         self._full.clear()
         self._failed.clear()
         while self._hanging:
@@ -81,8 +107,8 @@ class HostDisks:
 
     # ---- for the fakes --------------------------------------------------------------------------------
 
-    def works(self, pool: Path) -> bool:
-        return pool not in self._hanging and pool not in self._failed
+    def takes_writes(self, volume_id: str) -> bool:
+        return not any((pool / volume_id).exists() for pool in (*self._hanging, *self._failed))
 
     @contextlib.asynccontextmanager
     async def io(self, pool: Path) -> AsyncIterator[None]:

@@ -87,7 +87,7 @@ class FakePools(Disks):
 
 
 class FakeRenewalThread:
-    """A task of the daemon's process that no cancellation of the daemon reaches."""
+    """Runs on while the daemon's main loop is stalled."""
 
     def __init__(self, simulation: Simulation, process: Process) -> None:
         self._simulation = simulation
@@ -96,7 +96,7 @@ class FakeRenewalThread:
         self._due = trio.Event()
 
     def start(self, step: Callable[[], float | None]) -> None:
-        self._process.context.copy().run(self._simulation.nursery.start_soon, self._repeat, step)
+        self._process.new_thread().context.run(self._simulation.nursery.start_soon, self._repeat, step)
 
     def wake(self) -> None:
         self._due.set()

@@ -17,7 +17,7 @@ from daemon.identity.tls import NodeTls
 from daemon.rpc.access import Gate
 from daemon.rpc.peers import MESSAGE_BYTES_MAX, Peers, channel_options, target
 from net.probes.socket import OnNote
-from tests.simulated.world.simulation import Process
+from tests.simulated.world.simulation import Process, current_process
 from tests.simulated.world.wires.channel import AsyncChannel, BlockingChannel
 from tests.simulated.world.wires.command_line import Command
 from tests.simulated.world.wires.datagrams import SimulatedProbes
@@ -125,7 +125,8 @@ class SimulatedPeers(Peers):
         return AsyncChannel(self._owner, where, self._credentials(), options)
 
     def blocking_channel(self, node_id: str, address: str, port: int) -> BlockingChannel:
-        return BlockingChannel(self._owner, target(address, port), self._credentials(), channel_options(node_id))
+        thread = Owner(self._owner.host, current_process())  # it gets its answers while the main loop is stalled
+        return BlockingChannel(thread, target(address, port), self._credentials(), channel_options(node_id))
 
 
 def _credentials(tls: NodeTls) -> Credentials:

@@ -81,8 +81,8 @@ class Owner:
 class End:
     """One end of a connection: what it sends arrives in order, and waits for a path as TCP retransmits it."""
 
-    def __init__(self, owner: Owner, address: str | None) -> None:
-        """`address`: None for a Unix socket."""
+    def __init__(self, owner: Owner, address: str | None, place: int | str) -> None:
+        """`address`: None for a Unix socket. `place`: of the server."""
         self.owner = owner
         self.address = address
         self.peer: End
@@ -91,6 +91,7 @@ class End:
         self.heard_s = owner.simulation.now_s
         self.timeout_s = UNACKNOWLEDGED_S_MAX  # TCP_USER_TIMEOUT
         self.on_lost: Callable[[str], object] = lambda _reason: None
+        self._place = place
         self._host = owner.host
         self._simulation = owner.simulation
         self._boot = owner.host.boots
@@ -153,7 +154,7 @@ class End:
         host, far = self._host, self.peer._host
         if host.address != self.address or far.address != self.peer.address:
             return False
-        return host.links.passes(host, far)
+        return host.links.passes(host, far) and self._place not in host.links.dropped_ports
 
     def _deliver(self, until_s: float) -> None:
         queue = self._queue
@@ -211,7 +212,8 @@ class Dial:
         far = host.links.host_at(self._address)
 
         def come_back() -> None:
-            if far is not None and far.address == self._address and passes(host, far) and passes(far, host):
+            reached = far is not None and far.address == self._address and self._place not in host.links.dropped_ports
+            if reached and passes(host, far) and passes(far, host):
                 self._accept(far)
             else:
                 owner.simulation.later(max(again_s - round_trip_s, 0.0), partial(self._knock, 2 * again_s))
@@ -228,7 +230,8 @@ class Dial:
             self._answered(None)
             return
         listener, accept = far.wires.listeners[self._place]
-        near_end, far_end = End(owner, self._address and owner.host.address), End(listener, self._address)
+        near_end = End(owner, self._address and owner.host.address, self._place)
+        far_end = End(listener, self._address, self._place)
         near_end.peer, far_end.peer = far_end, near_end
         accept(far_end)
         self._answered(near_end)
