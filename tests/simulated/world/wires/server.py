@@ -151,7 +151,7 @@ class Context:
         try:
             server.owner.context().run(server.nursery.start_soon, self._serve, name=self._attempt.call.path)
         except RuntimeError:  # the nursery is closed
-            self._finish(Status(grpc.StatusCode.CANCELLED, "CANCELLED"))
+            self._abandon()
 
     def on_message(self, data: bytes | None) -> None:
         """None: the end of the requests."""
@@ -171,7 +171,6 @@ class Context:
     # ---- serving it -----------------------------------------------------------------------------------
 
     async def _serve(self) -> None:
-        status = Status(grpc.StatusCode.CANCELLED, "CANCELLED")
         try:
             with self._scope:
                 status = await self._run_handler()
@@ -179,8 +178,17 @@ class Context:
                 status = Status(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
         except Exception as error:
             status = Status(grpc.StatusCode.UNKNOWN, f"Unexpected {type(error)}: {error}")
-        finally:
-            self._finish(status)
+        except trio.Cancelled:
+            self._abandon()
+            raise
+        self._finish(status)
+
+    def _abandon(self) -> None:
+        """grpc.aio sends no status for a handler that is cancelled on its own side. The call ends when the garbage
+        collector finds it, or else with the server."""
+        owner = self._end.owner
+        cancelled = Status(grpc.StatusCode.CANCELLED, "CANCELLED")
+        owner.later(owner.host.wires.random.uniform(0, 2 * STOP_GRACE_S), partial(self._finish, cancelled))
 
     async def _run_handler(self) -> Status:
         call = self._attempt.call
