@@ -19,7 +19,7 @@ from daemon.process.systemd import DescriptorStore
 from daemon.rpc.access import Gate
 from daemon.rpc.peers import Peers
 from daemon.rpc.server import port_server, unix_server
-from daemon.sockets import Sockets
+from daemon.rpc.sockets import Sockets
 from daemon.upgrade.versions import Versions
 from daemon.volumes.disks import Disks, holds_of
 from daemon.volumes.renewing import RenewalThread

@@ -13,7 +13,7 @@ import grpc
 import trio
 
 from daemon.rpc.peers import Peers
-from daemon.sockets import Sockets
+from daemon.rpc.sockets import Sockets
 from proto import objects_pb2 as objects
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest
 from proto.process.grpc_trio import call

@@ -109,7 +109,7 @@ def joining(parts: Parts) -> Iterator[Feature]:
         return None if node is None else LeaderPlace(node.meta.id, node.address, node.join_port)
 
     registration = Registration(parts.identity, lambda: voter.leading().writer, tunnel_mac)
-    server = JoinServer(parts.identity, registration.register, place, sockets=parts.machine.sockets)
+    server = JoinServer(parts.identity, registration.register, place, parts.machine.sockets)
     yield Feature(starts=[partial(server.run, parts.config.join.listen_address, parts.config.join.port)])
 
 

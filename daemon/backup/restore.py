@@ -19,7 +19,7 @@ from daemon.identity.places import place_text
 from daemon.ids import new_id
 from daemon.joining.initialise import first_address, first_node, first_operator
 from daemon.joining.join_plan import host_network
-from daemon.sockets import Sockets
+from daemon.rpc.sockets import Sockets
 from daemon.state.leases import LeasePool
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects

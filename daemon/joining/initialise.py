@@ -25,7 +25,7 @@ from daemon.identity.sealing import new_key
 from daemon.ids import new_id
 from daemon.joining.join_plan import host_network
 from daemon.leader.encryption_plan import state_at_start
-from daemon.sockets import Sockets
+from daemon.rpc.sockets import Sockets
 from daemon.state.leases import LeasePool
 from daemon.state.permissions import LIMITED
 from proto import control_pb2

@@ -17,7 +17,7 @@ from daemon.identity.keys import certificate_request_pem
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
 from daemon.identity.places import parse_place, place_text
 from daemon.joining.join_frames import REPLY_BYTES_MAX, FrameError, receive_frame, send_frame
-from daemon.sockets import Sockets
+from daemon.rpc.sockets import Sockets
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
 
@@ -30,7 +30,7 @@ async def join_cluster(
     request: control_pb2.JoinClusterRequest,
     description: objects.NodeDescription,
     now_unix_ms: int,
-    sockets: Sockets = Sockets(),  # noqa: B008
+    sockets: Sockets,
 ) -> tuple[Identity, list[str]]:
     """Asks the voter at `request.address` to let this host in; when it returns, the identity is on disk. Also returns
     what the cluster warns of, in words.

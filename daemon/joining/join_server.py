@@ -20,7 +20,7 @@ from daemon.identity.tls import NodeTls
 from daemon.joining.join_frames import REQUEST_BYTES_MAX, FrameError, receive_frame, send_frame
 from daemon.joining.join_limits import JoinLimits, WrongTokens
 from daemon.joining.join_relay import relay
-from daemon.sockets import Sockets
+from daemon.rpc.sockets import Sockets
 from proto import host_pb2
 
 logger = logging.getLogger(__name__)
@@ -53,8 +53,8 @@ class JoinServer:
         identity: Identity,
         register: Register,
         leader: Callable[[], LeaderPlace | None],
+        sockets: Sockets,
         limits: JoinLimits | None = None,
-        sockets: Sockets = Sockets(),  # noqa: B008
     ) -> None:
         self._sockets = sockets
         self._identity = identity

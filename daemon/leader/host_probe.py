@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 
 import trio
 
-from daemon.sockets import Sockets
+from daemon.rpc.sockets import Sockets
 from proto import objects_pb2 as objects
 
 ANSWER_TIMEOUT_S_MAX = 1.0

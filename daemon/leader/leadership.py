@@ -33,7 +33,7 @@ from daemon.leader.voters import Voters
 from daemon.leader.voters_plan import wanted_count
 from daemon.leader.writer import Writer
 from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, relevant
-from daemon.sockets import Sockets
+from daemon.rpc.sockets import Sockets
 from daemon.state.services import is_checked
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node, Service
 from proto.process import clock

@@ -11,7 +11,7 @@ from daemon.leader.host_probe import Knocking
 from daemon.leader.liveness_plan import Limits, Signs, calm_s, falling_silent, plan_liveness
 from daemon.leader.loops import CLOSE_LOOK_S
 from daemon.leader.writer import Writer
-from daemon.sockets import Sockets
+from daemon.rpc.sockets import Sockets
 from proto.objects_pb2 import NODE_STATE_DOWN, Node
 
 logger = logging.getLogger(__name__)

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.config.sections import TimingConfig
-from proto import objects_pb2 as objects
 from tests.simulated.world.cluster import Cluster
-from tests.simulated.world.kernel.traffic import Connection, Load
+from tests.simulated.world.kernel.traffic import Load
 
 REPLICAS = 4
 WEB = "site/web"

@@ -16,7 +16,7 @@ from daemon.doctor.raft_status_plan import if_lost, raft_status
 from daemon.errors import Refused
 from daemon.identity.authority import open_authority
 from daemon.identity.identity import Identity
-from daemon.sockets import Sockets
+from daemon.rpc.sockets import Sockets
 from net.addresses import tunnel_mac
 from proto import control_pb2 as control
 from proto import host_pb2 as host

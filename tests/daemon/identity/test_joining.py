@@ -21,6 +21,7 @@ from daemon.joining.join_client import join_cluster
 from daemon.joining.join_frames import REPLY_BYTES_MAX, receive_frame, send_frame
 from daemon.joining.join_limits import JoinLimits, WrongTokens
 from daemon.joining.join_server import JoinServer, LeaderPlace
+from daemon.rpc.sockets import Sockets
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
 from raft.features import FEATURE_LEVEL
@@ -42,7 +43,7 @@ def within_deadline(main: Callable[[], Awaitable[None]]) -> None:
 async def join_port(cluster: SmallCluster, limits: JoinLimits | None = None) -> AsyncIterator[int]:
     """A leader's join port."""
     place = LeaderPlace(cluster.identity.node_id, ADDRESS, 1)
-    server = JoinServer(cluster.identity, cluster.register, lambda: place, limits)
+    server = JoinServer(cluster.identity, cluster.register, lambda: place, Sockets(), limits)
     async with trio.open_nursery() as nursery:
         yield await nursery.start(server.run, ADDRESS, 0)
         nursery.cancel_scope.cancel()
@@ -53,7 +54,7 @@ async def join(folder: Path, port: int, token: str, name: str = "second", addres
         address=f"{ADDRESS}:{port}", token=token, advertise_address=address, labels={"disk": "ssd"}
     )
     description = objects.NodeDescription(hostname=name, cpu_millis=2000, feature_level=FEATURE_LEVEL)
-    return (await join_cluster(config_in(folder, name), request, description, now_unix_ms()))[0]
+    return (await join_cluster(config_in(folder, name), request, description, now_unix_ms(), Sockets()))[0]
 
 
 @pytest.mark.parametrize("role", [objects.NODE_ROLE_VOTER, objects.NODE_ROLE_WORKER])
@@ -187,7 +188,7 @@ def test_a_voter_that_does_not_lead_relays(tmp_path: Path) -> None:
             follower = await join(tmp_path / "follower", leader_port, cluster.token(objects.NODE_ROLE_VOTER))
             # The follower hears from "another address" than the leader's, as on real hosts.
             place = LeaderPlace(cluster.identity.node_id, "localhost", leader_port)
-            server = JoinServer(follower, unused, lambda: place)
+            server = JoinServer(follower, unused, lambda: place, Sockets())
             port = await nursery.start(server.run, ADDRESS, 0)
             identity = await join(tmp_path / "third", port, cluster.token(), "third", "127.0.0.10")
             assert cluster.store.get(objects.Node, identity.node_id) is not None
@@ -209,7 +210,7 @@ def test_without_a_leader_in_reach_the_host_is_told(tmp_path: Path, place: Leade
 
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            server = JoinServer(cluster.identity, cluster.register, lambda: place)
+            server = JoinServer(cluster.identity, cluster.register, lambda: place, Sockets())
             port = await nursery.start(server.run, ADDRESS, 0)
             with pytest.raises(Refused, match=words):
                 await join(tmp_path / "second", port, cluster.token())
@@ -352,7 +353,7 @@ def test_a_port_that_is_taken_is_named(tmp_path: Path) -> None:
 
     async def main() -> None:
         async with join_port(cluster) as port:
-            server = JoinServer(cluster.identity, cluster.register, lambda: None)
+            server = JoinServer(cluster.identity, cluster.register, lambda: None, Sockets())
             with pytest.raises(Refused, match=f"the join port {port} cannot be opened"):
                 await server.run(ADDRESS, port)
 

@@ -7,7 +7,7 @@ import socket
 import trio
 
 from daemon.leader.host_probe import KNOCKS_AT_ONCE_MAX, Knocking
-from daemon.sockets import Sockets
+from daemon.rpc.sockets import Sockets
 from proto import objects_pb2 as objects
 
 PATIENT_S = 60.0

@@ -11,7 +11,7 @@ import trio
 
 from daemon.leader.liveness import Liveness
 from daemon.leader.liveness_plan import Limits
-from daemon.sockets import Sockets
+from daemon.rpc.sockets import Sockets
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel
 

@@ -19,6 +19,8 @@ from daemon.identity.tls import NodeTls
 from daemon.rpc import peers
 from daemon.rpc.access import Gate, Standing
 from daemon.rpc.relay import host_method, relay
+from daemon.rpc.sockets import Sockets
+from net.probes.socket import ProbeSocket
 from proto.control_pb2 import LocalStatusRequest
 from proto.control_pb2_grpc import LocalStub
 from proto.host_pb2 import (
@@ -33,10 +35,15 @@ from proto.host_pb2 import (
     RenewCertificateReply,
     RenewCertificateRequest,
 )
-from proto.process.grpc_trio import Aborted, call, patient
+from proto.process.grpc_trio import Aborted, Portal, call, patient
 from proto.rules.metadata import REFUSAL_CODE
 from tests.daemon.small_cluster import SmallCluster
+from tests.simulated.contracts.signatures import assert_same_signatures
 from tests.simulated.contracts.two_hosts import PATIENCE_S, TwoHosts, echo, serving, two_hosts
+from tests.simulated.world.wires import SimulatedPeers
+from tests.simulated.world.wires.datagrams import CONTENT_BYTES_MAX, SimulatedProbes
+from tests.simulated.world.wires.server import DirectPortal
+from tests.simulated.world.wires.sockets import SimulatedSockets
 
 Story = Callable[[TwoHosts], Awaitable[None]]
 REQUEST = RenewCertificateRequest(request_pem=b"hello")
@@ -79,6 +86,13 @@ class Hanging:
 async def echoed(stream: Any, data: bytes = b"ping") -> bytes:
     await call(stream.write(ExecInput(stdin=data)))
     return (await call(stream.read())).stdout
+
+
+def test_fakes_have_the_real_signatures() -> None:
+    assert_same_signatures(SimulatedSockets, Sockets)
+    assert_same_signatures(SimulatedProbes, ProbeSocket)
+    assert_same_signatures(SimulatedPeers, peers.Peers)
+    assert_same_signatures(DirectPortal, Portal)
 
 
 # ---- calls ------------------------------------------------------------------------------------------------
@@ -450,3 +464,35 @@ async def test_socket_errors_and_addresses(hosts: TwoHosts) -> None:
     assert not await sockets.answers("no address", hosts.port, PATIENCE_S)
     assert sockets.is_own_address(hosts.address) and not sockets.is_own_address("192.0.2.77")
     assert sockets.address_towards("127.0.0.1") is None
+
+
+# ---- datagrams --------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", [pytest.param("real", marks=pytest.mark.root), "simulated"])
+def test_datagrams_are_answered_for_known_hosts(kind: str, tmp_path: Path) -> None:
+    async def story(hosts: TwoHosts) -> None:
+        known = {hosts.address}
+        on_note = {b"ping": b"pong", b"long": bytes(5000)}.get
+        probes = (
+            ProbeSocket(lambda: known, hosts.port, on_note)
+            if kind == "real"
+            else hosts.far.wires.probes(None, lambda: known, on_note)
+        )
+        assert await probes.tell(hosts.address, b"ping", PATIENCE_S) is None  # it does not run yet
+        async with trio.open_nursery() as nursery:
+            await nursery.start(probes.run)
+            assert await probes.tell(hosts.address, b"other", 0.05) is None
+            assert await probes.tell(hosts.address, b"ping", PATIENCE_S) == b"pong"
+            assert await probes.tell(hosts.address, b"long", PATIENCE_S) == bytes(CONTENT_BYTES_MAX)
+            assert await probes.probe(hosts.address, 1200, True, PATIENCE_S) > 0
+            with pytest.raises(ValueError, match="a probe has"):
+                await probes.probe(hosts.address, 70_000)
+            known.clear()
+            while not probes.refused_count:
+                assert await probes.probe(hosts.address, timeout_seconds=0.05) is None
+            assert probes.answered_count == 3
+            nursery.cancel_scope.cancel()
+
+    with two_hosts(kind, tmp_path) as hosts:
+        hosts.run(story)

@@ -21,6 +21,7 @@ from tests.simulated.world.history import History, logged
 from tests.simulated.world.host import Host
 from tests.simulated.world.links import Links
 from tests.simulated.world.simulation import WAIT_S_MAX, Simulation, Stuck, as_lines, simulated
+from tests.simulated.world.wires.command_line import BackgroundCommand
 
 STORY_LINES_MAX = 150
 
@@ -204,6 +205,14 @@ class Cluster:
         self.simulation.note("operator", f"exit {done.returncode}")
         assert not ok or done.returncode == 0, f"fairway {shown}: exit {done.returncode}\n{done.stdout}{done.stderr}"
         return done
+
+    def start(self, *arguments: str, host: Host | None = None) -> BackgroundCommand:
+        """As `fairway`, in the background: see its `stdout`, `done`, `result` and `interrupt`."""
+        host = host or self._operator_host()
+        self.simulation.note(
+            "operator", f"on {host.name}: fairway {' '.join(arguments)} &".replace(str(self.folder), "")
+        )
+        return host.wires.start_cli(*arguments)
 
     def json(self, *arguments: str, host: Host | None = None) -> Any:
         return json.loads(self.fairway(*arguments, "-o", "json", host=host).stdout)

@@ -19,7 +19,7 @@ from daemon.rpc.peers import MESSAGE_BYTES_MAX, Peers, channel_options, target
 from net.probes.socket import OnNote
 from tests.simulated.world.simulation import Process, current_process
 from tests.simulated.world.wires.channel import AsyncChannel, BlockingChannel
-from tests.simulated.world.wires.command_line import Command
+from tests.simulated.world.wires.command_line import BackgroundCommand, Command
 from tests.simulated.world.wires.datagrams import SimulatedProbes
 from tests.simulated.world.wires.http2 import Credentials
 from tests.simulated.world.wires.server import DirectPortal, Server
@@ -56,6 +56,10 @@ class Wires:
     def run_cli(self, *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Runs `fairway` on this host; simulated time passes while it waits. Not for `exec`, `run` and the like."""
         return Command(self.owner(None), arguments, stdin).run()
+
+    def start_cli(self, *arguments: str, stdin: str = "") -> BackgroundCommand:
+        """The same in the background: it goes on whenever time passes."""
+        return BackgroundCommand(self.owner(None), arguments, stdin)
 
     def change_address(self, address: str) -> None:
         """Connections of the old address fall silent."""

@@ -305,6 +305,7 @@ class BlockingCall(Call, grpc.RpcError):
 
     def _changed(self) -> None:
         owner = self.channel.owner
+        self.channel.on_change()
         while self._callbacks and self.done():  # gRPC calls them in a thread of its own, never inside `cancel`
             owner.later(0, partial(owner.context().run, self._callbacks.pop(0), self))
 

@@ -162,6 +162,9 @@ class BlockingChannel(Channel):
     def wait(self, condition: Callable[[], object], what: str) -> None:
         self.owner.simulation.wait(condition, what)
 
+    def on_change(self) -> None:
+        """Of any of its calls."""
+
     def close(self) -> None:
         self._shut_down()
 

@@ -8,10 +8,12 @@ import io
 import os
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
-from unittest import mock
+
+import outcome
 
 import cli.main
 from cli import connection
@@ -33,10 +35,15 @@ class Command:
         self._until_s = self._simulation.now_s + COMMAND_S_MAX
         self._channels: list[BlockingChannel] = []
         self._output, self._errors = _text(""), _text("")
+        own = {
+            "FAIRWAY_SOCKET": str(self._host.config.socket_path),
+            "FAIRWAY_CONFIG": str(self._host.folder.parent / "config"),
+        }
         self._replaced: list[tuple[object, str, object]] = [
             (sys, "stdin", _text(stdin)),
             (sys, "stdout", self._output),
             (sys, "stderr", self._errors),
+            (os, "environ", {**os.environ, **own}),
             (time, "sleep", self._sleep),
             (time, "monotonic", lambda: self._simulation.now_s),
             (time, "time_ns", self._host.clock.unix_ns),
@@ -44,24 +51,25 @@ class Command:
             (connection, "_open", self._open),
         ]
 
+    @property
+    def stdout(self) -> str:
+        """So far."""
+        return _content(self._output)
+
     def run(self) -> subprocess.CompletedProcess[str]:
-        environment = {
-            "FAIRWAY_SOCKET": str(self._host.config.socket_path),
-            "FAIRWAY_CONFIG": str(self._host.folder.parent / "config"),
-        }
-        try:
-            with mock.patch.dict(os.environ, environment), self._swapped():
+        with self._swapped():
+            try:
                 code = cli.main.main(self._arguments)
-        except SystemExit as end:  # of the parser of arguments
-            code = end.code if isinstance(end.code, int) else 1
-        finally:
-            for channel in self._channels:
-                channel.close()
-        return subprocess.CompletedProcess(self._arguments, code, _content(self._output), _content(self._errors))
+            except SystemExit as end:  # of the parser of arguments
+                code = end.code if isinstance(end.code, int) else 1
+            finally:
+                for channel in self._channels:
+                    channel.close()
+        return subprocess.CompletedProcess(self._arguments, code, self.stdout, _content(self._errors))
 
     @contextlib.contextmanager
     def _swapped(self) -> Iterator[None]:
-        """Exchanges the command's streams, clocks and channels with those of the process."""
+        """Exchanges the command's streams, environment, clocks and channels with those of the process."""
         self._swap()
         try:
             yield
@@ -76,21 +84,27 @@ class Command:
 
     def _wait(self, condition: Callable[[], object], what: str) -> None:
         with self._swapped():
-            self._simulation.wait(condition, f"fairway {self._arguments[0]} ends; it waits for {what}", self._left_s())
+            left_s = self._until_s - self._simulation.now_s
+            self._simulation.wait(condition, f"fairway {self._arguments[0]} ends; it waits for {what}", left_s)
 
-    def _left_s(self) -> float:
-        return self._until_s - self._simulation.now_s
+    def _wake(self) -> None:
+        """What it waits for may have come."""
 
     def _sleep(self, seconds: float) -> None:
         over: list[None] = []
-        self._simulation.later(seconds, lambda: over.append(None))
+        self._simulation.later(seconds, lambda: (over.append(None), self._wake()))
         self._wait(lambda: over, "a pause to end")
 
     def _probe(self, place: str) -> None:
         answers: list[End | OSError] = []
+
+        def answer(what: End | OSError) -> None:
+            answers.append(what)
+            self._wake()
+
         where = (None, place) if place.startswith("/") else connection.host_port(place)
-        dial = Dial(self._owner, *where, lambda end: answers.append(end or error_of(errno.ECONNREFUSED)))
-        self._simulation.later(connection.CONNECT_SECONDS_MAX, lambda: answers.append(TimeoutError("timed out")))
+        dial = Dial(self._owner, *where, lambda end: answer(end or error_of(errno.ECONNREFUSED)))
+        self._simulation.later(connection.CONNECT_SECONDS_MAX, lambda: answer(TimeoutError("timed out")))
         self._wait(lambda: answers, f"a connection to {place}")
         dial.cancelled = True
         if isinstance(answers[0], OSError):
@@ -104,9 +118,63 @@ class Command:
         else:
             credentials = Credentials(target.pem["ca"], target.pem["certificate"])
             channel = BlockingChannel(self._owner, place_text(*connection.host_port(place)), credentials, options)
-        channel.wait = self._wait
+        channel.wait, channel.on_change = self._wait, self._wake
         self._channels.append(channel)
         return channel
+
+
+class BackgroundCommand(Command):
+    """Goes on while the test does other things. It has a thread, which runs only while the simulation waits for it."""
+
+    def __init__(self, owner: Owner, arguments: Sequence[str], stdin: str) -> None:
+        super().__init__(owner, arguments, stdin)
+        self._outcome: outcome.Outcome[subprocess.CompletedProcess[str]] | None = None
+        self._interrupted = False
+        self._its_turn, self._our_turn = threading.Semaphore(0), threading.Semaphore(0)
+        self._simulation.process("fairway").at_exit(self._end)
+        threading.Thread(target=self._main, daemon=True).start()
+        self._our_turn.acquire()
+
+    @property
+    def done(self) -> bool:
+        return self._outcome is not None
+
+    def result(self) -> subprocess.CompletedProcess[str]:
+        """Lets time pass until it has ended."""
+        self._simulation.wait(lambda: self.done, f"fairway {self._arguments[0]} ends", COMMAND_S_MAX)
+        if isinstance(self._outcome, outcome.Error):
+            raise self._outcome.error
+        return self._outcome.value
+
+    def interrupt(self) -> None:
+        """As Ctrl-C."""
+        self._interrupted = True
+        self._resume()
+
+    def _end(self) -> None:
+        while not self.done:
+            self.interrupt()
+
+    def _main(self) -> None:
+        self._outcome = outcome.capture(self.run)
+        self._our_turn.release()
+
+    def _resume(self) -> None:
+        if not self.done:
+            self._its_turn.release()
+            self._our_turn.acquire()
+
+    def _wake(self) -> None:
+        self._simulation.later(0, self._resume)
+
+    def _wait(self, condition: Callable[[], object], what: str) -> None:
+        while not condition():
+            with self._swapped():
+                self._our_turn.release()
+                self._its_turn.acquire()
+            if self._interrupted:
+                self._interrupted = False
+                raise KeyboardInterrupt
 
 
 def _text(content: str) -> io.TextIOWrapper:

@@ -45,7 +45,8 @@ class SimulatedProbes:
         dont_fragment: bool = False,
         timeout_seconds: float = PROBE_SECONDS_MAX,
     ) -> float | None:
-        if dont_fragment and size_bytes > PAYLOAD_BYTES_MAX:
+        data = frames.request(bytes(frames.NONCE_BYTES), size_bytes)
+        if dont_fragment and len(data) > PAYLOAD_BYTES_MAX:
             await trio.lowlevel.checkpoint()
             return None
         sent_s = trio.current_time()

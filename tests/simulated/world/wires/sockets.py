@@ -1,4 +1,4 @@
-"""Stands for `daemon.sockets.Sockets`."""
+"""Stands for `daemon.rpc.sockets.Sockets`."""
 
 from __future__ import annotations
 

@@ -174,7 +174,8 @@ class End:
         self._stalled_s = since_s = self._simulation.now_s
         self._credit = UNACKNOWLEDGED_PACKETS_MAX
         self._host.links.on_change.append(self._path_changed)
-        self._simulation.later(self.timeout_s, lambda: self._stalled_s == since_s and self.lose(TIMED_OUT))
+        give_up_s = 2 * RETRANSMIT_S + self.timeout_s  # Linux counts from the first retransmission after a loss probe
+        self._simulation.later(give_up_s, lambda: self._stalled_s == since_s and self.lose(TIMED_OUT))
 
     def _end_stall(self) -> None:
         if self._stalled_s is not None:
