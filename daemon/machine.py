@@ -19,7 +19,6 @@ from daemon.process.systemd import DescriptorStore
 from daemon.rpc.access import Gate
 from daemon.rpc.peers import Peers
 from daemon.rpc.server import port_server, unix_server
-from daemon.rpc.sockets import Sockets
 from daemon.upgrade.versions import Versions
 from daemon.volumes.disks import Disks, holds_of
 from daemon.volumes.renewing import RenewalThread
@@ -30,6 +29,7 @@ from net.proxy.model import ProxySettings
 from net.proxy.proxy import Proxy
 from proto.process.clock import Clock
 from proto.process.grpc_trio import Portal
+from proto.process.sockets import Sockets
 from raft.member import Member
 from raft.settings import Peer, RaftSettings
 from runtime.runtime import Runtime

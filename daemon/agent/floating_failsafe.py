@@ -13,10 +13,10 @@ import grpc
 import trio
 
 from daemon.rpc.peers import Peers
-from daemon.rpc.sockets import Sockets
 from proto import objects_pb2 as objects
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest
 from proto.process.grpc_trio import call
+from proto.process.sockets import Sockets
 
 
 def is_cut_off(voters: Collection[str], reached: Collection[str], leaders: Collection[str]) -> bool:

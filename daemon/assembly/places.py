@@ -13,9 +13,9 @@ from daemon.identity.identity import Identity, KnownNode
 from daemon.identity.own_address import present_address
 from daemon.joining.join_client import known_node
 from daemon.known_peers import believe_session
-from daemon.rpc.sockets import Sockets
 from proto import objects_pb2 as objects
 from proto.process import beat
+from proto.process.sockets import Sockets
 from raft.member import Member
 
 REMEMBER_INTERVAL_S = 30.0

@@ -19,12 +19,12 @@ from daemon.identity.places import place_text
 from daemon.ids import new_id
 from daemon.joining.initialise import first_address, first_node, first_operator
 from daemon.joining.join_plan import host_network
-from daemon.rpc.sockets import Sockets
 from daemon.state.leases import LeasePool
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats.backup_file import BackupBroken, check_author
 from proto.formats.passphrase import WrongPassphrase, unsealed
+from proto.process.sockets import Sockets
 from proto.store_pb2 import TransactionResult
 from raft.backup import read_backup
 from raft.recovery import begin_anew

@@ -7,7 +7,7 @@ import itertools
 from collections.abc import Iterable
 
 from daemon.errors import Kind, Refused
-from daemon.rpc.sockets import Sockets
+from proto.process.sockets import Sockets
 
 # Documentation addresses (RFC 5737, RFC 3849): the kernel is asked for the route, nothing is ever sent.
 _ANYWHERE = {4: "192.0.2.1", 6: "2001:db8::1"}

@@ -25,11 +25,11 @@ from daemon.identity.sealing import new_key
 from daemon.ids import new_id
 from daemon.joining.join_plan import host_network
 from daemon.leader.encryption_plan import state_at_start
-from daemon.rpc.sockets import Sockets
 from daemon.state.leases import LeasePool
 from daemon.state.permissions import LIMITED
 from proto import control_pb2
 from proto import objects_pb2 as objects
+from proto.process.sockets import Sockets
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.features import FEATURE_LEVEL
 from raft.store import Store

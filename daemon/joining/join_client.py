@@ -17,9 +17,9 @@ from daemon.identity.keys import certificate_request_pem
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
 from daemon.identity.places import parse_place, place_text
 from daemon.joining.join_frames import REPLY_BYTES_MAX, FrameError, receive_frame, send_frame
-from daemon.rpc.sockets import Sockets
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
+from proto.process.sockets import Sockets
 
 CONNECT_MS_MAX = 10_000
 EXCHANGE_MS_MAX = 45_000  # above all that relay and leader allow themselves

@@ -20,8 +20,8 @@ from daemon.identity.tls import NodeTls
 from daemon.joining.join_frames import REQUEST_BYTES_MAX, FrameError, receive_frame, send_frame
 from daemon.joining.join_limits import JoinLimits, WrongTokens
 from daemon.joining.join_relay import relay
-from daemon.rpc.sockets import Sockets
 from proto import host_pb2
+from proto.process.sockets import Sockets
 
 logger = logging.getLogger(__name__)
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 
 import trio
 
-from daemon.rpc.sockets import Sockets
 from proto import objects_pb2 as objects
+from proto.process.sockets import Sockets
 
 ANSWER_TIMEOUT_S_MAX = 1.0
 KNOCKS_AT_ONCE_MAX = 512  # the others have their turn at the next look

@@ -33,10 +33,10 @@ from daemon.leader.voters import Voters
 from daemon.leader.voters_plan import wanted_count
 from daemon.leader.writer import Writer
 from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, relevant
-from daemon.rpc.sockets import Sockets
 from daemon.state.services import is_checked
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node, Service
 from proto.process import clock
+from proto.process.sockets import Sockets
 from raft.errors import NotServed
 from raft.member import Member
 

@@ -11,8 +11,8 @@ from daemon.leader.host_probe import Knocking
 from daemon.leader.liveness_plan import Limits, Signs, calm_s, falling_silent, plan_liveness
 from daemon.leader.loops import CLOSE_LOOK_S
 from daemon.leader.writer import Writer
-from daemon.rpc.sockets import Sockets
 from proto.objects_pb2 import NODE_STATE_DOWN, Node
+from proto.process.sockets import Sockets
 
 logger = logging.getLogger(__name__)
 

@@ -16,10 +16,10 @@ from daemon.identity.tokens import create
 from daemon.ids import new_id
 from daemon.joining.initialise import initialise
 from daemon.joining.join_registration import Registration
-from daemon.rpc.sockets import Sockets
 from net.addresses import tunnel_mac
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
+from proto.process.sockets import Sockets
 from proto.store_pb2 import TransactionResult
 from raft.store import Store
 from raft.transaction import TransactionBuilder

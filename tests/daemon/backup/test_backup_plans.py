@@ -16,13 +16,13 @@ from daemon.doctor.raft_status_plan import if_lost, raft_status
 from daemon.errors import Refused
 from daemon.identity.authority import open_authority
 from daemon.identity.identity import Identity
-from daemon.rpc.sockets import Sockets
 from net.addresses import tunnel_mac
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.backup_pb2 import BackupHeader
 from proto.formats.passphrase import new_seal, sealed, sealing_key
+from proto.process.sockets import Sockets
 from raft.backup import backup_of
 from raft.recovery import StoredMember, read_member
 from raft.settings import Peer

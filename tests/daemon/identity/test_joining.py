@@ -21,9 +21,9 @@ from daemon.joining.join_client import join_cluster
 from daemon.joining.join_frames import REPLY_BYTES_MAX, receive_frame, send_frame
 from daemon.joining.join_limits import JoinLimits, WrongTokens
 from daemon.joining.join_server import JoinServer, LeaderPlace
-from daemon.rpc.sockets import Sockets
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
+from proto.process.sockets import Sockets
 from raft.features import FEATURE_LEVEL
 from tests.daemon.small_cluster import ADDRESS, SmallCluster, config_in, now_unix_ms
 

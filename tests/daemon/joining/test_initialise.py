@@ -32,10 +32,10 @@ from daemon.identity.node_names import labels_error, node_name_error, node_name_
 from daemon.identity.places import parse_place
 from daemon.identity.sealing import new_key
 from daemon.joining.initialise import initialise
-from daemon.rpc.sockets import Sockets
 from net.addresses import tunnel_mac
 from proto import control_pb2
 from proto import objects_pb2 as objects
+from proto.process.sockets import Sockets
 from tests.daemon.small_cluster import SmallCluster, config_in, now_unix_ms
 
 

@@ -7,8 +7,8 @@ import socket
 import trio
 
 from daemon.leader.host_probe import KNOCKS_AT_ONCE_MAX, Knocking
-from daemon.rpc.sockets import Sockets
 from proto import objects_pb2 as objects
+from proto.process.sockets import Sockets
 
 PATIENT_S = 60.0
 answers = Sockets().answers

@@ -12,7 +12,7 @@ import trio.testing
 from daemon.config.sections import TimingConfig
 from daemon.leader.leadership import Leadership
 from daemon.leader.loops import Loop
-from daemon.rpc.sockets import Sockets
+from proto.process.sockets import Sockets
 from raft.store import Store
 
 

@@ -11,8 +11,8 @@ import trio
 
 from daemon.leader.liveness import Liveness
 from daemon.leader.liveness_plan import Limits
-from daemon.rpc.sockets import Sockets
 from proto import objects_pb2 as objects
+from proto.process.sockets import Sockets
 from tests.daemon.cluster_model import ClusterModel
 
 READY, SILENT, DOWN = objects.NODE_STATE_READY, objects.NODE_STATE_SILENT, objects.NODE_STATE_DOWN

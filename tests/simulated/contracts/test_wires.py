@@ -19,7 +19,6 @@ from daemon.identity.tls import NodeTls
 from daemon.rpc import peers
 from daemon.rpc.access import Gate, Standing
 from daemon.rpc.relay import host_method, relay
-from daemon.rpc.sockets import Sockets
 from net.probes.socket import ProbeSocket
 from proto.control_pb2 import LocalStatusRequest
 from proto.control_pb2_grpc import LocalStub
@@ -36,6 +35,7 @@ from proto.host_pb2 import (
     RenewCertificateRequest,
 )
 from proto.process.grpc_trio import Aborted, Portal, call, patient
+from proto.process.sockets import Sockets
 from proto.rules.metadata import REFUSAL_CODE
 from tests.daemon.small_cluster import SmallCluster
 from tests.simulated.contracts.signatures import assert_same_signatures

@@ -1,4 +1,4 @@
-"""Stands for `daemon.rpc.sockets.Sockets`."""
+"""Stands for `proto.process.sockets.Sockets`."""
 
 from __future__ import annotations
 
