@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from raft.rules import ALL_RULES, RULES, Rules, all_but
-from raft.simulation.many import quiet, results
+from raft.simulation.many import quiet, results, seed_range
 from raft.simulation.plan import CLASSES, Plan, plan_of
 from raft.simulation.run import Result, run
 from raft.simulation.shrink import shrink
@@ -38,7 +38,7 @@ def _parser() -> argparse.ArgumentParser:
         epilog=f"Guard rules: {', '.join(RULES)}. Classes of faults: {', '.join(CLASSES)}.",
     )
     parser.add_argument(
-        "--seeds", type=_seeds, default=None, metavar="A..B", help="from A to B, or one; else random ones"
+        "--seeds", type=seed_range, default=None, metavar="A..B", help="from A to B, or one; else random ones"
     )
     parser.add_argument(
         "--jobs", type=int, default=len(os.sched_getaffinity(0)), metavar="N", help="processes (%(default)s)"
@@ -51,17 +51,6 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--without", type=_classes, default=(), metavar="CLASS,...", help="leave out classes of faults")
     parser.add_argument("--only", type=_positions, default=None, metavar="N,...", help="only these faults of the plan")
     return parser
-
-
-def _seeds(text: str) -> range:
-    first, dots, last = text.partition("..")
-    try:
-        found = range(int(first), int(last if dots else first) + 1)
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"{text!r}: wanted A..B, such as 1..1000, or one number") from None
-    if not found or found[0] < 0:
-        raise argparse.ArgumentTypeError(f"{text!r} contains no seed")
-    return found
 
 
 def _classes(text: str) -> tuple[str, ...]:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import argparse
 import ctypes
 import gc
 import logging
 import multiprocessing
 import signal
 from collections import deque
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
+from functools import partial
 from itertools import islice
+from typing import TypeVar
 
 from raft.rules import Rules
 from raft.simulation.plan import plan_of
@@ -21,7 +24,19 @@ PR_SET_PDEATHSIG = 1  # prctl(2)
 GARBAGE_OBJECTS = 50_000  # looked for less often: a run leaves little and its memory is bounded
 BATCHES_AHEAD = 4  # for each process: a slow seed holds nobody up
 
-Judged = tuple[int, Result]
+T = TypeVar("T")
+
+
+def seed_range(text: str) -> range:
+    """For argparse: A..B, or one number."""
+    first, dots, last = text.partition("..")
+    try:
+        found = range(int(first), int(last if dots else first) + 1)
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"{text!r}: wanted A..B, such as 1..1000, or one number") from None
+    if not found or found[0] < 0:
+        raise argparse.ArgumentTypeError(f"{text!r} contains no seed")
+    return found
 
 
 def quiet() -> None:
@@ -30,31 +45,40 @@ def quiet() -> None:
         logging.getLogger(name).setLevel(logging.CRITICAL + 1)
 
 
-def results(seeds: Iterator[int], rules: Rules, jobs: int) -> Generator[Judged, None, None]:
+def results(seeds: Iterator[int], rules: Rules, jobs: int) -> Generator[tuple[int, Result], None, None]:
+    """Of the simulator, as `in_processes`."""
+    return in_processes(partial(_run_seed, rules), seeds, jobs)
+
+
+def in_processes(work: Callable[[int], T], seeds: Iterator[int], jobs: int) -> Generator[tuple[int, T], None, None]:
     """Each seed with its result, in order. Close it to stop early; what runs by then is finished and dropped."""
     if jobs == 1:
-        yield from ((seed, run(plan_of(seed), rules)) for seed in seeds)
+        yield from ((seed, work(seed)) for seed in seeds)
         return
     batches = iter(lambda: list(islice(seeds, BATCH_SEEDS)), [])
-    waiting: deque[Future[list[Judged]]] = deque()
+    waiting: deque[Future[list[tuple[int, T]]]] = deque()
     with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn"), _prepare) as pool:
         try:
             for batch in islice(batches, jobs * BATCHES_AHEAD):
-                waiting.append(pool.submit(_run_batch, batch, rules))
+                waiting.append(pool.submit(_run_batch, work, batch))
             while waiting:
                 done = waiting.popleft().result()
-                waiting.extend(pool.submit(_run_batch, batch, rules) for batch in islice(batches, 1))
+                waiting.extend(pool.submit(_run_batch, work, batch) for batch in islice(batches, 1))
                 yield from done
         finally:
             pool.shutdown(wait=False, cancel_futures=True)
 
 
 def _prepare() -> None:
-    quiet()
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)  # who is killed leaves no process behind
     gc.freeze()  # what is loaded now stays
     gc.set_threshold(GARBAGE_OBJECTS, 20, 100)
 
 
-def _run_batch(seeds: list[int], rules: Rules) -> list[Judged]:
-    return [(seed, run(plan_of(seed), rules)) for seed in seeds]
+def _run_batch(work: Callable[[int], T], seeds: list[int]) -> list[tuple[int, T]]:
+    return [(seed, work(seed)) for seed in seeds]
+
+
+def _run_seed(rules: Rules, seed: int) -> Result:
+    quiet()
+    return run(plan_of(seed), rules)

@@ -4,6 +4,8 @@ of workloads beside random failures of hosts, and whether the end is what was as
 Exit status 0: every service has its tasks, no volume ever had two holders, no version began before the job that it
 waits for, nothing is left of what has ended, every address has one holder, and stores, balancers and names of all hosts
 are alike. 1: what is wrong, by name. 2: it could not be carried out.
+
+With `--simulated --seeds A..B` it runs on simulated clusters instead; `--simulated --help` says more.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from lab.layout import LabError
 from tests.churn.operator import Stuck
 from tests.churn.workload import ROOT
 from tests.disorder.run import FAULTS, disorder
+from tests.simulated.disorder import __main__ as simulated
 from tests.system.cluster import Cluster
 
 PORT = 18080
@@ -29,6 +32,8 @@ WRONG_SHOWN_MAX = 60
 
 
 def main() -> int:
+    if "--simulated" in sys.argv:
+        return simulated.main(sys.argv[1:])
     parser = argparse.ArgumentParser(prog="./run disorder", description=__doc__)
     parser.add_argument("--changes", type=int, default=1000, help="that the cluster says yes to; default 1000")
     parser.add_argument("--minutes", type=float, default=math.inf, help="after these no more changes are made")

@@ -53,7 +53,7 @@ _WEIGHTS = {
     "trigger": 7,
     "run": 5,
 }
-_AVAILABILITIES = {
+AVAILABILITIES = {
     "activate": objects.AVAILABILITY_ACTIVE,
     "cordon": objects.AVAILABILITY_CORDONED,
     "drain": objects.AVAILABILITY_DRAINING,
@@ -160,7 +160,7 @@ def host_change(choose: random.Random, operator: Asked, host: HostModel) -> tupl
     what = choose.choice(["label", "label", "cordon", "drain", "activate", "activate", "activate"])
     if what == "label":
         return what, lambda: change_host(operator, host, bay=choose.choice([*apps.BAYS, ""]))
-    return what, lambda: change_host(operator, host, _AVAILABILITIES[what])
+    return what, lambda: change_host(operator, host, AVAILABILITIES[what])
 
 
 def app_change(choose: random.Random, operator: Asked, model: Model, app: AppModel) -> tuple[str, Change]:

@@ -15,6 +15,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.control_pb2_grpc import ControlStub, LocalStub
 from raft.store import Store
+from tests.simulated.judge import Judge
 from tests.simulated.world.containerd.container import Container
 from tests.simulated.world.containerd.images import IMAGE, write_archive
 from tests.simulated.world.history import History, logged
@@ -44,6 +45,7 @@ class Cluster:
         self._founded: control.InitialiseReply | None = None
         self.on_commit = self._history.on_commit
         self.sleep = simulation.sleep
+        self.judge = Judge(self)
 
     def __getitem__(self, name: str) -> Host:
         return next(host for host in self.hosts if host.name == name)
@@ -201,7 +203,9 @@ class Cluster:
         host = host or self._operator_host()
         shown = " ".join(arguments).replace(str(self.folder), "")
         self.simulation.note("operator", f"on {host.name}: fairway {shown}")
+        self.judge.commands.begin(arguments)
         done = host.wires.run_cli(*arguments, stdin=stdin)
+        self.judge.commands.end(done)
         self.simulation.note("operator", f"exit {done.returncode}")
         assert not ok or done.returncode == 0, f"fairway {shown}: exit {done.returncode}\n{done.stdout}{done.stderr}"
         return done
@@ -260,6 +264,7 @@ def simulated_cluster(
                 cluster.add_host(worker=number >= hosts)
             cluster.wait_steady()
             yield cluster
+            cluster.judge.finish()
             simulation.sleep(0)
         except Exception as error:
             error.add_note("\n".join([f"seed {seed}; the last that happened:", *cluster.story()[-STORY_LINES_MAX:]]))

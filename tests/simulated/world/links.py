@@ -25,6 +25,10 @@ class Links:
         self._cut: set[tuple[str, str]] = set()
         self._slow_s: dict[str, float] = {}
 
+    @property
+    def whole(self) -> bool:
+        return not (self._cut or self._slow_s or self.dropped_ports)
+
     def host_at(self, address: str) -> Host | None:
         return next((host for host in self.hosts if host.address == address), None)
 

@@ -110,6 +110,13 @@ class HostDisks:
     def takes_writes(self, volume_id: str) -> bool:
         return not any((pool / volume_id).exists() for pool in (*self._hanging, *self._failed))
 
+    @property
+    def sound(self) -> bool:
+        return not (self._hanging or self._full or self._failed)
+
+    def works(self, pool: Path) -> bool:
+        return pool not in self._hanging and pool not in self._failed
+
     @contextlib.asynccontextmanager
     async def io(self, pool: Path) -> AsyncIterator[None]:
         """Around one operation on the disk, which is atomic."""

@@ -1,0 +1,1 @@
+"""Random changes beside random faults on a simulated cluster: `./run disorder --simulated`."""

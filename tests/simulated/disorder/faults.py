@@ -1,0 +1,154 @@
+"""Random faults that end by themselves. They prefer the leader, and moments at which tasks start and stop."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+
+from daemon.state.services import is_job
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.watch import ChangeBatch
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.host import Host
+
+Undo = Callable[[], object]
+
+WEIGHTS = {
+    "power cut": 4,
+    "power cut of all hosts": 1,
+    "daemon killed": 4,
+    "daemon stopped": 2,
+    "daemon frozen": 3,
+    "containerd killed": 2,
+    "container crashed": 3,
+    "partition": 3,
+    "one-way partition": 2,
+    "slow link": 2,
+    "clock jump": 1,
+}
+HOLD_S = ((0.05, 1.0), (1.0, 6.0), (1.0, 6.0), (6.0, 16.0))  # the last outlasts a lease and `host_restart_ms`
+CALM_S = (0.5, 6.0)
+AIM_S_MAX = 1.0  # for which a fault that is due waits for a change of tasks
+LEADER_SHARE = 0.4
+CLOCK_JUMP_S_MAX = 30.0
+_DAEMON_POLL_S = 0.1
+
+
+class Faults:
+    """Faults overlap, but a host has one at a time, and so have the links."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.counts: Counter[str] = Counter()
+        self._cluster = cluster
+        self._later = cluster.simulation.later
+        self._choose = cluster.simulation.random("faults")
+        self._held: dict[object, Undo] = {}  # by host, or by the links
+        self._due = 0  # number of the fault that waits for its moment; 0: none
+        self._ended = False
+        cluster.on_commit.append(self._committed)
+        self._rest()
+
+    def end(self) -> None:
+        self._ended = True
+        for subject, undo in list(self._held.items()):
+            self._release(subject, undo)
+
+    def _rest(self) -> None:
+        self._later(self._choose.uniform(*CALM_S), self._aim)
+
+    def _aim(self) -> None:
+        self._due = number = self.counts.total() + 1
+        self._later(AIM_S_MAX, lambda: self._due == number and self._strike())
+
+    def _committed(self, _: Store, batch: ChangeBatch) -> None:
+        if self._due and any(isinstance(change.after, objects.Task) for change in batch.changes):
+            self._due = 0
+            self._later(self._choose.choice([0.0, 0.005, 0.05, 0.3]) * self._choose.random(), self._strike)
+
+    def _strike(self) -> None:
+        self._due = 0
+        if self._ended:
+            return
+        self._rest()
+        choose, leader = self._choose, self._cluster.leader()
+        free = [host for host in self._cluster.hosts if host not in self._held and host.daemon_runs]
+        if free:
+            host = leader if leader in free and choose.random() < LEADER_SHARE else choose.choice(free)
+            kind = choose.choices(list(WEIGHTS), list(WEIGHTS.values()))[0]
+            if self._inject(kind, host):
+                self.counts[kind] += 1
+
+    def _inject(self, kind: str, host: Host) -> bool:
+        """False where it is not possible now."""
+        match kind:
+            case "power cut":
+                self._hold(host, host.cut_power, host.power_on)
+            case "power cut of all hosts":
+                for each in self._cluster.hosts:
+                    if each not in self._held:
+                        self._hold(each, each.cut_power, each.power_on, seconds=self._choose.uniform(0.5, 5.0))
+            case "daemon killed":
+                self._hold(host, host.kill_daemon, host.start_daemon)
+            case "daemon stopped":
+                self._hold(host, host.stop_daemon, partial(self._start_again, host, host.process))
+            case "daemon frozen":
+                self._hold(host, host.freeze_daemon, host.thaw_daemon)
+            case "containerd killed":
+                self._hold(host, host.containerd.kill, host.containerd.start)
+            case "clock jump":
+                seconds = self._choose.uniform(-CLOCK_JUMP_S_MAX, CLOCK_JUMP_S_MAX)
+                self._hold(host, partial(host.jump_clock, seconds), partial(host.jump_clock, -seconds))
+            case "container crashed":
+                return self._crash(host)
+            case _:
+                return self._break_links(kind, host)
+        return True
+
+    def _crash(self, host: Host) -> bool:
+        """Not of a job, whose outcome the model predicts."""
+        tasks = ((each, self._cluster.store.get(objects.Task, each.id)) for each in host.containerd.running())
+        containers = [each for each, task in tasks if task is not None and not is_job(task.spec)]
+        if containers:
+            self._choose.choice(containers).kill(self._choose.choice([1, 137]))
+        return bool(containers)
+
+    def _break_links(self, kind: str, host: Host) -> bool:
+        links, choose = self._cluster.links, self._choose
+        others = [each for each in links.hosts if each is not host]
+        if links in self._held or not others:
+            return False
+        if kind == "slow link":
+            self._hold(links, partial(links.slow_down, host, choose.choice([0.02, 0.1, 0.4])), links.heal)
+            return True
+        choose.shuffle(others)
+        beside = choose.randrange(len(others)) // 2
+        sides = [[host, *others[:beside]], others[beside:]]
+        if choose.random() < 0.25:
+            sides[1] = sides[1][:1]  # the remaining hosts reach both sides
+        choose.shuffle(sides)
+        self._hold(links, partial(links.partition, *sides, one_way=kind != "partition"), links.heal)
+        return True
+
+    def _hold(self, subject: object, do: Undo, undo: Undo, seconds: float = 0.0) -> None:
+        do()
+        self._held[subject] = undo = partial(undo)  # a new object, by which this fault is told from a later one
+        seconds = seconds or self._choose.uniform(*self._choose.choice(HOLD_S))
+        self._later(seconds, partial(self._release, subject, undo))
+
+    def _release(self, subject: object, undo: Undo) -> None:
+        if self._held.get(subject) is undo:
+            del self._held[subject]
+            undo()
+
+    def _start_again(self, host: Host, process: object) -> None:
+        """When the daemon has finished stopping."""
+        if host.process is process and host.daemon_runs:
+            self._hold(host, lambda: None, partial(self._start_again, host, process), _DAEMON_POLL_S)
+        elif not host.daemon_runs:
+            host.start_daemon()
+
+    @property
+    def over(self) -> bool:
+        return not self._held

@@ -1,0 +1,206 @@
+"""One seed: a cluster, clients and faults beside each other, then quiet, then a comparison with what was asked for."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import random
+import tempfile
+import traceback
+from collections import Counter
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import grpc
+import trio
+from google.protobuf.message import Message
+
+from proto import control_pb2 as control
+from tests.churn.operator import CALL_SECONDS_MAX, POLL_SECONDS, RETRIED, code_of
+from tests.disorder import apps, clients, judging
+from tests.disorder.clients import RETRY_SECONDS_MAX, Clients
+from tests.disorder.finishing import QUIET_SECONDS_MAX, finish, remove_all
+from tests.disorder.model import AppModel, Model, held
+from tests.simulated.disorder.faults import Faults
+from tests.simulated.world.cluster import Cluster, simulated_cluster
+
+SECONDS = 20.0
+SIZES = ((1, 0), (2, 0), (1, 2), (3, 0), (3, 0), (3, 0), (3, 0), (3, 1), (3, 2), (5, 0))  # may vote, workers
+APP_COUNTS = (1, 2, 2, 3)
+PAUSE_S = (0.0, 4.0)  # of one client between two changes
+BACK_S_MAX = 2.0
+PORT = 18000
+PREFIX = "d-"
+WAIT_S_MAX = RETRY_SECONDS_MAX + QUIET_SECONDS_MAX
+
+
+@dataclass
+class Result:
+    seed: int
+    problem: str = ""
+    counts: dict[str, Counter[str]] = field(default_factory=dict)  # of changes, faults and checks
+    simulated_s: float = 0.0
+    digest: str = ""
+    story: list[str] = field(default_factory=list)
+
+
+class Operator:
+    """Calls that find no leader are repeated at another voter."""
+
+    def __init__(self, cluster: Cluster, choose: random.Random) -> None:
+        self.voters = [host for host in cluster.hosts if host.daemon.parts.voter is not None]
+        self._stubs = [cluster.control(host) for host in self.voters]
+        self._simulation = cluster.simulation
+        self._choose = choose
+
+    async def call(self, method: str, request: Message) -> Any:
+        deadline = trio.current_time() + RETRY_SECONDS_MAX
+        if not method.startswith("List"):
+            self._simulation.note("client", f"{method} {_subject(request)}")
+        while True:
+            try:
+                return await getattr(self._choose.choice(self._stubs), method)(request, timeout=CALL_SECONDS_MAX)
+            except grpc.RpcError as error:
+                if code_of(error) not in RETRIED or trio.current_time() > deadline:
+                    raise
+            await trio.sleep(POLL_SECONDS)
+
+
+def _subject(request: Any) -> str:
+    if isinstance(request, control.DeployAppRequest):
+        return " ".join(sorted(each.container.environment["DISORDER"] for each in request.app.services.values()))
+    return " ".join(str(request).split())
+
+
+class Disorder:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._simulation = simulation = cluster.simulation
+        self._choose = choose = simulation.random("disorder")
+        names = [f"{PREFIX}{number}" for number in range(1, choose.choice(APP_COUNTS) + 1)]
+        self._model = Model(names, [host.name for host in cluster.hosts], PORT, extras=True)
+        self._operator = Operator(cluster, simulation.random("operator"))
+        self.clients = Clients(self._model, math.inf)
+        self.faults = Faults(cluster)
+        self._working = 0
+
+    def run(self, seconds: float) -> None:
+        cluster, simulation, model = self._cluster, self._simulation, self._model
+        for number in range(2):
+            simulation.start(self._work, simulation.random(f"client {number}"))
+        simulation.later(seconds, self._end)
+        while not self.clients.stopping:
+            self._command()
+            cluster.sleep(self._choose.uniform(0.0, 2.0))
+        cluster.wait(lambda: not self._working and self.faults.over, "the last changes are answered", WAIT_S_MAX)
+        assert not self.clients.errors, "; ".join(self.clients.errors)
+        cluster.wait_steady()
+        simulation.call(finish, self._operator, model, BACK_S_MAX, seconds_max=WAIT_S_MAX)
+        self._converge()
+        simulation.call(remove_all, self._operator, model)
+        self._converge()
+
+    def _end(self) -> None:
+        self._simulation.note("disorder", "faults and changes end")
+        self.clients.stopping = True
+        self.faults.end()
+
+    async def _work(self, choose: random.Random) -> None:
+        self._working += 1
+        await self.clients.work(choose, self._operator, PAUSE_S)
+        self._working -= 1
+
+    def _converge(self) -> None:
+        model = self._model
+        bays = {host.name: host.bay for host in model.hosts}
+        self._cluster.judge.converge(
+            lambda store, sights: judging.differences(model.services(), model.versions(), bays, PREFIX, store, sights)
+        )
+
+    # ---- the operator at the command line -------------------------------------------------------------
+
+    def _command(self) -> None:
+        choose = self._choose
+        app = choose.choice(self._model.apps)
+        what = choose.choice(["deploy"] * 5 + ["scale", "rollback", "drain", "drain", "transfer"])
+        with held(app) as free:
+            if not free:
+                return
+            if what == "deploy" or not app.services:
+                self._deploy(app)
+            elif what == "scale":
+                self._scale(app, choose.choice(sorted(app.services)), choose.randint(0, apps.REPLICAS_MAX))
+            elif what == "rollback":
+                service = choose.choice(sorted(app.services))
+                self._fairway("rollback", "service", "rollback", f"{app.name}/{service}", "--timeout", "8s")
+                self._ask(app.name, "", lambda: clients.read_version(self._operator, app, service))
+            elif what == "drain":
+                self._drain()
+            else:
+                self._fairway("transfer", "raft", "transfer")
+
+    def _deploy(self, app: AppModel) -> None:
+        services = self._model.next_version(self._choose, app)
+        path = self._cluster.folder / "compose.yaml"
+        path.write_text(apps.compose(app.name, services))
+        (self._cluster.folder / ".env").write_text(f"{apps.SECRET}={apps.environment(app.name)[apps.SECRET]}\n")
+        if "Deploying" in self._fairway("deploy", "deploy", str(path), "--take-over", "--timeout", "10s"):
+            app.deployed(services)
+        else:  # the request may or may not have arrived
+            self._ask(app.name, "deploy", lambda: clients.deploy(self._operator, app, services))
+
+    def _scale(self, app: AppModel, service: str, replicas: int) -> None:
+        if "wanted" in self._fairway("scale", "scale", f"{app.name}/{service}={replicas}"):
+            app.scaled(service, replicas)
+        else:
+            self._ask(app.name, "scale", lambda: clients.scale(self._operator, app, service, replicas))
+
+    def _drain(self) -> None:
+        """Or activates a host that is drained, so that some always take tasks."""
+        host = self._choose.choice(self._model.hosts)
+        what = "drain" if host.availability == clients.AVAILABILITIES["activate"] else "activate"
+        with held(host) as free:
+            if free:
+                self._ask(
+                    host.name, what, lambda: clients.change_host(self._operator, host, clients.AVAILABILITIES[what])
+                )
+
+    def _fairway(self, what: str, *arguments: str) -> str:
+        """What it printed."""
+        hosts = [host for host in self._operator.voters if host.daemon_runs] or self._operator.voters
+        done = self._cluster.fairway(*arguments, host=self._choose.choice(hosts), ok=False)
+        self._cluster.log.append((self._simulation.now_s, "operator", (done.stdout + done.stderr).strip()))
+        self.clients.done[f"fairway {what}, exit {done.returncode}"] += 1
+        return done.stdout
+
+    def _ask(self, subject: str, what: str, change: clients.Change) -> None:
+        arguments = (self.clients.attempt, subject, what, change) if what else (change,)
+        self._simulation.call(*arguments, seconds_max=WAIT_S_MAX)
+
+
+def run(seed: int, seconds: float = SECONDS, *, tell: bool = False) -> Result:
+    """Whatever goes wrong is the result's `problem`. `tell`: with the story."""
+    result, cluster, disorder = Result(seed), None, None
+    hosts, workers = random.Random(seed).choice(SIZES)
+    memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+    try:
+        with contextlib.ExitStack() as stack:
+            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="fairway-", dir=memory))
+            cluster = stack.enter_context(simulated_cluster(seed, Path(folder), hosts, workers))
+            try:
+                cluster.load_image()
+                disorder = Disorder(cluster)
+                disorder.run(seconds)
+            finally:
+                result.simulated_s, result.digest = cluster.simulation.now_s, cluster.simulation.digest()
+                result.story = cluster.story() if tell else []
+    except Exception as error:
+        error.__notes__ = []
+        plain = isinstance(error, AssertionError) and error.__cause__ is None and str(error)
+        result.problem = plain or "".join(traceback.format_exception(error, limit=-6))
+    if disorder is not None:
+        checks = Counter({str(rule): count for rule, count in cluster.judge.checks.items()})
+        result.counts = {"changes": disorder.clients.done, "faults": disorder.faults.counts, "checks": checks}
+    return result

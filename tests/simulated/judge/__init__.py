@@ -1,0 +1,40 @@
+"""The judge of every simulated cluster: it checks what the docs promise at each event, and convergence at the end."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from tests.simulated.judge import convergence
+from tests.simulated.judge.budgets import Budgets
+from tests.simulated.judge.commands import Commands
+from tests.simulated.judge.endpoints import Endpoints
+from tests.simulated.judge.holders import Holders
+from tests.simulated.judge.migrations import Migrations
+from tests.simulated.judge.record import Record, Rule
+
+if TYPE_CHECKING:
+    from tests.simulated.world.cluster import Cluster
+
+
+class Judge:
+    """Made before the first host. `checks` counts how often each rule had something to decide."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._record = record = Record(cluster)
+        self.checks = record.checks
+        self.commands = Commands(record)
+        for rules in (Endpoints, Holders, Budgets, Migrations):
+            rules(record)
+
+    def waive(self, rule: Rule) -> None:
+        """For a test that gives up a promise on purpose, as `fairway volume move --force` does."""
+        self._record.waived.add(rule)
+
+    def finish(self) -> None:
+        """Waits until the cluster has converged, unless a fault is still in place."""
+        if self._record.faultless():
+            convergence.converge(self._record)
+
+    def converge(self, differences: convergence.Differences) -> None:
+        """As `finish`, and also compares the cluster with what was asked for."""
+        convergence.converge(self._record, differences)

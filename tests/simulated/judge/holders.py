@@ -1,0 +1,76 @@
+"""One holder at a time: of a volume (docs/failover.md), of a stateful task's number (docs/stateful.md), and of a
+floating address (docs/publishing.md)."""
+
+from __future__ import annotations
+
+from proto import objects_pb2 as objects
+from tests.disorder.holders import Holder, conflicts
+from tests.simulated.judge.record import Life, Record, Rule
+
+
+class Holders:
+    def __init__(self, record: Record) -> None:
+        self._record = record
+        self._volumes: dict[str, tuple[str, ...]] = {}  # task id -> ids
+        self._shared_s: dict[str, float] = {}  # floating address -> since when several hosts have it
+        self._held: set[tuple[str, str]] = set()  # (host name, floating address)
+        record.on_container.append(self._observed)
+        record.cluster.on_host.append(lambda host: host.kernel.observers.append(self._floated))
+
+    def _observed(self, event: str, life: Life) -> None:
+        if event != "started":
+            return
+        record, task = self._record, life.task
+        volumes = self._volumes[task.meta.id] = self._mounted(life)
+        if not volumes and not task.spec.HasField("stateful"):
+            return
+        others = [other for other in record.running() if other is not life]
+        # After `node rm --force`, only a volume with a lease is the same volume on another host.
+        members = [other for other in others if record.cluster.node(other.host) is not None]
+        same_slot = [each for each in members if (each.task.service_id, each.task.slot) == (task.service_id, task.slot)]
+        if task.spec.HasField("stateful"):
+            names = ", ".join(other.name for other in same_slot)
+            record.check(Rule.ONE_MEMBER, not same_slot, f"{life.name} starts while {names} runs")
+        for volume in volumes:
+            stored = record.cluster.store.get(objects.Volume, volume)
+            leased = stored.claim.lease_ms > 0
+            holders = [
+                (each.host.name, self._holder(each, volume, alone=each in same_slot))
+                for each in (life, *(others if leased else members))
+                if volume in self._volumes[each.task.meta.id]
+            ]
+            found = conflicts(holders)
+            record.check(Rule.ONE_WRITER, not found, "; ".join(found))
+
+    def _mounted(self, life: Life) -> tuple[str, ...]:
+        """Ids of the named volumes that it can write to, but for those that belong to no single host."""
+        ids = sorted(life.host.disks.volumes_of(life.container))
+        volumes = (self._record.cluster.store.get(objects.Volume, each) for each in ids)
+        return tuple(volume.meta.id for volume in volumes if volume is not None and volume.node_id)
+
+    @staticmethod
+    def _holder(life: Life, volume: str, *, alone: bool) -> Holder:
+        task = life.task
+        return Holder(task.meta.id[:6], f"{task.app}/{task.service}", f"generation {task.generation}", alone, (volume,))
+
+    def _floated(self, event: str, _: str) -> None:
+        """When an address moves or the network splits, two hosts may have it for up to `host_down_ms`."""
+        if event != "floating":
+            return
+        record = self._record
+        held = {(host.name, address) for host in record.cluster.hosts for address in host.kernel.floating}
+        record.checks[Rule.FLOATING_ADDRESS] += len(held - self._held)
+        self._held = held
+        addresses = [address for _, address in held]
+        shared = sorted({address for address in addresses if addresses.count(address) > 1})
+        allowed_s = record.cluster.hosts[0].config.timing.host_down_ms / 1000
+        for address in shared:
+            if address not in self._shared_s:
+                record.cluster.simulation.later(allowed_s + 0.001, lambda: self._check_shared(allowed_s))
+        self._shared_s = {address: self._shared_s.get(address, record.now_s) for address in shared}
+
+    def _check_shared(self, allowed_s: float) -> None:
+        for address, since_s in self._shared_s.items():
+            if self._record.now_s - since_s > allowed_s:
+                hosts = " and ".join(sorted(host for host, held in self._held if held == address))
+                self._record.fail(Rule.FLOATING_ADDRESS, f"{hosts} have had {address} for more than {allowed_s:g} s")

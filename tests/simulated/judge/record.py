@@ -1,0 +1,159 @@
+"""What the rules share: the true history of each task, and when the cluster was last in trouble."""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
+
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.watch import ChangeBatch
+
+if TYPE_CHECKING:
+    from tests.simulated.world.cluster import Cluster
+    from tests.simulated.world.containerd.container import Container
+    from tests.simulated.world.host import Host
+
+M = TypeVar("M")
+
+
+class Rule(enum.StrEnum):
+    WITHDRAWAL = "withdrawal before a stop"
+    READY_BACKENDS = "only ready backends"
+    ONE_WRITER = "one writer"
+    ONE_MEMBER = "one task of each number"
+    FLOATING_ADDRESS = "one holder of a floating address"
+    BUDGET = "disruption budget"
+    PARALLELISM = "update parallelism"
+    ORDER = "update order"
+    MIGRATION = "migration first"
+    WORDS = "truthful commands"
+    CONVERGENCE = "convergence"
+
+
+@dataclass
+class Life:
+    """A task's container as containerd saw it. `task`: as it was last stored."""
+
+    task: objects.Task
+    host: Host
+    container: Container
+    started_s: float
+    ended_s: float = math.inf
+    signalled: bool = False
+    listened: bool = False  # on all TCP ports that its service declares
+
+    @property
+    def name(self) -> str:
+        return f"{name_of(self.task)} on {self.host.name}"
+
+    @property
+    def succeeded(self) -> bool:
+        return not self.container.running and self.container.exit_code == 0
+
+    @property
+    def was_ready(self) -> bool:
+        checked = self.task.spec.container.healthcheck.test[:1] not in ([], ["NONE"])
+        return self.listened and (self.container.healthy or not checked)
+
+
+def name_of(task: objects.Task) -> str:
+    return f"{task.app}/{task.meta.name} ({task.meta.id[:6]})"
+
+
+def changed(batch: ChangeBatch, kind: type[M]) -> Iterator[tuple[M | None, M | None]]:
+    """(before, after) of the objects of one kind."""
+    return ((each.before, each.after) for each in batch.changes if isinstance(each.after or each.before, kind))
+
+
+class Record:
+    """`on_container` is called with the event and the life of each task's container that has started."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.checks: Counter[Rule] = Counter()
+        self.waived: set[Rule] = set()
+        self.lives: dict[str, Life] = {}  # by task id
+        self.on_container: list[Callable[[str, Life], None]] = []
+        self.returned_s: dict[str, float] = {}  # host name -> when it last stopped being down
+        self.command: tuple[str, ...] = ()  # the arguments of the one that runs
+        self._tasks: dict[str, objects.Task] = {}
+        self._trouble_s = -math.inf
+        cluster.on_commit.append(self._committed)
+        cluster.on_host.append(lambda host: host.containerd.observers.append(partial(self._observed, host)))
+        cluster.on_host.append(lambda host: host.on_consensus.append(lambda *_: self._note_trouble()))
+        cluster.links.on_change.append(self._note_trouble)
+
+    @property
+    def now_s(self) -> float:
+        return self.cluster.simulation.now_s
+
+    def check(self, rule: Rule, holds: object, problem: str) -> None:
+        self.checks[rule] += 1
+        if not holds:
+            self.fail(rule, problem)
+
+    def fail(self, rule: Rule, problem: str) -> None:
+        if rule not in self.waived:
+            self.cluster.simulation.fail(f"{rule}: {problem}")
+
+    def running(self) -> list[Life]:
+        containers = (each for host in self.cluster.hosts for each in host.containerd.running())
+        return [self.lives[each.id] for each in containers if each.id in self.lives]
+
+    def tasks_of(self, service_id: str) -> list[objects.Task]:
+        return self.cluster.store.table(objects.Task).by("service", service_id)
+
+    def is_down(self, host: Host) -> bool:
+        """As the cluster has decided, or no member of it."""
+        node = self.cluster.node(host)
+        return node is None or node.state == objects.NODE_STATE_DOWN
+
+    def faultless(self) -> bool:
+        """No fault of a link, a host, a daemon, containerd or a disk is in place."""
+        return self.cluster.links.whole and all(
+            host.daemon_runs
+            and not host.process.frozen
+            and host.containerd.up
+            and host.disks.sound
+            and not host.kernel.apply_error
+            for host in self.cluster.hosts
+        )
+
+    def troubled_since(self, since_s: float) -> bool:
+        """Whether news may have been held up since then."""
+        return self._trouble_s >= since_s or not self.faultless() or self.cluster.leader() is None
+
+    def _note_trouble(self) -> None:
+        self._trouble_s = self.now_s
+
+    def _committed(self, store: Store, batch: ChangeBatch) -> None:
+        tasks = store.table(objects.Task) if batch.resync else (after for _, after in changed(batch, objects.Task))
+        for task in filter(None, tasks):
+            self._tasks[task.meta.id] = task
+            if task.meta.id in self.lives:
+                self.lives[task.meta.id].task = task
+        for before, after in changed(batch, objects.Node):
+            if before is not None and after is not None and before.state != after.state:
+                self._note_trouble()
+                if before.state == objects.NODE_STATE_DOWN:
+                    self.returned_s[after.meta.name] = self.now_s
+
+    def _observed(self, host: Host, event: str, container: Container) -> None:
+        if event == "started" and container.id in self._tasks:
+            self.lives[container.id] = Life(self._tasks[container.id], host, container, self.now_s)
+        life = self.lives.get(container.id)
+        if life is None or life.container is not container or self.cluster.simulation.ending:
+            return
+        declared = {port.target for port in life.task.spec.ports if port.protocol == "tcp"}
+        life.listened |= declared <= (set() if container.loopback_only else container.listening)
+        if event == "exited":
+            life.ended_s = self.now_s
+        for observer in self.on_container:
+            observer(event, life)
+        life.signalled |= event == "signalled"

@@ -1,0 +1,59 @@
+"""Seeds of `./run disorder --simulated`: they pass, exercise every rule, and replay exactly."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+
+from tests.churn.workload import ROOT
+from tests.simulated.disorder import __main__ as command
+from tests.simulated.disorder import run as running
+from tests.simulated.disorder.faults import WEIGHTS
+from tests.simulated.disorder.run import run
+from tests.simulated.judge.record import Rule
+
+QUICK_SEEDS = range(8)
+RELEASE_SEEDS = range(8, 208)
+
+
+@pytest.mark.parametrize("seed", QUICK_SEEDS)
+def test_seed_passes(seed: int) -> None:
+    assert run(seed).problem == ""
+
+
+@pytest.mark.release
+def test_many_seeds_pass_and_exercise_every_rule_and_fault() -> None:
+    results = [run(seed) for seed in RELEASE_SEEDS]
+    assert {result.seed: result.problem for result in results if result.problem} == {}
+    assert set(sum((result.counts["checks"] for result in results), Counter())) == set(Rule)
+    assert set(sum((result.counts["faults"] for result in results), Counter())) == set(WEIGHTS)
+
+
+def test_seed_gives_the_same_trace_twice_and_in_another_process() -> None:
+    first, second = run(7, 8.0), run(7, 8.0)
+    arguments = [sys.executable, "-m", "tests.disorder", "--simulated", "--seeds", "7", "--seconds", "8", "--show"]
+    other = subprocess.run(arguments, cwd=ROOT, env=os.environ, capture_output=True, text=True, check=True)
+    assert first.counts["faults"] and first.counts["changes"]
+    assert first.digest == second.digest
+    assert f"seed 7: digest {first.digest}" in other.stdout
+
+
+def test_failing_seed_is_reported_and_the_next_one_runs(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def crash_or_spin(self: running.Disorder, _: float) -> None:
+        while self._simulation.seed == 1:
+            pass
+        raise KeyError("crash")
+
+    monkeypatch.setattr(running.Disorder, "run", crash_or_spin)
+    monkeypatch.setattr(command, "CPU_S_MAX", 0.7)
+    assert command.main(["--simulated", "--seeds", "1..2", "--jobs", "1", "--seconds", "5"]) == 1
+    printed = capsys.readouterr().out
+    assert "more than 0.7 s of CPU" in printed and "KeyError: 'crash'" in printed
+    assert "replay: ./run disorder --simulated --seeds 2 --seconds 5 --show" in printed
+    assert "2 failed: 1 2" in printed

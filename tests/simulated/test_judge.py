@@ -1,0 +1,186 @@
+"""Each rule of the judge accepts the product as it is, and fires when the guard behind the promise is taken away."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+
+import pytest
+
+from cli.progress import rollouts as following
+from cli.progress import settling
+from cli.progress.stages import Line, Progress
+from daemon.agent import task_runner
+from daemon.leader.loops import Failure
+from daemon.orchestration.services import replicas, rollout
+from daemon.state import budget, dependencies
+from proto import objects_pb2 as objects
+from tests.simulated.judge import convergence
+from tests.simulated.judge.record import Rule
+from tests.simulated.world.cluster import Cluster
+
+SERVER = {"image": "static-web:1", "expose": ["8000"], "init": True}
+STATEFUL = {"stateful": True}
+three_hosts = pytest.mark.parametrize("cluster", [2], indirect=True, ids=["three hosts"])
+
+
+@pytest.fixture
+def cluster(make_cluster: Callable[..., Cluster], request: pytest.FixtureRequest) -> Cluster:
+    """One host, which is cheapest, unless the test is marked `three_hosts`."""
+    cluster = make_cluster(1, workers=getattr(request, "param", 0))
+    cluster.load_image()
+    return cluster
+
+
+@contextlib.contextmanager
+def fires(cluster: Cluster, rule: Rule, words: str = "") -> Iterator[None]:
+    """The other rules are waived, and afterwards this one too."""
+    for other in set(Rule) - {rule}:
+        cluster.judge.waive(other)
+    with pytest.raises(AssertionError, match=f"{rule}: .*{words}"):
+        yield
+        cluster.sleep(15)
+    cluster.judge.waive(rule)
+
+
+def deploy(cluster: Cluster, version: int, *options: str, others: dict | None = None, **web: object) -> int:
+    services = {"web": SERVER | {"environment": {"VERSION": str(version)}} | web, **(others or {})}
+    text = json.dumps({"name": "shop", "services": services, "volumes": {"data": {}}})
+    return cluster.deploy(text.replace("x_fairway", "x-fairway"), *options, ok=False).returncode
+
+
+@three_hosts
+def test_signal_before_withdrawal(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def no_wait(runner: task_runner.TaskRunner) -> None:
+        runner._withdrawn = True
+
+    def update_beside_a_slow_host(version: int) -> None:
+        slow = next(host for host in cluster.hosts if not host.containerd.running())
+        slow.kernel.apply_delay_s = 5.0
+        assert deploy(cluster, version, deploy={"update_config": {"order": "stop-first"}}) == 0
+        slow.kernel.apply_delay_s = 0.0
+        cluster.sleep(10)
+
+    assert deploy(cluster, 1) == 0
+    update_beside_a_slow_host(2)
+    assert cluster.judge.checks[Rule.WITHDRAWAL] == 1
+    monkeypatch.setattr(task_runner.TaskRunner, "_await_withdrawal", no_wait)
+    with fires(cluster, Rule.WITHDRAWAL):
+        update_beside_a_slow_host(3)
+
+
+def test_backend_that_never_listened(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    report = task_runner.TaskRunner._report_ready
+    monkeypatch.setattr(
+        task_runner.TaskRunner, "_report_ready", lambda self, now: report(self, replace(now, ready=True))
+    )
+    with fires(cluster, Rule.READY_BACKENDS):
+        deploy(cluster, 1, command=["sleep", "1000"])
+
+
+@pytest.mark.parametrize("rule", [Rule.ONE_WRITER, Rule.ONE_MEMBER])
+def test_old_container_that_still_runs(cluster: Cluster, rule: Rule) -> None:
+    for version in (1, 2):
+        assert deploy(cluster, version, volumes=["data:/data"], x_fairway=STATEFUL) == 0
+    assert cluster.judge.checks[rule] == 2
+    (task,) = cluster.serving("shop/web")
+    container, host = cluster.container(task), cluster.host_of(task)
+
+    def survive(event: str, which: object) -> None:
+        if event == "created" and which is not container:
+            host.containerd.containers[container.id], container.state = container, "running"
+
+    host.containerd.observers.append(survive)
+    with fires(cluster, rule):
+        deploy(cluster, 3, volumes=["data:/data"], x_fairway=STATEFUL)
+
+
+@three_hosts
+def test_floating_address_on_two_hosts(cluster: Cluster) -> None:
+    assert deploy(cluster, 1, ports=["8080:8000"], x_fairway={"floating_addresses": ["198.18.0.100"]}) == 0
+    other = next(host for host in cluster.hosts if not host.kernel.floating)
+    other.kernel.hold("198.18.0.100", 2)
+    cluster.sleep(5)
+    with fires(cluster, Rule.FLOATING_ADDRESS):
+        other.kernel.hold("198.18.0.100", 4)
+
+
+@three_hosts
+def test_drain_beyond_the_budget(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    extension = STATEFUL | {"disruption_budget": {"max_unavailable": 1}}
+    assert deploy(cluster, 1, volumes=["data:/data"], deploy={"replicas": 3}, x_fairway=extension) == 0
+    for host in ("host-1", "host-2"):
+        cluster.fairway("node", "drain", host, "--detach")
+    cluster.sleep(5)
+    assert cluster.judge.checks[Rule.BUDGET] == 1
+    monkeypatch.setattr(budget, "refusal", lambda *_: "")
+    with fires(cluster, Rule.BUDGET):
+        cluster.fairway("node", "drain", "host-3", "--detach")
+
+
+@pytest.mark.parametrize("order", ["start-first", "stop-first"])
+def test_update_beyond_parallelism(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, order: str) -> None:
+    settings = {"replicas": 3, "update_config": {"parallelism": 2, "order": order}}
+    for version in (1, 2):
+        assert deploy(cluster, version, deploy=settings) == 0
+    assert cluster.judge.checks[Rule.PARALLELISM] >= 2
+    monkeypatch.setattr(replicas, "course_of", lambda *given: replace(rollout.course_of(*given), at_once=3))
+    with fires(cluster, Rule.PARALLELISM):
+        deploy(cluster, 3, deploy=settings)
+
+
+@pytest.mark.parametrize(("order", "other"), [("start-first", "STOP_FIRST"), ("stop-first", "START_FIRST")])
+def test_update_in_the_wrong_order(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, order: str, other: str) -> None:
+    assert deploy(cluster, 1) == 0
+    config = objects.UpdateConfig(parallelism=1, order=f"UPDATE_ORDER_{other}")
+    monkeypatch.setattr(replicas, "course_of", lambda *given: replace(rollout.course_of(*given), config=config))
+    with fires(cluster, Rule.ORDER):
+        deploy(cluster, 2, deploy={"update_config": {"order": order}})
+
+
+def test_version_before_its_migration(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def migrate(version: int) -> int:
+        job = {"image": "static-web:1", "command": ["sleep", str(version)], "deploy": {"mode": "replicated-job"}}
+        after = {"migrate": {"condition": "service_completed_successfully"}}
+        return deploy(cluster, version, others={"migrate": job}, depends_on=after)
+
+    assert migrate(1) == migrate(2) == 0
+    assert cluster.judge.checks[Rule.MIGRATION] == 2
+    monkeypatch.setattr(dependencies, "waits_for", lambda *_: None)
+    with fires(cluster, Rule.MIGRATION):
+        migrate(3)
+
+
+def test_success_without_settling(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(settling.Settling, "_needed_s", lambda *_: 0.0)
+    with fires(cluster, Rule.WORDS, "no settled task"):
+        deploy(cluster, 1)
+
+
+@pytest.mark.parametrize(
+    ("mark", "words"),
+    [("done", "unfinished rollout"), ("failed", "has failed"), ("back", "rolled back"), ("paused", "is paused")],
+)
+def test_deploy_that_misreports(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, mark: str, words: str) -> None:
+    assert deploy(cluster, 1) == 0
+    monkeypatch.setattr(following, "deploy_progress", lambda *_: Progress((Line("web", mark, ""),)))
+    with fires(cluster, Rule.WORDS, words):
+        deploy(cluster, 2, "--settle", "0s")
+
+
+@pytest.mark.parametrize("words", ["the balancer sends", "without a task", "loop"])
+def test_cluster_that_does_not_converge(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, words: str) -> None:
+    assert deploy(cluster, 1) == 0
+    cluster.judge.finish()
+    monkeypatch.setattr(convergence, "CONVERGENCE_S_MAX", 1.0)
+    leader = cluster.leader()
+    if words == "the balancer sends":
+        leader.kernel.backends[cluster.service("shop/web").meta.id] = ()
+    elif words == "without a task":
+        leader.kernel.interfaces["left-over"] = "10.112.0.99"
+    else:
+        leader.daemon.parts.voter.leadership.current.failing["planning"] = Failure(0, "it took too long")
+    with fires(cluster, Rule.CONVERGENCE, words):
+        cluster.judge.finish()
