@@ -162,7 +162,8 @@ class Consensus:
     def deliver(self, sender: str, message: Message, now: float) -> None:
         """One message of an authenticated member. MemberFault where it shows that the state has forked."""
         self._now = now
-        verdict = examine(self._view(now, isinstance(message, VoteRequest)), sender, message)
+        view = self._view(now, isinstance(message, VoteRequest))
+        verdict = examine(view, sender, message)
         if verdict.dropped:
             log.debug("%s from %s dropped: %s", type(message).__name__, sender, verdict.dropped)
         self.heard_at[sender] = now
@@ -183,6 +184,8 @@ class Consensus:
                 if verdict.vote:
                     self._votes[1].add(sender)
                 self.algorithm.receive(sender, verdict.deliver)
+        if self._rehearsal_won and self.algorithm.term() != view.term:
+            self._rehearsal_won = False  # it was won for a term that has begun meanwhile
         if verdict.from_leader and self._hung_up:
             self._hasten_election()
         if verdict.rehearsal_vote:

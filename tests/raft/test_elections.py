@@ -8,10 +8,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from raft.journal import Journal
+from raft.messages import Vote, VoteRequest
 from raft.simulation.cluster import Cluster
 from raft.simulation.member import SimulatedMember
 from raft.simulation.plan import CLASSES, plan_of
-from tests.raft.scenario import entries_of
+from tests.raft.scenario import Replay, entries_of
 
 ELECTION_SECONDS_MAX = 20.0  # of 3000 random states the slowest took 4
 DOWN_SECONDS = 0.1
@@ -43,6 +44,16 @@ def test_any_majority_elects_a_leader() -> None:
         if not _elects(voters, found):
             failed[seed] = (voters, found)
     assert not failed, "no leader from:\n" + "\n".join(f"{seed}: {failed[seed]}" for seed in failed)
+
+
+def test_a_voter_that_votes_for_another_drops_the_rehearsal_that_it_has_won() -> None:
+    """Both messages arrive in one turn. A campaign would depose the leader that it has just elected."""
+    replay = Replay()
+    for line in ("member a of a b c", "start", "tick 3", "expect sent b: vote-request term=2 rehearsal"):
+        replay.line(line)
+    replay.driver.deliver("b", Vote(2, rehearsal=True), replay.now)
+    replay.driver.deliver("b", VoteRequest(2, 2, 1), replay.now)
+    assert replay.driver.turn(replay.now).outbox == [("b", Vote(2))]
 
 
 def _drawn(dice: random.Random) -> tuple[int, dict[str, Found]]:
