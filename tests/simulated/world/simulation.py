@@ -11,6 +11,7 @@ import contextvars
 import hashlib
 import heapq
 import itertools
+import logging
 import math
 import os
 import random
@@ -329,7 +330,11 @@ class Simulation:
         self.nursery.cancel_scope.cancel()
         for process in self._processes:
             process.thaw()
-        self.wait(lambda: self._outcome, "all tasks end", UNWIND_S_MAX)
+        logging.disable()  # killed processes find their files closed
+        try:
+            self.wait(lambda: self._outcome, "all tasks end", UNWIND_S_MAX)
+        finally:
+            logging.disable(logging.NOTSET)
         for process in self._processes:
             process.alive = False
             while process._at_exit:
