@@ -43,3 +43,9 @@ def make_cluster(seed: int, tmp_path: Path) -> Iterator[Callable[..., Cluster]]:
 def cluster(make_cluster: Callable[..., Cluster]) -> Cluster:
     """Three voters."""
     return make_cluster()
+
+
+@pytest.fixture
+def image(cluster: Cluster) -> None:
+    """`cluster` has static-web:1."""
+    cluster.load_image()

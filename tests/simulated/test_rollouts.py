@@ -1,0 +1,192 @@
+"""Rolling, canary and blue/green updates under load."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+import pytest
+
+from cli.failure import EXIT_PAUSED, EXIT_ROLLED_BACK
+from daemon.state.services import gets_traffic
+from proto import objects_pb2 as objects
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.kernel.traffic import Load
+
+pytestmark = pytest.mark.usefixtures("image")
+
+WEB = "shop/web"
+REPLICAS = 4
+COMPOSE = """
+name: shop
+services:
+  web:
+    image: static-web:1
+    init: true
+    expose: ["8000"]
+    environment: {{VERSION: "{version}"}}
+    command: [sh, -c, "{script}"]
+    deploy:
+      replicas: 4
+      update_config: {{{update}}}
+    x-fairway: {{rollout: {{{rollout}}}}}
+"""
+SERVE = "exec httpd -f -p 8000 -h /www"
+
+
+def deploy(
+    cluster: Cluster,
+    version: str,
+    script: str = f"sleep 0.5; {SERVE}",
+    update: str = "parallelism: 2, failure_action: rollback",
+    rollout: str = "",
+    exit_code: int = 0,
+) -> None:
+    done = cluster.deploy(COMPOSE.format(version=version, script=script, update=update, rollout=rollout), ok=False)
+    assert done.returncode == exit_code, done.stdout + done.stderr
+
+
+def version_of(task: objects.Task) -> str:
+    return task.spec.container.environment["VERSION"]
+
+
+def serving(cluster: Cluster) -> list[objects.Task]:
+    return [task for task in cluster.serving(WEB) if gets_traffic(cluster.service(WEB), task)]
+
+
+def versions(cluster: Cluster) -> list[str]:
+    return sorted(map(version_of, serving(cluster)))
+
+
+def serving_ids(cluster: Cluster) -> set[str]:
+    return {task.meta.id for task in serving(cluster)}
+
+
+def running_ids(cluster: Cluster) -> set[str]:
+    return {container.id for host in cluster.hosts for container in host.containerd.running()}
+
+
+@contextlib.contextmanager
+def no_request_fails(cluster: Cluster) -> Iterator[None]:
+    load = Load(cluster, WEB)
+    yield
+    cluster.wait(lambda: len(running_ids(cluster)) == REPLICAS, "the replaced tasks have stopped")
+    assert load.failures == []
+
+
+def test_rolling_update_replaces_two_tasks_at_a_time(cluster: Cluster) -> None:
+    deploy(cluster, "1")
+    with no_request_fails(cluster):
+        deploy(cluster, "2", update="parallelism: 2, delay: 5s")
+    assert versions(cluster) == ["2"] * REPLICAS
+    started_s = sorted(cluster.container(task).started_s for task in cluster.serving(WEB))
+    assert started_s[1] - started_s[0] < 1 and started_s[3] - started_s[2] < 1
+    assert 5 < started_s[2] - started_s[1] < 9
+
+
+def test_canary_waits_for_promotion_across_a_leader_change(cluster: Cluster) -> None:
+    deploy(cluster, "1")
+    with no_request_fails(cluster):
+        deploy(cluster, "2", rollout="strategy: canary, steps: [{share: 25%}]", exit_code=EXIT_PAUSED)
+        leader = cluster.leader()
+        leader.stop_daemon()
+        cluster.wait(lambda: not leader.daemon_runs, "the leader has handed over")
+        cluster.make_whole()
+        cluster.sleep(10)
+        assert cluster.leader() is not leader
+        assert versions(cluster) == ["1", "1", "1", "2"]
+        cluster.fairway("service", "promote", WEB)
+    assert versions(cluster) == ["2"] * REPLICAS
+
+
+def test_canary_is_paused_resumed_and_aborted(cluster: Cluster) -> None:
+    deploy(cluster, "1")
+    deploy(
+        cluster,
+        "2",
+        rollout="strategy: canary, steps: [{tasks: 1, wait: 5s}, {tasks: 2, wait: by hand}]",
+        exit_code=EXIT_PAUSED,
+    )
+    cluster.wait_stored(lambda: versions(cluster) == ["1", "1", "2", "2"], "the second step is reached")
+    cluster.fairway("service", "pause", WEB)
+    assert "paused" in cluster.fairway("show", WEB).stdout
+    cluster.fairway("service", "resume", WEB, "--detach")
+    assert "paused" not in cluster.fairway("show", WEB).stdout
+    cluster.fairway("service", "abort", WEB)
+    assert versions(cluster) == ["1"] * REPLICAS
+
+
+def test_blue_green_switches_all_traffic_at_once_and_back(cluster: Cluster) -> None:
+    deploy(cluster, "1")
+    blue = serving_ids(cluster)
+    kernel, service_id = cluster.followers()[0].kernel, cluster.service(WEB).meta.id
+    balanced = []
+    kernel.observers.append(lambda *_: balanced.append(frozenset(each.task_id for each in kernel.backends[service_id])))
+    with no_request_fails(cluster):
+        deploy(cluster, "2", rollout="strategy: blue-green, keep: 1m")
+        assert versions(cluster) == ["2"] * REPLICAS
+        green = serving_ids(cluster)
+        assert running_ids(cluster) == blue | green
+        cluster.fairway("service", "rollback", WEB)
+        assert serving_ids(cluster) == blue
+    assert running_ids(cluster) == blue
+    assert set(balanced) == {frozenset(blue), frozenset(green)}
+
+
+def test_failed_update_rolls_back(cluster: Cluster) -> None:
+    deploy(cluster, "1")
+    before = serving_ids(cluster)
+    with no_request_fails(cluster):
+        deploy(cluster, "2", script="exit 3", exit_code=EXIT_ROLLED_BACK)
+    assert serving_ids(cluster) == before
+    first, failed, back = cluster.json("service", "history", WEB)
+    assert (failed["failed"], back["failed"], back["back_to"]) == (True, False, first["generation"])
+
+
+def test_update_with_continue_tries_every_slot(cluster: Cluster) -> None:
+    update = "parallelism: 2, failure_action: continue"
+    deploy(cluster, "1")
+    before = serving_ids(cluster)
+    with no_request_fails(cluster):
+        deploy(cluster, "2", script="exit 3", update=update)
+        assert {task.slot for task in cluster.tasks(WEB) if version_of(task) == "2"} == {1, 2, 3, 4}
+        assert serving_ids(cluster) == before
+        deploy(cluster, "3", update=update)
+    assert versions(cluster) == ["3"] * REPLICAS
+
+
+@pytest.mark.parametrize(
+    ("crashing", "after_s", "kept"),
+    [(3, 1.5, "1"), (2, 1.5, "2"), (4, 3.0, "2")],
+    ids=["above the ratio", "at the ratio", "after the monitor period"],
+)
+def test_late_crashes_roll_back_only_within_monitor_and_above_the_ratio(
+    cluster: Cluster, crashing: int, after_s: float, kept: str
+) -> None:
+    update = "order: stop-first, parallelism: 0, failure_action: rollback, monitor: 2s, max_failure_ratio: 0.5"
+    deploy(cluster, "1")
+    cluster.deploy(COMPOSE.format(version="2", script=SERVE, update=update, rollout=""), "--detach")
+    cluster.wait_stored(lambda: versions(cluster) == ["2"] * REPLICAS, "the new tasks are ready")
+    cluster.sleep(after_s)
+    for task in cluster.serving(WEB)[:crashing]:
+        cluster.container(task).kill(3)
+    cluster.sleep(10)
+    assert versions(cluster) == [kept] * REPLICAS
+
+
+def test_canary_check_rolls_back_above_the_limit_and_continues_at_it(cluster: Cluster) -> None:
+    rollout = (
+        "strategy: canary, steps: [{share: 25%, wait: 500ms}], check: {port: 8000, name: errors, of: requests, max: 1%}"
+    )
+
+    def with_errors(count: int) -> str:
+        return f"echo errors {count} > /www/metrics; echo requests 100 >> /www/metrics; {SERVE}"
+
+    deploy(cluster, "1", with_errors(0), rollout=rollout)
+    before = serving_ids(cluster)
+    deploy(cluster, "2", with_errors(5), rollout=rollout, exit_code=EXIT_ROLLED_BACK)
+    assert "5% of requests, and may be 1%" in cluster.fairway("events", "--app", "shop").stdout
+    assert versions(cluster) == ["1"] * REPLICAS
+    assert len(before & serving_ids(cluster)) == REPLICAS - 1
+    deploy(cluster, "3", with_errors(1), rollout=rollout)
+    assert versions(cluster) == ["3"] * REPLICAS
