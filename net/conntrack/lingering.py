@@ -1,7 +1,7 @@
-"""Connections to tasks whose endpoints vanished without having been withdrawn first: they are not cut at once.
+"""Keeps the connections to a task for a moment after it last got new ones, even if its endpoint is gone by then.
 
-So it is where a host is not heard of any more. Often only its daemon is down, being restarted, while its tasks go on
-answering what they were asked: cut at once, every request under way would fail.
+The endpoints of a host that is down go at once, or right after they were withdrawn. Often only its daemon is away while
+its tasks go on answering: cut at once, every request under way would fail.
 """
 
 from __future__ import annotations
@@ -22,18 +22,24 @@ class Lingering:
     def __init__(self, clock: Callable[[], float] = trio.current_time) -> None:
         self._clock = clock
         self._due_seconds: dict[str, float] = {}
+        self._withdrawn_due_seconds: dict[str, float] = {}  # of endpoints that are still there
         self._more = trio.Event()
 
     def hold(self, change: Change, index: DesiredIndex) -> Change:
-        """`change`, to which `index` was just advanced, with those gone that another task has by now."""
-        due_seconds = self._clock() + LINGER_SECONDS
-        self._due_seconds.update(dict.fromkeys(change.vanished, due_seconds))
+        """`change`, to which `index` was just advanced, with those gone whose connections are to be cut now."""
+        now_seconds = self._clock()
+        withdrawn = {address: due for address, due in self._withdrawn_due_seconds.items() if due > now_seconds}
+        held = {address: withdrawn.pop(address) for address in change.gone if address in withdrawn}
+        gone = [address for address in change.gone if address not in held]
+        self._withdrawn_due_seconds = withdrawn | dict.fromkeys(change.withdrawn, now_seconds + LINGER_SECONDS)
+        held |= dict.fromkeys(change.vanished, now_seconds + LINGER_SECONDS)
+        self._due_seconds |= held
         reused = sorted(index.reused(self._due_seconds, change))
         for address in reused:
             del self._due_seconds[address]
-        if change.vanished:
+        if held:
             self._more.set()
-        return replace(change, gone=change.gone + reused) if reused else change
+        return replace(change, gone=gone + reused)
 
     async def wait(self) -> None:
         """Returns when the time of some is over."""

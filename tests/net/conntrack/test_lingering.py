@@ -22,7 +22,7 @@ def in_time_of_its_own(body: Callable[[], Awaitable[None]]) -> None:
     trio.run(body, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
-def test_what_vanishes_is_gone_later_and_what_was_withdrawn_at_once() -> None:
+def test_what_vanishes_is_gone_later_and_what_was_not_ready_at_once() -> None:
     async def body() -> None:
         lingering, index = Lingering(), DesiredIndex()
         withdrawn = replace(ENDPOINTS[1], ready=False)
@@ -37,6 +37,23 @@ def test_what_vanishes_is_gone_later_and_what_was_withdrawn_at_once() -> None:
         with trio.move_on_after(100) as nothing_more:
             await lingering.wait()
         assert nothing_more.cancelled_caught
+
+    in_time_of_its_own(body)
+
+
+def test_an_endpoint_that_goes_right_after_its_withdrawal_lingers_too() -> None:
+    async def body() -> None:
+        lingering, index = Lingering(), DesiredIndex()
+        index.advance(DESIRED)
+        withdrawn = tuple(replace(each, ready=False) for each in ENDPOINTS[:2])
+        lingering.hold(index.advance(replace(DESIRED, endpoints=withdrawn)), index)
+        began = trio.current_time()
+        await trio.sleep(0.02)
+        assert lingering.hold(index.advance(replace(DESIRED, endpoints=withdrawn[1:])), index).gone == []
+        await lingering.wait()
+        assert FIRST in lingering.take().gone
+        assert trio.current_time() - began == pytest.approx(LINGER_SECONDS)
+        assert lingering.hold(index.advance(replace(DESIRED, endpoints=())), index).gone == [withdrawn[1].address]
 
     in_time_of_its_own(body)
 

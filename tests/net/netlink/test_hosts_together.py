@@ -191,9 +191,13 @@ def test_connections_of_a_task_that_is_gone_are_reset_when_used(
         # The task itself still answers here: only what the balancers know of it is taken away.
         world.apply(endpoints=changed(**{task: None}))
         before = resent(lost)
-        with lines, pytest.raises(ConnectionResetError):
+
+        def unanswered() -> bool:
             lost.sendall(b"gone?\n")
-            lines.readline()
+            return lines.readline() != "gone?\n"
+
+        with lines, pytest.raises(ConnectionResetError):
+            wait_until(unanswered, "the connection has lingered and is reset")
         assert resent(lost) - before <= RESENT_WITHIN_A_SECOND
 
 
