@@ -86,6 +86,7 @@ class _Program:
         fcntl.flock(self.lock, fcntl.LOCK_EX)
         host.new_process("supervisor").at_exit(self.lock.close)
         self._record.with_suffix(STARTED).write_text(order["boot"])
+        self._stops_at_error = "-e" in order["argv"]
         text = re.sub(r"\$(\w+)", lambda found: order["environment"].get(found[1], ""), text)
         self._commands = [words for each in re.split("[;\n]", text) if (words := shlex.split(each, comments=True))]
         host.simulation.later(host.kernel.random.uniform(*START_S), self._continue)
@@ -93,7 +94,7 @@ class _Program:
 
     def _continue(self) -> None:
         status, known = 0, self._host.kernel.shell.commands
-        while self._commands and not self.lock.closed:
+        while self._commands and not self.lock.closed and not (status and self._stops_at_error):
             name, *arguments = self._commands.pop(0)
             if name == "sleep":
                 self._host.simulation.later(float(arguments[0]), self._continue)

@@ -17,13 +17,14 @@ REQUEST_S = 0.05
 
 
 class Connection:
-    """From a host to a service's task, which counts it until `close`. Raises ConnectionError.
+    """From a host to a service's task, which counts it until `close`. Raises ConnectionError."""
 
-    Without `backend`, the host's balancer chooses one."""
-
-    def __init__(self, source: Host, service_id: str, port: int = PORT, backend: Endpoint | None = None) -> None:
-        backend = backend or source.kernel.random.choice(_backends(source, service_id))
-        self.container = _reach(source, backend, port)
+    def __init__(
+        self, source: Host, service_id: str, port: int = PORT, reached: tuple[Endpoint, Container] | None = None
+    ) -> None:
+        """`reached`: where it has arrived already; by default the host's balancer chooses."""
+        backend = reached[0] if reached else source.kernel.random.choice(_backends(source, service_id))
+        self.container = reached[1] if reached else _reach(source, backend, port)
         self.container.connections += 1
         self._source, self._backend = source, backend
         self._cut = False
@@ -72,7 +73,7 @@ class Load:
         self._service_id = cluster.service(service).meta.id
         self._port, self._request_s = port, request_s
         self._via = list(cluster.hosts if via is None else via)
-        self._reached: dict[tuple[Host, str], Endpoint] = {}
+        self._reached: dict[tuple[Host, str], tuple[Endpoint, Container]] = {}
         self._due = False
         cluster.links.on_change.append(self._changed)
         for host in cluster.hosts:
@@ -106,32 +107,31 @@ class Load:
                 continue
             for task_id, backend in backends.items():
                 try:
-                    self.answered_by.add(_reach(host, backend, self._port).id)
-                    self._reached[host, task_id] = backend
+                    container = _reach(host, backend, self._port)
+                    self._reached[host, task_id] = backend, container
+                    self.answered_by.add(container.id)
                 except ConnectionError as error:
                     failing.add(str(error))
                     before.pop((host, task_id), None)
-        for (host, task_id), backend in before.items():
+        for (host, task_id), reached in before.items():
             if (host, task_id) not in self._reached:
-                self._send_last_request(host, backend)
+                self._send_last_request(host, reached)
         for reason in sorted(failing - self.failing):
             self._fail(reason)
         if self.failing and not failing:
             self.recovered_s = self._simulation.now_s
         self.failing = failing
 
-    def _send_last_request(self, host: Host, backend: Endpoint) -> None:
+    def _send_last_request(self, host: Host, reached: tuple[Endpoint, Container]) -> None:
+        connection = Connection(host, self._service_id, self._port, reached)
+
         def finish() -> None:
             try:
                 connection.close()
             except ConnectionError as error:
                 self._fail(str(error))
 
-        try:
-            connection = Connection(host, self._service_id, self._port, backend)
-            self._simulation.later(self._request_s, finish)
-        except ConnectionError as error:
-            self._fail(str(error))
+        self._simulation.later(self._request_s, finish)
 
     def _fail(self, reason: str) -> None:
         self._simulation.note("client", f"requests fail: {reason}")
