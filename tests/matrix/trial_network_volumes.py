@@ -27,7 +27,10 @@ from storage.mount_plan import RemoteNeed
 from storage.volumes import LocalVolumes
 from tests.runtime.conftest import containerd, drive, image, output_of, request_for, settings, until  # noqa: F401
 
-pytestmark = pytest.mark.skipif("FAIRWAY_GUEST" not in os.environ, reason="runs in a guest of ./run matrix only")
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.skipif("FAIRWAY_GUEST" not in os.environ, reason="runs in a guest of ./run matrix only"),
+]
 
 SERVED = Path("/srv")
 LOGIN = "username=ana,password=s3cret"

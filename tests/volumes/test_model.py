@@ -6,7 +6,7 @@ import pytest
 
 from tests.volumes.model.apart import run_apart
 
-pytestmark = pytest.mark.lab
+pytestmark = pytest.mark.root
 
 
 def test_acknowledged_files_survive(tmp_path):

@@ -8,7 +8,7 @@ import pytest
 
 from tests.volumes.model.apart import run_apart
 
-pytestmark = pytest.mark.lab
+pytestmark = pytest.mark.root
 
 FIRST_SEED = int(os.environ.get("FAIRWAY_SEED", "100"))
 RUNS, STEPS = 8, 250

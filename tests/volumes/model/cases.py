@@ -16,6 +16,8 @@ from storage.mounting import run
 from tests.volumes.model.cluster import volume_cluster
 from tests.volumes.model.user import STORAGES, User, run_steps
 
+pytestmark = pytest.mark.root
+
 
 def with_user(test):
     """Runs the test with the user of a new cluster, and then checks all volumes."""
