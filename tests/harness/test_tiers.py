@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from pathlib import Path
 from types import SimpleNamespace
@@ -57,3 +58,10 @@ def test_only_two_processes_get_labs(tmp_path: Path, monkeypatch: pytest.MonkeyP
     given = [list(scheduler.assigned_work[node]) for node in nodes]
     assert given == [["lab0", "lab2"], ["lab1", "lab3"], ["plain"], []]
     assert [node.shutdown.called for node in nodes] == [False, False, True, True]
+
+
+def test_nothing_imports_a_test_module() -> None:
+    """Shared builders belong in plain modules."""
+    importing = re.compile(r"^ *(?:from|import) tests\b(?:[^(\n]*|.*\([^)]*)\b(?:test|trial)_.*", re.MULTILINE)
+    found = {path.relative_to(TESTS): importing.findall(path.read_text()) for path in TESTS.rglob("*.py")}
+    assert not {path: lines for path, lines in found.items() if lines}

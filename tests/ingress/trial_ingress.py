@@ -12,9 +12,9 @@ import time
 
 import pytest
 
-from tests.ingress import test_upkeep
 from tests.ingress.authorities import TRUST_OWN, own_pem
 from tests.ingress.edge import HOSTS, SECONDS_MAX, service
+from tests.ingress.updates import update_under_load
 from tests.system.cluster import steady_load
 
 pytestmark = pytest.mark.lab
@@ -61,7 +61,7 @@ def test_load_generators_get_only_answers(edge):
 
 
 def test_updates_at_200_requests_a_second(edge):
-    test_upkeep.test_an_update_of_the_service_or_of_envoy_fails_no_request(edge, rate=200)
+    update_under_load(edge, rate=200)
 
 
 def test_an_update_in_the_mesh_fails_no_request(edge):

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.system.background import start
 from tests.system.cluster import Cluster
-from tests.system.test_promises import start
 
 pytestmark = pytest.mark.lab
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.system.cluster import Cluster, run_in_task
-from tests.system.test_reaching import GET
+from tests.system.reaching import GET
 
 pytestmark = pytest.mark.lab
 

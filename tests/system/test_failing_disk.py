@@ -15,7 +15,7 @@ import pytest
 
 from raft.database import WAL_PAGES
 from tests.system.cluster import Cluster, steady_load
-from tests.system.test_survival import others
+from tests.system.three_hosts import others
 
 pytestmark = pytest.mark.lab
 

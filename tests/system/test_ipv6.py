@@ -12,7 +12,7 @@ from lab.layout import both_addresses
 from net.addresses import ipv6_of
 from tests.system.cluster import Cluster, run_in_task
 from tests.system.conftest import make_lab
-from tests.system.test_reaching import GET, WHO
+from tests.system.reaching import GET, WHO
 
 pytestmark = pytest.mark.lab
 

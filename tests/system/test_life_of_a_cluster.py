@@ -21,7 +21,7 @@ from raft.state_file import StateFile
 from raft.store import Store
 from tests.system.cluster import Cluster
 from tests.system.conftest import make_lab
-from tests.system.test_neighbours import own_program
+from tests.system.own_program import own_program
 
 pytestmark = [pytest.mark.lab, pytest.mark.release]
 

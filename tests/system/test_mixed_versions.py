@@ -14,13 +14,13 @@ from raft.features import FEATURE_LEVEL
 from tests.system import next_build
 from tests.system.cluster import APP, Cluster, Failed, steady_load
 from tests.system.conftest import keep_logs, make_lab
+from tests.system.versions import let_lead, rows
 
 pytestmark = [pytest.mark.lab, pytest.mark.release]
 
 HOSTS = ("host-1", "host-2", "host-3")
 OLD_VERSION = importlib.metadata.version("fairway")
 SITE = APP.replace("static-web:1", "shop-api:1")  # the listen queue of busybox's httpd overflows on a busy machine
-DATABASE = "/var/lib/fairway/raft/cluster.sqlite"
 STOPPED = (
     f"this build knows feature level {FEATURE_LEVEL}, the cluster is at {next_build.LEVEL}: "
     "upgrade fairway on this host"
@@ -67,18 +67,6 @@ def change_build(cluster: Cluster, host: str, build: Path | None, version: str) 
         lambda: versions(cluster)[host] == version and all_ready(cluster), f"{host} runs {version} and is ready"
     )
     cluster.wait_steady()
-
-
-def let_lead(cluster: Cluster, wanted: str) -> None:
-    """Whatever build it and its leader have."""
-    cluster.fairway("raft", "transfer", wanted)
-    cluster.wait(lambda: cluster.leader() == wanted, f"{wanted} leads")
-    cluster.wait_steady()
-
-
-def rows(cluster: Cluster, host: str, query: str) -> str:
-    """What sqlite3 finds in the host's own copy of the state; empty where there is no such table."""
-    return cluster.lab.run_in(host, ["sqlite3", "-cmd", ".timeout 10000", DATABASE, query], check=False).stdout.strip()
 
 
 def running_containers(cluster: Cluster, host: str) -> set[str]:

@@ -2,44 +2,23 @@
 
 from __future__ import annotations
 
-import contextlib
-import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
 from tests.system.cluster import Cluster
+from tests.system.own_program import own_program
 
 pytestmark = pytest.mark.lab
 
 Deploy = Callable[[str], str]
-OWN_PROGRAM = """
-import os, socket, sys, threading
-threading.Thread(target=lambda: os._exit(len(sys.stdin.read()))).start()  # ends with its input
-with socket.create_server(("::", int(sys.argv[1])), family=socket.AF_INET6, dualstack_ipv6=True) as server:
-    print("listens", flush=True)
-    while True:
-        server.accept()[0].sendall(b"the host's own")
-"""
 ASK = """
 import socket, sys
 with socket.create_connection((sys.argv[1], int(sys.argv[2])), 2) as connection:
     connection.sendall(b"GET / HTTP/1.0\\r\\n\\r\\n")
     print(connection.recv(100).decode())
 """
-
-
-@contextlib.contextmanager
-def own_program(cluster: Cluster, host: str, port: int, program: str = OWN_PROGRAM) -> Iterator[None]:
-    """A program of the host that listens at all addresses, as sshd does."""
-    command = [sys.executable, "-c", program, str(port)]
-    process = cluster.lab.popen(host, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-    try:
-        assert process.stdout and process.stdout.readline() == "listens\n"
-        yield
-    finally:
-        process.communicate()
 
 
 def ask(cluster: Cluster, host: str, port: int) -> str:

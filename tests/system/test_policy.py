@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.system.cluster import Cluster
-from tests.system.test_reaching import GET, WEB, reached
+from tests.system.reaching import GET, WEB, reached
 
 pytestmark = pytest.mark.lab
 

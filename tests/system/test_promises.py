@@ -10,7 +10,6 @@ import os
 import random
 import signal
 import subprocess
-import sys
 import time
 import uuid
 from collections.abc import Iterator
@@ -22,6 +21,7 @@ import pytest
 from lab.cluster import Lab
 from lab.load import LoadPlan
 from tests.disorder.holders import Watch
+from tests.system.background import start
 from tests.system.cluster import Cluster, run_in_task, steady_load
 
 pytestmark = pytest.mark.lab
@@ -71,12 +71,6 @@ def app(cluster: Cluster) -> Iterator[App]:
 
 def shell(script: str, **settings: Any) -> dict[str, Any]:
     return {"command": ["sh", "-c", script], **settings}
-
-
-def start(cluster: Cluster, *arguments: str) -> subprocess.Popen[bytes]:
-    environment = os.environ | {"FAIRWAY_SOCKET": str(cluster.lab.socket("host-1"))}
-    command = [sys.executable, "-m", "cli.main", *arguments]
-    return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
 
 @pytest.mark.parametrize("before", ["", "sleep 2; "])

@@ -8,7 +8,7 @@ import pytest
 
 from tests.system.cluster import run_in_task, steady_load
 from tests.system.releases import COPIED, Released, released
-from tests.system.test_mixed_versions import let_lead, rows
+from tests.system.versions import let_lead, rows
 
 pytestmark = pytest.mark.lab
 

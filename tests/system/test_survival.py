@@ -8,19 +8,14 @@ import pytest
 
 from tests.system.cluster import Cluster, assert_serves, steady_load
 from tests.system.conftest import REPLICAS
+from tests.system.three_hosts import HOSTS, others
 
 pytestmark = pytest.mark.lab
-
-HOSTS = ("host-1", "host-2", "host-3")
 
 
 def containers(cluster: Cluster) -> dict[str, int]:
     """Task id -> process id of every running task."""
     return {task["meta"]["id"]: task["status"]["pid"] for task in cluster.tasks("web")}
-
-
-def others(host: str) -> list[str]:
-    return [name for name in HOSTS if name != host]
 
 
 def test_killing_any_daemon_fails_no_request_and_restarts_no_container(site: Cluster) -> None:

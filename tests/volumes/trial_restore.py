@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.system.test_disaster import PASSPHRASE, backup, join
+from tests.system.backups import PASSPHRASE, backup, join
 from tests.volumes.site import site_with_pools
 
 pytestmark = pytest.mark.lab
