@@ -11,7 +11,7 @@ from typing import TypeVar
 import pytest
 
 from lab import cgroups
-from proto.objects_pb2 import ContainerSpec
+from proto.objects_pb2 import ContainerSpec, Resources
 from runtime import errors
 from runtime.exec.exec import ExecSession
 from runtime.inside import usage
@@ -186,6 +186,17 @@ def test_stop_with_sigterm(rig: Rig, script: str, spec: ContainerSpec | None, gr
         async with running(runtime, request):
             await first_line(runtime, request)
             assert (await runtime.stop(request.id, "SIGTERM", grace_ms)).exit_code == exit_code
+
+    rig.run(body)
+
+
+def test_out_of_memory(rig: Rig) -> None:
+    async def body(runtime: Runtime) -> None:
+        request = request_for(rig.image, "tail", "/dev/zero", resources=Resources(memory_limit_bytes=32 << 20))
+        async with running(runtime, request):
+            ended = await runtime.wait(request.id)
+            assert (ended.exit_code, ended.out_of_memory) == (137, True)
+            assert (await listed(runtime, request)).out_of_memory
 
     rig.run(body)
 

@@ -83,22 +83,25 @@ class SimulatedConnection(connection.Connection):
             await trio.sleep(wait_ms / 1000)
 
     async def call(self, method: str, handle: Callable[[], T]) -> T:
-        """`handle` runs at some moment of the call, even if the caller is gone by then."""
+        """`handle` runs at some moment of the call, so a caller that gives up or dies cannot know whether it ran."""
         await self._wait_ready()
         containerd, subscriber = self._containerd, self._subscriber
-        host, boots = containerd.host, containerd.host.boots
+        wanted = True
         results: list[T | RuntimeFailure] = []
 
         def serve() -> None:
-            if containerd.up and host.powered and host.boots == boots:
+            if wanted and subscriber in containerd.subscribers:
                 try:
                     results.append(handle())
                 except RuntimeFailure as error:
                     results.append(error)
 
         seconds = containerd.random.uniform(*SLOW_CALLS_S.get(method, CALL_S))
-        host.simulation.later(seconds * containerd.random.random(), serve)
-        await trio.sleep(seconds)
+        containerd.host.simulation.later(seconds * containerd.random.random(), serve)
+        try:
+            await trio.sleep(seconds)
+        finally:
+            wanted = False
         if not results or subscriber not in containerd.subscribers:
             raise Unavailable(f"the connection to containerd closed during {method}")
         if isinstance(results[0], RuntimeFailure):

@@ -8,6 +8,7 @@ Only `sleep`, `wait` and `httpd -f` take time. Anything else in a script raises 
     stops at once on SIGTERM          any command with `init: true`
     ignores SIGTERM                   any command without it, as process 1 does
     takes 2 s to stop                 sh -c "trap 'sleep 2; exit 0' TERM; sleep infinity & wait"
+    runs out of memory                tail /dev/zero, with a memory limit
     a health check that can fail      test ! -e /tmp/sick
 """
 
@@ -284,6 +285,12 @@ class Program:
             return self._no_such_file(f"cat: can't open '{name}'")
         self._write("stdout", data)
         return 0
+
+    def _do_tail(self, name: str) -> int:
+        if name != "/dev/zero" or not self._container.request.resources.memory_limit_bytes:
+            raise NotImplementedError("the simulated tail only runs into a memory limit")
+        self._container.kill(out_of_memory=True)
+        return self._container.exit_code
 
     def _no_such_file(self, words: str) -> int:
         self._print(f"{words}: No such file or directory", "stderr")
