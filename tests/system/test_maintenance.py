@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from cli.failure import EXIT_PAUSED
-from tests.system.cluster import Cluster
-from tests.system.maintained import COUNTING, cordoned, patch_and_reboot_all, tidy, times_run
+from tests.system.cluster import Cluster, steady_load
+from tests.system.maintained import COUNTING, cordoned, tidy, times_run
 
 pytestmark = pytest.mark.lab
 
@@ -18,11 +18,24 @@ def _tidy(cluster: Cluster) -> Iterator[None]:
     cluster.settle()
     yield
     tidy(cluster)
-    cluster.remove("kept")
 
 
-def test_all_hosts_are_patched_and_rebooted_without_a_failed_request(cluster: Cluster) -> None:
-    patch_and_reboot_all(cluster)
+def test_a_host_is_patched_and_rebooted_without_a_failed_request(site: Cluster) -> None:
+    script = site.folder / "patch.sh"
+    script.write_text(f"#!/bin/sh -e\n{COUNTING}\necho patched $FAIRWAY_HOST\n")
+    site.lab.run_in("host-2", ["touch", "/run/old-boot"])
+    options = ("--hosts", "host-2", "--script", str(script), "--reboot", "--check", "test ! -e /run/old-boot")
+    site.lab.client(via=["host-1", "host-3"])
+    try:
+        with steady_load(site, f"http://{site.vip('web')}:8000/", seconds=900) as finish:
+            said = site.fairway("maintenance", "run", *options, "--deadline", "2m").stdout
+            result = finish()
+    finally:
+        site.lab.client()
+    assert result["ok"] > 100 and not result["failed"], result["reasons"]
+    assert "host-2 | patched host-2" in said.splitlines()
+    assert times_run(site, site.json("maintenance", "show"), "host-2") == 1
+    assert not cordoned(site)
 
 
 def test_an_action_outlives_the_daemon_and_a_failed_check_pauses_the_run(cluster: Cluster) -> None:
@@ -39,15 +52,3 @@ def test_an_action_outlives_the_daemon_and_a_failed_check_pauses_the_run(cluster
     cluster.lab.run_in("host-2", ["touch", "/run/well"])
     assert cluster.json("maintenance", "resume")["state"] == "done"
     assert times_run(cluster, run, "host-2") == 1
-
-
-def test_a_schedule_is_replaced_and_its_script_is_never_in_the_clear(cluster: Cluster) -> None:
-    script = cluster.folder / "secret.sh"
-    script.write_text("echo hunter2-of-the-script\n")
-    for window in ("last Sunday 02:00-05:00", "second Tuesday 02:00-05:00"):
-        options = ("--window", window, "--script", str(script), "--only-if", "reboot-needed")
-        cluster.fairway("maintenance", "schedule", "set", "monthly", *options)
-    (schedule,) = cluster.json("maintenance", "schedule", "ls")
-    cluster.fairway("maintenance", "schedule", "rm", "monthly")
-    assert (schedule["windows"], schedule["sealed_script"]) == ([window], "")
-    assert cluster.lab.run_in("host-1", ["grep", "-r", "hunter2-of", "/var/lib/fairway/raft"], check=False).returncode

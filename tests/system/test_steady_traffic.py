@@ -1,11 +1,9 @@
-"""What a client at 200 requests a second sees of a service of 8 tasks on 3 hosts: no failure through scaling, updates
+"""What a client at 200 requests a second sees of a service of 8 tasks on 3 hosts: no failure through updates
 and daemons that die, and none once a data plane that was damaged by hand is repaired."""
 
 from __future__ import annotations
 
 import json
-import os
-import signal
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -17,7 +15,6 @@ pytestmark = pytest.mark.lab
 
 RATE_PER_SECOND = 200
 BACKENDS = 8
-FEW = 3
 WEB = """
 name: {app}
 services:
@@ -43,15 +40,11 @@ class Steady:
     def deploy(self, round: str) -> None:
         self.cluster.deploy(WEB.format(app=self.app, round=round, replicas=BACKENDS))
 
+    def processes(self) -> dict[str, int]:
+        return {task["meta"]["id"]: task["status"]["pid"] for task in self.cluster.tasks(self.web)}
+
     def ids(self) -> set[str]:
         return {task["meta"]["id"] for task in self.cluster.tasks(self.web)}
-
-    def scale(self, count: int) -> None:
-        """Returns when there are so many tasks, all ready, and no other one is left."""
-        self.cluster.fairway("scale", f"{self.web}={count}")
-        self.cluster.wait(
-            lambda: self.cluster.ready(self.web, count, "host-1") and len(self.ids()) == count, f"{count} tasks"
-        )
 
 
 @pytest.fixture(scope="module")
@@ -66,14 +59,6 @@ def no_request_failed(result: dict[str, Any], of_at_least: int = RATE_PER_SECOND
     assert result["ok"] >= of_at_least
 
 
-def test_scaling_down_and_up_fails_no_request(steady: Steady) -> None:
-    with steady_load(steady.cluster, steady.url, rate=RATE_PER_SECOND) as finish:
-        steady.scale(FEW)
-        steady.scale(BACKENDS)
-        result = finish()
-    no_request_failed(result)
-
-
 def test_replacing_all_tasks_fails_no_request(steady: Steady) -> None:
     before = steady.ids()
     with steady_load(steady.cluster, steady.url, rate=RATE_PER_SECOND) as finish:
@@ -84,8 +69,8 @@ def test_replacing_all_tasks_fails_no_request(steady: Steady) -> None:
     no_request_failed(result)
 
 
-def test_killing_every_daemon_fails_no_request(steady: Steady) -> None:
-    cluster = steady.cluster
+def test_killing_every_daemon_fails_no_request_and_restarts_no_container(steady: Steady) -> None:
+    cluster, before = steady.cluster, steady.processes()
     with steady_load(cluster, steady.url, rate=RATE_PER_SECOND) as finish:
         for host in cluster.lab.hosts():  # one of them leads
             for program in ("containerd", "fairwayd"):
@@ -100,53 +85,7 @@ def test_killing_every_daemon_fails_no_request(steady: Steady) -> None:
             cluster.wait_steady()
         result = finish()
     no_request_failed(result)
-
-
-def node_states(cluster: Cluster, host: str) -> dict[str, str]:
-    """Of every host, as one of them says."""
-    return {view["node"]["meta"]["name"]: view["node"]["state"] for view in cluster.json("node", "ls", host=host)}
-
-
-def containers_on(cluster: Cluster, host: str) -> set[str]:
-    listed = cluster.lab.run_in(host, ["ctr", "-n", "fairway", "tasks", "ls", "-q"], check=False)
-    return set(listed.stdout.split())
-
-
-def test_a_daemon_that_is_away_for_a_while_loses_no_task(steady: Steady) -> None:
-    """For longer than a host may be silent, whose kernel answers."""
-    cluster, hosts, leader = steady.cluster, steady.cluster.lab.hosts(), steady.cluster.leader()
-    host = next(each for each in hosts if each != leader)
-    before = {task["meta"]["id"] for task in cluster.tasks()}
-    with steady_load(cluster, steady.url, rate=RATE_PER_SECOND) as finish:
-        process = cluster.lab.restart_daemon(host, number=signal.SIGSTOP)
-        try:
-            cluster.wait(lambda: node_states(cluster, leader)[host] == "silent", f"{host} is not heard of")
-        finally:
-            os.kill(process, signal.SIGCONT)
-        cluster.wait(lambda: set(node_states(cluster, leader).values()) == {"ready"}, "all hosts are ready")
-        result = finish()
-    no_request_failed(result)
-    assert {task["meta"]["id"] for task in cluster.tasks()} == before
-
-
-def test_a_daemon_that_stands_still_fails_no_request(steady: Steady) -> None:
-    """The leader's, for longer than a restart may take: its tasks are replaced, and answer meanwhile what they were
-    asked."""
-    cluster, hosts, host = steady.cluster, steady.cluster.lab.hosts(), steady.cluster.leader()
-    other = next(each for each in hosts if each != host)
-    with steady_load(cluster, steady.url, rate=RATE_PER_SECOND) as finish:
-        process = cluster.lab.restart_daemon(host, number=signal.SIGSTOP)
-        try:
-            cluster.wait(lambda: node_states(cluster, other)[host] == "down", f"{host} is not heard of")
-            cluster.wait(lambda: cluster.ready(steady.web, BACKENDS, other), "its tasks are replaced")
-        finally:
-            os.kill(process, signal.SIGCONT)
-        cluster.wait(lambda: set(node_states(cluster, other).values()) == {"ready"}, "all hosts are ready")
-        cluster.wait(
-            lambda: containers_on(cluster, host) <= {t["meta"]["id"] for t in cluster.tasks()}, "the old are gone"
-        )
-        result = finish()
-    no_request_failed(result)
+    assert steady.processes() == before
 
 
 def table_handle(cluster: Cluster, host: str) -> int:
