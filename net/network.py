@@ -132,7 +132,7 @@ class Network:
 
         After an error call it again: nothing is forgotten, and the periodic check tries too.
         """
-        self._without_ipv6 = ipv6_support.lacking(desired, ipv6_support.IPV6_MTU_BYTES_MIN)
+        self._without_ipv6 = self._why_no_ipv6(desired)
         if self._without_ipv6:
             desired = ipv6_support.without_ipv6(desired)
         async with self._kernel_lock:
@@ -425,6 +425,9 @@ class Network:
         """What the cluster's network has and this host cannot have, in words."""
         of_overlay = self._kernel.overlay.ipv6_lacking if self._kernel is not None else ""
         return list(filter(None, [self._without_ipv6 or of_overlay]))
+
+    def _why_no_ipv6(self, desired: DesiredNetwork) -> str:
+        return ipv6_support.lacking(desired, ipv6_support.IPV6_MTU_BYTES_MIN)
 
     def _surroundings(self) -> Surroundings:
         overlay = self._open_kernel().overlay

@@ -15,6 +15,7 @@ import logging
 import math
 import os
 import random
+import subprocess
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any, TypeVar
@@ -341,6 +342,10 @@ class Simulation:
                 process._at_exit.pop()()
 
 
+def _refuse_program(popen: subprocess.Popen[bytes], arguments: object, *_: object, **__: object) -> None:
+    raise NotImplementedError(f"a simulation starts no real program: {arguments}")
+
+
 @contextlib.contextmanager
 def simulated(seed: int) -> Iterator[Simulation]:
     """One at a time in a process. For as long as it lasts, randomness is the seed's and no thread call has a thread."""
@@ -356,6 +361,7 @@ def simulated(seed: int) -> Iterator[Simulation]:
         (ec, "generate_private_key", lambda curve: ec.derive_private_key(1 + int.from_bytes(entropy(31)), curve)),
         (os, "fsync", lambda _: None),
         (os, "chown", lambda *_, **__: None),  # it needs root, so the owners of files are not simulated
+        (subprocess.Popen, "__init__", _refuse_program),
         (os, "fchown", lambda *_: None),
     )
     with contextlib.ExitStack() as stack:

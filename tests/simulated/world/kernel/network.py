@@ -76,6 +76,9 @@ class SimulatedNetwork(Network):
     async def observe_path(self, request: ObservePathRequest) -> NoReturn:
         raise NotImplementedError("`fairway net trace` is not simulated")
 
+    def _why_no_ipv6(self, desired: DesiredNetwork) -> str:
+        return ""
+
     def _stop_answering(self) -> None:
         if self._host.kernel.network is self:
             self._host.kernel.network = None
