@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Literal
 
@@ -34,6 +35,12 @@ class RaftStatus:
     lost_logs: tuple[str, ...] = ()  # voters that have lost their disk, as a leader sees it: remove and add them again
     error: str = ""  # why it stopped taking part; empty while all is well
     disk_full: bool = False  # that is why; it takes part again by itself when there is room
+
+    def majority_silent_s(self) -> float:
+        """On a leader, how long ago it last heard a majority, which it keeps its role beyond. 0 on other members."""
+        heard_ms = (each.last_heard_ms for each in self.peers if each.node_id in self.voters)
+        silences_s = [0.0, *sorted(each / 1000 for each in heard_ms if each >= 0), *[math.inf] * len(self.voters)]
+        return silences_s[len(self.voters) // 2] if self.role == "leader" else 0.0
 
     def gist(self) -> tuple[object, ...]:
         """What `role_changes` reports: it compares equal while nothing of importance changed."""

@@ -11,6 +11,7 @@ While the leader is slow or there is none, the host renews what it had by itself
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 import trio
 
@@ -36,8 +37,16 @@ class FloatingAgent:
     """`run` it beside the session with the leader, which says what was acknowledged."""
 
     def __init__(
-        self, kernel: FloatingAddresses, view: HostView, node_id: str, lease_s: float, failsafe: Failsafe | None = None
+        self,
+        kernel: FloatingAddresses,
+        view: HostView,
+        node_id: str,
+        lease_s: float,
+        failsafe: Failsafe | None = None,
+        majority_silent_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
+        """`majority_silent_s`: see RaftStatus."""
+        self._majority_silent_s = majority_silent_s
         self._view = view
         self._node_id = node_id
         self._lease_s = lease_s
@@ -58,7 +67,8 @@ class FloatingAgent:
 
     def acknowledged(self, sent_s: float) -> None:
         """The leader heard the report that was sent at that time (trio's clock)."""
-        self._acknowledged_s = sent_s
+        # A leader that is cut off still acknowledges its own reports, while the others count its silence already.
+        self._acknowledged_s = min(sent_s, trio.current_time() - self._majority_silent_s())
         if self._failsafe is not None:
             self._failsafe.forget()
         if self._given or self._kernel.held:

@@ -91,7 +91,14 @@ class Parts:
             network_agent,
             images,
             VolumeAgent(volumes, view, reports),
-            FloatingAgent(machine.floating_addresses(), view, node_id, config.timing.host_down_ms / 1000, failsafe),
+            FloatingAgent(
+                machine.floating_addresses(),
+                view,
+                node_id,
+                config.timing.host_down_ms / 1000,
+                failsafe,
+                self._majority_silent_s,
+            ),
             LoadAgent(view, reports, runtime.groups, network.inside),
             view,
             reports,
@@ -155,6 +162,9 @@ class Parts:
             self.presence.open,
             self.keeper.fence_kill,
         )
+
+    def _majority_silent_s(self) -> float:
+        return self.voter.member.status().majority_silent_s() if self.voter is not None else 0.0
 
     def _read_own_files(self, task_id: str) -> ReadTaskFilesReply:
         identity, store = self.identity, require_voter(self.voter).store

@@ -1,0 +1,74 @@
+"""Floating addresses and encryption of the overlay."""
+
+from __future__ import annotations
+
+import pytest
+
+from daemon.config.sections import TimingConfig
+from tests.simulated.site import APP, WEB, deploy_site
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.host import Host
+from tests.simulated.world.kernel.traffic import Load
+
+FLOATING = "198.18.9.9"
+
+
+def holders(cluster: Cluster) -> list[Host]:
+    return [host for host in cluster.hosts if FLOATING in host.kernel.floating]
+
+
+@pytest.fixture
+def holder(cluster: Cluster) -> Host:
+    cluster.load_image()
+    published = f'    ports: ["8095:8000"]\n    x-fairway: {{floating_addresses: [{FLOATING}]}}\n'
+    cluster.deploy(APP.format(round=1, replicas=3) + published)
+    cluster.wait(lambda: holders(cluster), "a host holds the address")
+    return holders(cluster)[0]
+
+
+@pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
+def test_a_host_that_is_cut_off_drops_its_floating_address_before_another_takes_it(
+    cluster: Cluster, holder: Host, leads: bool
+) -> None:
+    cluster.fairway("raft", "transfer", next(host.name for host in cluster.hosts if (host is holder) == leads))
+    cluster.sleep(2)
+    assert holders(cluster) == [holder]
+    cluster.links.partition([holder])
+    dropped_s = cluster.wait(lambda: holder not in holders(cluster), "it drops the address")
+    assert dropped_s <= TimingConfig().host_down_ms / 1000 and not holders(cluster)
+    assert dropped_s + cluster.wait(lambda: holders(cluster), "another host takes it") < 8
+
+
+def test_a_floating_address_moves_within_eight_seconds_of_a_power_cut(cluster: Cluster, holder: Host) -> None:
+    holder.cut_power()
+    assert cluster.wait(lambda: holders(cluster), "another host takes it") < 8
+
+
+def test_a_floating_address_stays_without_a_leader(cluster: Cluster, holder: Host) -> None:
+    changes = []
+    holder.kernel.observers.append(lambda event, subject: event == "floating" and changes.append(subject))
+    for host in cluster.hosts:
+        if host is not holder:
+            host.freeze_daemon()
+    cluster.sleep(10)
+    assert cluster.leader() is None
+    assert (holders(cluster), changes) == ([holder], [])
+
+
+def test_encryption_waits_for_a_host_without_wireguard_and_fails_no_request(cluster: Cluster) -> None:
+    deploy_site(cluster)
+    load, lacking = Load(cluster, WEB), cluster["host-2"].kernel
+
+    def sending() -> set[int]:
+        return {host.kernel.applied.config.encryption.sending for host in cluster.hosts}
+
+    lacking.wireguard_problem = "no WireGuard module"
+    said = cluster.fairway("net", "encryption", "set", "wireguard", "--timeout", "5s", ok=False)
+    assert "host-2 cannot: no WireGuard module" in said.stderr
+    assert sending() == {0}
+    lacking.wireguard_problem = ""
+    cluster.fairway("net", "encryption", "set", "wireguard")
+    (first,) = sending()
+    cluster.fairway("net", "encryption", "rotate")
+    assert first and sending() == {first + 1}
+    assert load.failures == []
