@@ -39,7 +39,7 @@ from daemon.host.description import own_permissions
 from daemon.host.disk_space import Room
 from daemon.host.view import HostView
 from daemon.identity.identity import Identity
-from daemon.identity.own_renewal import has_expired, sign_own
+from daemon.identity.own_renewal import is_out_of_date, sign_own
 from daemon.identity.renewal import Renewal
 from daemon.ingress.given_secrets import secret_sources
 from daemon.ingress.proxy_agent import ProxyAgent
@@ -172,7 +172,7 @@ class Parts:
 
     async def _ask_renewal(self, request: RenewCertificateRequest) -> RenewCertificateReply:
         identity = self.identity
-        if has_expired(identity, clock.unix_ms()):
+        if is_out_of_date(identity, clock.unix_ms()):
             if self.voter is not None:
                 own = await trio.to_thread.run_sync(sign_own, identity, self.voter.store, clock.unix_ms())
                 return RenewCertificateReply(certificate_pem=own)

@@ -25,8 +25,10 @@ _DAY_MS = 86_400_000
 _DAYS_LEFT = NODE_LIFETIME_DAYS // 5  # renewal begins when a third is left
 
 
-def has_expired(identity: Identity, now_unix_ms: int) -> bool:
-    return validity_unix_ms(identity.certificate)[1] <= now_unix_ms
+def is_out_of_date(identity: Identity, now_unix_ms: int) -> bool:
+    """Whether the certificate has expired, or is not valid yet because it was signed while a clock was ahead."""
+    begins_unix_ms, expires_unix_ms = validity_unix_ms(identity.certificate)
+    return not begins_unix_ms <= now_unix_ms < expires_unix_ms
 
 
 def sign_own(identity: Identity, store: Store, now_unix_ms: int) -> bytes:
@@ -38,7 +40,7 @@ def sign_own(identity: Identity, store: Store, now_unix_ms: int) -> bytes:
 
 def renew_from_disk(identity: Identity, raft_folder: Path, now_unix_ms: int) -> None:
     """Before this voter takes part in consensus; blocking. What fails is logged: the renewal goes on trying."""
-    if not has_expired(identity, now_unix_ms) or not (raft_folder / FILE_NAME).exists():
+    if not is_out_of_date(identity, now_unix_ms) or not (raft_folder / FILE_NAME).exists():
         return
     try:
         database = open_database(raft_folder / FILE_NAME)
@@ -49,6 +51,8 @@ def renew_from_disk(identity: Identity, raft_folder: Path, now_unix_ms: int) -> 
             database.close()
         identity.renew(sign_own(identity, store, now_unix_ms), now_unix_ms)
     except (Refused, MemberFault, ValueError, OSError) as error:
-        logger.error("the certificate of this host has expired and could not be renewed from its own state: %s", error)
+        logger.error(
+            "the certificate of this host is out of date and could not be renewed from its own state: %s", error
+        )
         return
-    logger.warning("the certificate of this host had expired while the cluster was off; it was renewed")
+    logger.warning("the certificate of this host was out of date; it was renewed")

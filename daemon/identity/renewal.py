@@ -51,7 +51,7 @@ class Renewal:
         while True:
             begins, expires = validity_unix_ms(self.identity.certificate)
             wait_ms = renewal_due_unix_ms(begins, expires, jitter) - self.now_unix_ms()
-            if wait_ms > 0:
+            if wait_ms > 0 and begins <= self.now_unix_ms():
                 await trio.sleep(min(wait_ms, SLEEP_MS_MAX) / 1000)
                 continue
             error = await self._renew()
@@ -71,7 +71,7 @@ class Renewal:
             before = validity_unix_ms(self.identity.certificate)
             self.identity.renew(reply.certificate_pem, self.now_unix_ms())
             self.problem = ""
-            if validity_unix_ms(self.identity.certificate)[1] <= before[1]:
+            if validity_unix_ms(self.identity.certificate)[1] <= before[1] and before[0] <= self.now_unix_ms():
                 # A leader whose clock is behind: asking again at once would only give the same.
                 return ValueError("the new certificate is valid no longer than the old; compare the clocks")
             self.renewed()

@@ -17,6 +17,7 @@ from daemon.config.sections import TimingConfig
 from daemon.ids import new_id
 from daemon.leader.autoscaler import Autoscaler, scaled
 from daemon.leader.canary import RolloutChecks
+from daemon.leader.clock_jumps import ClockJumps
 from daemon.leader.encryption_plan import is_settled, plan_encryption
 from daemon.leader.feature_level import may_rise, raise_feature_level
 from daemon.leader.image_age import keep_image_ages
@@ -194,6 +195,7 @@ class Leadership:
             Loop("volume leases", 30, leading.leases.work, wakes=changes_to("volumes"), share_max=SHARE_MAX),
             Loop("volume problems", 5, problems.work, wakes=changes_to("volumes"), settle_s=0.1, share_max=SHARE_MAX),
             Loop("voters", 1, voters.work, wakes=changes_to("nodes", "clusters"), settle_s=0.25),
+            Loop("clock jumps", 1, ClockJumps(writer).work),
             Loop("shutdowns", 10, drain_for_shutdowns, wakes=changes_to("nodes"), settle_s=0.25),
             Loop("encryption", 10, encrypt, wakes=changes_to("clusters")),
             Loop("feature level", 1, partial(raise_feature_level, self._member, writer), needed=may_rise),

@@ -9,6 +9,7 @@ from daemon.maintenance.runs_plan import chosen_nodes, create_run, end_host, ope
 from daemon.state.draft import Draft
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule
+from proto.rules.cron import CHANGE_MAX
 from raft.store import Store
 from spec.maintenance import hosts_in, step_of
 from spec.windows import Calendar
@@ -26,15 +27,20 @@ def set_schedule(draft: Draft, schedule: MaintenanceSchedule) -> None:
     elif len(table) >= SCHEDULES_MAX:
         raise Refused(f"there are {SCHEDULES_MAX} schedules already", Kind.EXHAUSTED)
     chosen_nodes(draft.store, schedule.spec)  # a mistyped name is refused now, not at night
-    calendar = _calendar(schedule)
-    start, end = calendar.next_window(draft.now_unix_ms)
-    while end and start <= draft.now_unix_ms:  # writing a schedule reboots nothing at once
-        start, end = calendar.next_window(end)
+    start, end = _coming_window(schedule, draft.now_unix_ms)  # writing a schedule reboots nothing at once
     if not end:
         raise Refused("the blackout dates leave no window")
     schedule.next_start_unix_ms, schedule.next_end_unix_ms = start, end
     schedule.last_result, schedule.missed_count = "", 0
     draft.create(schedule)
+
+
+def _coming_window(schedule: MaintenanceSchedule, now_unix_ms: int) -> tuple[int, int]:
+    calendar = _calendar(schedule)
+    start, end = calendar.next_window(now_unix_ms)
+    while end and start <= now_unix_ms:
+        start, end = calendar.next_window(end)
+    return start, end
 
 
 def remove_schedule(draft: Draft, name: str) -> None:
@@ -60,6 +66,11 @@ def next_schedule(store: Store) -> MaintenanceSchedule | None:
 def plan_window(draft: Draft, copy_script: CopyScript) -> None:
     """Acts on one window that has opened, if there is one."""
     stored, now = next_schedule(draft.store), draft.now_unix_ms
+    for each in draft.store.table(MaintenanceSchedule):
+        if each.meta.updated_unix_ms > now + CHANGE_MAX.total_seconds() * 1000:  # by a clock that was far ahead
+            again = draft.edit(each)
+            again.meta.updated_unix_ms = now
+            again.next_start_unix_ms, again.next_end_unix_ms = _coming_window(each, now)
     if stored is None or stored.next_start_unix_ms > now:
         return
     schedule, calendar = draft.edit(stored), _calendar(stored)

@@ -68,7 +68,8 @@ def _matters(change: Change) -> bool:
     """Hosts report every step of a start; plans only ask whether a task runs, is ready, has ended or is gone."""
     if change.table != "tasks" or change.before is None or change.after is None:
         return True
-    return _gist(cast(objects.Task, change.before)) != _gist(cast(objects.Task, change.after))
+    before, after = cast(objects.Task, change.before), cast(objects.Task, change.after)
+    return _gist(before) != _gist(after) or after.meta.updated_unix_ms < before.meta.updated_unix_ms  # by a clock jump
 
 
 def _gist(task: objects.Task) -> tuple[object, ...]:

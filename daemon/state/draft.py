@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 
 from daemon.state.leases import LeasePool
 from daemon.state.pools import Pools
-from daemon.state.tasks import resumable
+from daemon.state.tasks import age_key, resumable
 from proto import objects_pb2 as objects
 from raft.schema import KINDS, meta_of
 from raft.store import Store
@@ -39,6 +39,7 @@ class Draft:
         self._created_tasks: dict[str, list[str]] = {}
         self._unweighed: list[tuple[str, str]] = []
         self._bytes = 0
+        self._newest_unix_ms: dict[str, int] = {}
 
     @cached_property
     def pools(self) -> Pools:
@@ -52,6 +53,13 @@ class Draft:
         for task in filter(resumable, self.store.table(objects.Task)):
             found.setdefault((task.service_id, task.slot, task.run), []).append(task)
         return found
+
+    def newest_task_unix_ms(self, service_id: str) -> int:
+        """Of the stored tasks of a service, as `age_key` sorts them; 0 where it has none."""
+        if service_id not in self._newest_unix_ms:
+            tasks = self.store.table(objects.Task).by("service", service_id)
+            self._newest_unix_ms[service_id] = max((age_key(task)[0] for task in tasks), default=0)
+        return self._newest_unix_ms[service_id]
 
     @property
     def full(self) -> bool:

@@ -53,6 +53,8 @@ def create_task(
     task.meta.name = f"{service.meta.name}.{slot}"
     task.meta.tenant = service.meta.tenant
     task.meta.created_unix_ms = draft.now_unix_ms
+    if (newest_unix_ms := draft.newest_task_unix_ms(service.meta.id)) > draft.now_unix_ms:
+        task.order_unix_ms = newest_unix_ms + 1
     keep_labels(task, service)
     return draft.create(task)
 

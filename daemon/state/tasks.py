@@ -107,7 +107,7 @@ def named_volumes(spec: objects.ServiceSpec) -> list[str]:
 
 def age_key(task: objects.Task) -> tuple[int, str]:
     """Sorts tasks from the oldest to the newest, the same on every host."""
-    return (task.meta.created_unix_ms, task.meta.id)
+    return (task.order_unix_ms or task.meta.created_unix_ms, task.meta.id)
 
 
 # Whether, when and as which attempt a task that has ended is followed by another.

@@ -113,3 +113,10 @@ def test_the_run_of_a_removed_schedule_finishes_its_host_and_ends() -> None:
     model.reach(steps.REBOOT)
     model.change(lambda draft: remove_schedule(draft, "nightly"))
     assert (model.finish().state, model.run.message) == (Maintenance.STATE_DONE, "1 done, 2 skipped")
+
+
+def test_windows_come_again_after_a_clock_that_was_years_ahead_is_corrected() -> None:
+    model = scheduled()
+    assert look(model, "2029-01-01 12:00") == "missed, the cluster had no leader"
+    look(model, "2027-01-01 12:00")
+    assert look(model, "2027-01-02 02:00").startswith("started")

@@ -160,7 +160,7 @@ def program(folder: Path, script: str) -> Path:
 
 
 @pytest.mark.parametrize("scheme", ["Basic", "Bearer"])
-def test_a_credential_helper_is_asked_again_when_its_password_has_expired(
+def test_a_credential_helper_is_asked_again_when_its_password_is_out_of_date(
     first: Host, tmp_path: Path, scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("HOME", raising=False)

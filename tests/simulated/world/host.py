@@ -91,6 +91,7 @@ class Host:
         assert self.powered and not self.daemon_runs
         self.note("fairwayd starts")
         self.process = process = self.new_process("fairwayd")
+        self.daemon = None
         self._stop = stop = trio.Event()
 
         async def main() -> None:

@@ -1,0 +1,104 @@
+"""Hosts whose time of day is wrong, or is corrected."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from tests.simulated.site import APP, WEB, running
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.kernel.traffic import Load
+
+HOUR_S, YEAR_S = 3600, 365 * 86_400
+EVERY_MINUTE = """
+name: site
+services:
+  web:
+    image: static-web:1
+    command: ["true"]
+    deploy: {mode: replicated-job}
+    x-fairway: {schedule: {cron: "* * * * *"}}
+"""
+either_way = pytest.mark.parametrize("jump_s", [HOUR_S, -HOUR_S], ids=["forward", "back"])
+
+
+@pytest.fixture
+def cluster(make_cluster: Callable[..., Cluster]) -> Cluster:
+    cluster = make_cluster(hosts=1, workers=1)
+    cluster.load_image()
+    return cluster
+
+
+def jump_all(cluster: Cluster, seconds: float) -> None:
+    for host in cluster.hosts:
+        host.jump_clock(seconds)
+
+
+@either_way
+@pytest.mark.parametrize("whose", ["host-1", "host-2", "all"])
+def test_update_ends_in_time_through_a_jump(cluster: Cluster, jump_s: int, whose: str) -> None:
+    cluster.deploy(APP.format(round=1, replicas=4))
+    for host in cluster.hosts if whose == "all" else [cluster[whose]]:
+        cluster.simulation.later(2, lambda host=host: host.jump_clock(jump_s))
+    cluster.deploy(APP.format(round=2, replicas=4), "--timeout", "60s")
+    assert [task.generation for task in cluster.serving(WEB)] == [2] * 4
+
+
+@either_way
+def test_crashed_task_is_restarted_in_time_through_a_jump(cluster: Cluster, jump_s: int) -> None:
+    cluster.deploy(APP.format(round=1, replicas=1).replace("replicas: 1", "restart_policy: {delay: 5s}"))
+    cluster.container(cluster.serving(WEB)[0]).kill(1)
+    cluster.sleep(1)
+    jump_all(cluster, jump_s)
+    cluster.wait_serving(WEB, 1, 7)
+
+
+def test_schedule_goes_on_after_a_clock_far_ahead_is_corrected(cluster: Cluster) -> None:
+    cluster.deploy(EVERY_MINUTE)
+    jump_all(cluster, 24 * HOUR_S)
+    cluster.sleep(65)
+    before = cluster.service(WEB).runs[-1].number
+    assert before <= 2  # not one run for each minute that was skipped
+    jump_all(cluster, -24 * HOUR_S)
+    cluster.wait_stored(lambda: cluster.service(WEB).runs[-1].number > before, "the job runs again", 62)
+
+
+@pytest.mark.parametrize("back_again", [False, True], ids=["and stay", "and back"])
+def test_hosts_stay_members_when_clocks_jump_past_their_certificates(cluster: Cluster, back_again: bool) -> None:
+    cluster.deploy(APP.format(round=1, replicas=2))
+    jump_all(cluster, 2 * YEAR_S)
+    cluster.sleep(30)
+    for host in cluster.hosts:
+        host.kill_daemon()
+        host.start_daemon()
+    cluster.wait_steady()
+    if back_again:
+        jump_all(cluster, -2 * YEAR_S)
+        for host in cluster.hosts:
+            host.kill_daemon()
+            host.start_daemon()
+        cluster.wait_steady()
+    cluster.deploy(APP.format(round=2, replicas=2), "--timeout", "60s")
+    assert len(running(cluster)) == 2
+
+
+def test_drain_moves_tasks_that_were_created_in_what_is_now_the_future(cluster: Cluster) -> None:
+    cluster.deploy(APP.format(round=1, replicas=2))
+    load = Load(cluster, WEB)
+    jump_all(cluster, -HOUR_S)
+    cluster.fairway("node", "drain", "host-2", "--timeout", "20s")
+    assert len(cluster.tasks(WEB)) == 3
+    assert load.failures == []
+
+
+def test_leader_with_a_slow_clock_finishes_the_update_of_the_one_before(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=3)
+    cluster.load_image()
+    cluster.deploy(APP.format(round=1, replicas=4))
+    leader, others = cluster.leader(), cluster.followers()
+    for host in others:
+        host.jump_clock(-600)
+    cluster.simulation.later(2, leader.kill_daemon)
+    cluster.simulation.later(5, leader.start_daemon)
+    cluster.deploy(APP.format(round=2, replicas=4), "--timeout", "60s", host=others[0])
