@@ -98,6 +98,16 @@ class Slots:
         return self.halted or self.course.stopped or self.both_sides or self.held_back
 
     @property
+    def stop_first(self) -> bool:
+        return self.course.config.order == objects.UPDATE_ORDER_STOP_FIRST
+
+    def must_empty(self, slot: int) -> bool:
+        """The new version stops first, and a task of the slot has not ended: not always its newest one, which may be
+        left from an update that never finished."""
+        running = any(assigned(task) and not ended(task) for task in self.wanted[slot])
+        return self.stop_first and (running or slot in self.stopping)
+
+    @property
     def at_limit(self) -> bool:
         """No further slot is to have the new version as yet."""
         return self.stands_still or sum(self.current(tasks[-1]) for tasks in self.wanted.values()) >= self.course.limit
@@ -173,7 +183,7 @@ def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, object
     """Brings one slot to one wanted task that lives, or to two while a surge goes on."""
     wanted_here = slots.wanted.get(slot, [])
     if not wanted_here:
-        if slots.course.config.order == objects.UPDATE_ORDER_STOP_FIRST and slot in slots.stopping:
+        if slots.stop_first and slot in slots.stopping:
             slots.gaps.add(slot)
         else:
             slots.wanted[slot] = [
@@ -214,7 +224,7 @@ def _older_that_live(draft: Draft, slots: Slots, slot: int, older: Sequence[obje
 
 def _follow(draft: Draft, slots: Slots, slot: int, over: objects.Task) -> objects.Task:
     """What comes after a task that has ended: its successor, or itself where its slot is done."""
-    if not slots.current(over) and not slots.at_limit:
+    if not slots.current(over) and not slots.at_limit and not slots.must_empty(slot):
         # The new version's turn: it owes nothing to the failures of the old one.
         stop_task(draft, over, "replaced by a newer version")
         return create_task(draft, slots.service, slot, inherits=_left_by(slots, slot))
@@ -323,17 +333,22 @@ def _update(draft: Draft, slots: Slots, slot_count: int) -> None:
     if not advance(draft, slots.service, slots.course, counts) or slots.halted:
         return
     room = course_of(slots.service, slot_count).limit - counts.fresh - len(slots.gaps)
-    for slot in sorted(outdated, key=lambda slot: (serving(slots.wanted[slot][-1]), slot)):
+    for slot in sorted(outdated, key=lambda slot: (_costs_a_ready_task(slots, slot), slot)):
         if draft.full or room <= 0:
             return
         if slot in fetching:
             continue
         old = slots.wanted[slot][-1]
-        if serving(old) and unsettled >= slots.course.at_once:
+        if _costs_a_ready_task(slots, slot) and unsettled >= slots.course.at_once:
             return
         unsettled += 1
         room -= 1
         _replace(draft, slots, slot, old, None, "replaced by a newer version")
+
+
+def _costs_a_ready_task(slots: Slots, slot: int) -> bool:
+    """Whether updating the slot counts against `parallelism`."""
+    return any(map(serving, slots.wanted[slot] if slots.stop_first else slots.wanted[slot][-1:]))
 
 
 def _counts(
@@ -393,8 +408,7 @@ def _replace(
 ) -> None:
     """Makes the task that is to take over from `old`, and stops `old` at once where it may go first. `leaves`: the new
     one will be on another host."""
-    stop_first = slots.course.config.order == objects.UPDATE_ORDER_STOP_FIRST
-    if stop_first and like is None and not slots.current(old) and assigned(old) and not ended(old):
+    if like is None and not slots.current(old) and slots.must_empty(slot):
         for task in slots.wanted.pop(slot):  # the next one is made when these have ended
             stop_task(draft, task, why)
         slots.gaps.add(slot)
@@ -426,7 +440,7 @@ def _image_comes(draft: Draft, slots: Slots, old: objects.Task) -> bool:
     """The old task is to stop before the new one starts, and its host is still fetching the new one's image: the old
     one serves meanwhile. Not for ever, since the host may lack the room; and not on the way back, which is urgent."""
     service = slots.service
-    stop_first = slots.course.config.order == objects.UPDATE_ORDER_STOP_FIRST or _stops_first(slots, old)
+    stop_first = slots.stop_first or _stops_first(slots, old)
     if not stop_first or not serving(old) or not tracked(service) or service.rollout.back_to:
         return False
     until_unix_ms = service.rollout.started_unix_ms + IMAGE_WAIT_MS_MAX

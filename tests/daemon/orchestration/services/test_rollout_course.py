@@ -71,6 +71,25 @@ def test_stop_first_ends_a_task_before_the_next_begins() -> None:
     assert running(model) == ["2", "2"]
 
 
+@pytest.mark.parametrize("host_steps", range(8))
+def test_stop_first_also_holds_after_an_unfinished_start_first_update(host_steps: int) -> None:
+    model = deployed(updated(1, 2))
+    model.deploy(app_spec(web=bad(updated(2, 2, parallelism=0))))
+    for _ in range(host_steps + 1):
+        model.plan()
+        model.host_step()
+    model.deploy(app_spec(web=updated(3, 2, parallelism=1, order=objects.UPDATE_ORDER_STOP_FIRST)))
+    for _ in range(40):
+        model.plan()
+        there = [task for task in model.tasks() if not ended(task)]
+        new = {task.slot for task in there if task.generation == 3}
+        assert not [task for task in there if task.generation < 3 and task.slot in new]
+        assert len(model.serving()) >= 1
+        model.host_step()
+        model.now_unix_ms += 500
+    assert running(model) == ["3", "3"]
+
+
 def test_a_canary_that_stops_first_takes_no_more_than_its_step() -> None:
     model = deployed(updated(1))
     spec = canary(2, objects.RolloutStep(tasks=1))
