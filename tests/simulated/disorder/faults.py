@@ -21,18 +21,22 @@ WEIGHTS = {
     "daemon killed": 4,
     "daemon stopped": 2,
     "daemon frozen": 3,
+    "main loop stalled": 1,
+    "consensus stalled": 1,
     "containerd killed": 2,
     "container crashed": 3,
     "partition": 3,
     "one-way partition": 2,
     "slow link": 2,
     "clock jump": 1,
+    "clock jump of all hosts": 1,
 }
 HOLD_S = ((0.05, 1.0), (1.0, 6.0), (1.0, 6.0), (6.0, 16.0))  # the last outlasts a lease and `host_restart_ms`
+STALL_S_MAX = 5.0
 CALM_S = (0.5, 6.0)
 AIM_S_MAX = 1.0  # for which a fault that is due waits for a change of tasks
 LEADER_SHARE = 0.4
-CLOCK_JUMP_S_MAX = 30.0
+CLOCK_JUMP_S_MAX = (30.0, 1800.0)  # two of them stay within what certificates allow
 _DAEMON_POLL_S = 0.1
 
 
@@ -47,6 +51,7 @@ class Faults:
         self._held: dict[object, Undo] = {}  # by host, or by the links
         self._due = 0  # number of the fault that waits for its moment; 0: none
         self._ended = False
+        self._offset_s = 0.0  # of all clocks
         cluster.on_commit.append(self._committed)
         self._rest()
 
@@ -95,16 +100,30 @@ class Faults:
                 self._hold(host, host.stop_daemon, partial(self._start_again, host, host.process))
             case "daemon frozen":
                 self._hold(host, host.freeze_daemon, host.thaw_daemon)
+            case "main loop stalled" | "consensus stalled":
+                stall = host.stall_daemon if kind == "main loop stalled" else host.raft.stall
+                if host.raft.member is None and kind == "consensus stalled":
+                    return False
+                seconds = self._choose.uniform(0.2, STALL_S_MAX)
+                self._hold(host, partial(stall, seconds), lambda: None, seconds)
             case "containerd killed":
                 self._hold(host, host.containerd.kill, host.containerd.start)
             case "clock jump":
-                seconds = self._choose.uniform(-CLOCK_JUMP_S_MAX, CLOCK_JUMP_S_MAX)
+                seconds = self._jump_s()
                 self._hold(host, partial(host.jump_clock, seconds), partial(host.jump_clock, -seconds))
+            case "clock jump of all hosts":
+                seconds = self._jump_s() - self._offset_s  # it stays, so jumps must not add up
+                self._offset_s += seconds
+                for each in self._cluster.hosts:
+                    each.jump_clock(seconds)
             case "container crashed":
                 return self._crash(host)
             case _:
                 return self._break_links(kind, host)
         return True
+
+    def _jump_s(self) -> float:
+        return self._choose.uniform(-1, 1) * self._choose.choice(CLOCK_JUMP_S_MAX)
 
     def _crash(self, host: Host) -> bool:
         """Not of a job, whose outcome the model predicts."""

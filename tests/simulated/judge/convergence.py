@@ -40,7 +40,7 @@ def _look(record: Record, differences: Differences | None) -> list[str]:
         return ["not every host is ready and follows the leader"]
     leading = cluster.leader().daemon.parts.voter.leadership.current
     found = [f"the leader's loop {name} fails: {failure.error}" for name, failure in leading.failing.items()]
-    voters = (host for host in members if host.daemon.parts.voter is not None)
+    voters = (host for host in members if cluster.node(host).voter)
     stores = {host.name: stored.of(host.daemon.parts.voter.member.store) for host in voters}
     if found := found + stored.differences(stores):
         return found
