@@ -141,6 +141,8 @@ class Budgets:
             slot for slot, task in newest.items() if not (decision.is_old(task) or serving(task) or done_well(task))
         }
         on_the_way = (stopping | starting) & decision.slots - set(service.rollout.failed_slots)
+        if follows_hosts(service.spec):
+            on_the_way -= {node.network.ordinal for node in decision.nodes.values() if decision.is_away(node.meta.id)}
         updating &= on_the_way
         touched = {task.slot for task in decision.created if not decision.is_old(task)}
         touched |= {task.slot for task in decision.taken if not decision.is_moved(task)}
