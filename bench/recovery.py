@@ -17,6 +17,8 @@ from lab.images import base_root
 from lab.layout import LabError, host_address
 
 HOSTS = 3
+REPLICAS = 6
+REPLACED_SECONDS_MAX = 8.0
 RUNS = 3
 RATE_PER_SECOND = 100
 LOAD_BEFORE_SECONDS = 1.0
@@ -30,7 +32,7 @@ SERVICE = {
     "command": ["httpd", "-f", "-p", "8000", "-h", "/www"],
     "ports": [f"{PORT}:8000"],
     "stop_grace_period": "0s",
-    "deploy": {"replicas": 6},
+    "deploy": {"replicas": REPLICAS},
     "x-fairway": {"floating_addresses": [FLOATING]},
 }
 Fault = Callable[[FairwaySide, str], contextlib.AbstractContextManager[None]]
@@ -93,26 +95,55 @@ CASES = (
 def measure(_sides: Sequence[str]) -> Report:
     root = base_root()
     root.add_text("www/index.html", "ok\n")
-    report = Report("recovery", f"From the first failed request to the last, on {HOSTS} hosts; medians of {RUNS} runs")
+    report = Report("recovery", f"Recovery from faults on {HOSTS} hosts; medians of {RUNS} runs")
     with FairwaySide(root, HOSTS) as side:
         side.lab.client()
         side.deploy("site", json.dumps({"name": "site", "services": {"web": SERVICE}}))
+        for role in ("follower", "leader"):
+            seconds = [_until_replaced(side, role) for _ in range(RUNS)]
+            report.rows.append(_row(f"power cut of the {role}: all tasks ready", seconds, REPLACED_SECONDS_MAX))
         for case in CASES:
             if case.encrypted:
                 side.fairway("net", "encryption", "set", "wireguard")
             seconds = [_one_run(side, case) for _ in range(RUNS)]
-            print(f"{case.what}: {', '.join(f'{each:.2f}' for each in seconds)} s", file=sys.stderr, flush=True)
-            bar = f"under {case.seconds_max:g} s in every run"
-            report.rows.append(Row(case.what, "s", seconds, "", [], "", None, bar, max(seconds) < case.seconds_max))
+            report.rows.append(_row(f"{case.what}: requests fail", seconds, case.seconds_max))
     report.notes.append(
-        f"A client opens {RATE_PER_SECOND} connections a second to a published port of six tasks. A request fails\n"
-        "if it has no answer in 0.5 s, so one that TCP has to send again counts as failed."
+        f"A client opens {RATE_PER_SECOND} connections a second to a published port of {REPLICAS} tasks.\n"
+        "A request fails if it has no answer in 0.5 s, so one that TCP has to send again counts as failed.\n"
+        "Measured is the time from the first failed request to the last."
     )
     return report
 
 
-def _one_run(side: FairwaySide, case: Case) -> float:
+def _row(what: str, seconds: list[float], seconds_max: float) -> Row:
+    print(f"{what}: {', '.join(f'{each:.2f}' for each in seconds)} s", file=sys.stderr, flush=True)
+    bar = f"under {seconds_max:g} s in every run"
+    return Row(what, "s", seconds, "", [], "", None, bar, max(seconds) < seconds_max)
+
+
+def _until_replaced(side: FairwaySide, role: str) -> float:
+    _wait_balanced(side)
+    other, *_, host = side.lab.hosts()
+    side.fairway("raft", "transfer", host if role == "leader" else other)
+    lost = next(node.meta.id for node in side.nodes() if node.meta.name == host)
+
+    def replaced() -> bool:
+        with contextlib.suppress(LabError):  # there is no leader yet
+            return sum(task.status.ready and task.node_id != lost for task in side.tasks("site")) == REPLICAS
+        return False
+
+    began = time.monotonic()
+    with _power_cut(side, host):
+        wait(replaced, "the lost tasks are replaced", WAIT_SECONDS_MAX)
+        return time.monotonic() - began
+
+
+def _wait_balanced(side: FairwaySide) -> None:
     wait(lambda: _is_balanced(side), "all hosts are ready and have their tasks", WAIT_SECONDS_MAX, POLL_SECONDS)
+
+
+def _one_run(side: FairwaySide, case: Case) -> float:
+    _wait_balanced(side)
     hosts = side.lab.hosts()
     host = hosts[-1]
     if case.entry == "floating":
