@@ -96,15 +96,19 @@ def test_a_certificate_is_renewed_when_its_issuer_says_so(edge, pebble):
     pebble.advice.append(-1)
     edge.serve({"hosts": name, "tls": "advising"})
 
-    def second_is_served():
+    def issued():
         logs = "".join(edge.lab.paths.log(host, "fairwayd").read_text() for host in HOSTS)
+        return logs.count(f"issued a certificate for {name}")
+
+    def second_is_served():
         served = ssl.DER_cert_to_PEM_cert(edge.certificate(name, trust=pebble.trust))
-        return logs.count(f"issued a certificate for {name}") >= 2 and served in stored(edge, name)["chain_pem"]
+        return issued() >= 2 and served in stored(edge, name)["chain_pem"]
 
     edge.until(second_is_served, "it is renewed at once")
     later = new_name(edge, pebble)
     edge.serve({"hosts": later, "tls": "advising"})
     edge.until(lambda: 2.9 < (stored(edge, later)["renew_unix_ms"] / 1000 - time.time()) / 86_400 < 3.1, "in 3 days")
+    assert issued() == 2
 
 
 def test_a_failed_order_is_reported_and_tried_again_with_a_new_issuer(edge, pebble):

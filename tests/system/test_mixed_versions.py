@@ -119,6 +119,7 @@ def test_an_older_build_comes_back_too_late_and_says_so(mixed: Cluster, build: P
         if mixed.lab.build(each) is None:  # if the test of the upgrade has not run
             change_build(mixed, each, build, next_build.VERSION)
     mixed.wait(lambda: level(mixed) == next_build.LEVEL, "the cluster is at the new level")
+    mixed.wait(lambda: all(rows(mixed, each, "select id from notices") for each in HOSTS), "all have the notice")
     host = next(host for host in HOSTS if host != mixed.leader())
     other = next(name for name in HOSTS if name != host)
     before = running_containers(mixed, host)

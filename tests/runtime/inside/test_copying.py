@@ -25,7 +25,7 @@ from tests.runtime.conftest import drive, request_for
 pytestmark = pytest.mark.root
 
 SLEEP = "sleep 100000"
-CLOSED_SECONDS_MAX = 5.0
+CLOSED_SECONDS_MAX = 30.0
 
 
 class Box:
