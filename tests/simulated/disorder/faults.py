@@ -33,7 +33,7 @@ WEIGHTS = {
 }
 HOLD_S = ((0.05, 1.0), (1.0, 6.0), (1.0, 6.0), (6.0, 16.0))  # the last outlasts a lease and `host_restart_ms`
 STALL_S_MAX = 5.0
-CALM_S = (0.5, 6.0)
+CALM_S = (0.3, 4.5)
 AIM_S_MAX = 1.0  # for which a fault that is due waits for a change of tasks
 LEADER_SHARE = 0.4
 CLOCK_JUMP_S_MAX = (30.0, 1800.0)  # two of them stay within what certificates allow

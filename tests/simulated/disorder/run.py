@@ -26,7 +26,7 @@ from tests.disorder.model import AppModel, Model, held
 from tests.simulated.disorder.faults import Faults
 from tests.simulated.world.cluster import Cluster, simulated_cluster
 
-SECONDS = 20.0
+SECONDS = 15.0
 SIZES = ((1, 0), (2, 0), (1, 2), (3, 0), (3, 0), (3, 0), (3, 0), (3, 1), (3, 2), (5, 0))  # may vote, workers
 APP_COUNTS = (1, 2, 2, 3)
 PAUSE_S = (0.0, 4.0)  # of one client between two changes
