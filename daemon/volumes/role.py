@@ -38,7 +38,7 @@ TRANSFERS_AT_ONCE_MAX = 32  # each is a process; enough that a few large ones ho
 EXPECTED = (StorageFailure, OSError, Refused, grpc.aio.AioRpcError)
 
 
-def words(error: Exception) -> str:
+def words(error: BaseException) -> str:
     if not isinstance(error, EXPECTED):
         logger.error("unexpected failure of a volume", exc_info=error)
     return (error.details() if isinstance(error, grpc.aio.AioRpcError) else str(error)) or type(error).__name__

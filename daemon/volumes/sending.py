@@ -11,6 +11,7 @@ import trio
 
 from daemon.rpc.relay import begun, host_method, relay
 from daemon.volumes.role import Role, words
+from proto.process.side_loops import innermost
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, WriteCopyRequest
 from spec.volumes.storage import full_name
 from storage.errors import StorageFailure
@@ -107,7 +108,8 @@ class Sending:
                 try:
                     await self._update(sender)
                     sender.failures, sender.told.problem, sender.cramped = 0, "", False
-                except Exception as error:
+                except* Exception as errors:  # also one that comes in a group with the cancellation of this sender
+                    error = innermost(errors)
                     sender.failures += 1
                     sender.cramped = isinstance(error, grpc.aio.AioRpcError) and error.code() == _NO_ROOM
                     if sender.failures > FAILURES_UNTOLD_MAX and not sender.told.problem:
