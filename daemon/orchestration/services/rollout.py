@@ -62,12 +62,12 @@ def waits_for_others(draft: Draft, service: objects.Service) -> bool:
     """Whether a rollout that goes on may not begin yet, since the new version depends on others; its message says on
     which. `service` is the draft's own."""
     rollout = service.rollout
-    if rollout.released or rollout.back_to or not service.spec.depends_on:
+    if rollout.released or rollout.back_to:
         return False
     held = held_back(draft, service)
     if rollout.state == objects.Rollout.STATE_GOING:
         rollout.message = held or ""
-    rollout.released = held is None
+    rollout.released = held is None and bool(service.spec.depends_on)
     # Where nothing of any version has run, there is none that goes on: tasks of the new one wait in their slots.
     return held is not None and bool(begun_versions(draft.tasks_of(service.meta.id)))
 

@@ -69,6 +69,20 @@ def test_an_update_waits_for_its_migration_and_the_old_version_goes_on(kind: int
     assert not model.service("web").rollout.message
 
 
+def test_rollout_stops_naming_a_dependency_that_was_dropped() -> None:
+    model = ClusterModel()
+    model.completes = lambda task: task.service == "migrate" and versions([task]) == {"1"}
+    for version in (1, 2):
+        app = shop(version, KINDS[0])
+        model.deploy(app)
+        model.settle()
+    assert "waits until" in model.service("web").rollout.message
+    app.services["web"].ClearField("depends_on")
+    model.deploy(app)
+    model.plan()
+    assert not model.service("web").rollout.message
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_where_the_migration_fails_the_old_version_goes_on(kind: int) -> None:
     model = ClusterModel()
