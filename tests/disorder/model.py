@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
 from proto import objects_pb2 as objects
-from tests.disorder.apps import App, Wanted, mark_of, next_version, random_app
+from tests.disorder.apps import BAYS, App, Wanted, mark_of, next_version, random_app
 
 
 @dataclass
@@ -75,9 +75,12 @@ class Model:
 
     def next_version(self, choose: random.Random, app: AppModel) -> dict[str, Wanted]:
         """A random one; the first, if the app is not there."""
-        if not app.services:
-            return random_app(choose, self.new_version(), app.port, self._extras)
-        return next_version(choose, app.services, self.new_version(), app.port, self._extras)
+        if app.services:
+            services = next_version(choose, app.services, self.new_version(), app.port, self._extras)
+        else:
+            services = random_app(choose, self.new_version(), app.port, self._extras)
+        bays = BAYS[: len(self.hosts)]  # that have a host in the end
+        return {name: each if each.bay in bays else replace(each, bay="") for name, each in services.items()}
 
     def services(self) -> dict[str, Wanted]:
         """APP/NAME -> what is wanted; while no client works."""

@@ -31,9 +31,9 @@ WEIGHTS = {
     "clock jump": 1,
     "clock jump of all hosts": 1,
 }
-HOLD_S = ((0.05, 1.0), (1.0, 6.0), (1.0, 6.0), (6.0, 16.0))  # the last outlasts a lease and `host_restart_ms`
+HOLD_S = ((0.05, 1.0), (1.0, 6.0), (1.0, 6.0), (6.0, 20.0))  # the last outlasts a lease and `host_restart_ms`
 STALL_S_MAX = 5.0
-CALM_S = (0.3, 4.5)
+CALM_S = (0.2, 3.5)
 AIM_S_MAX = 1.0  # for which a fault that is due waits for a change of tasks
 LEADER_SHARE = 0.4
 CLOCK_JUMP_S_MAX = (30.0, 1800.0)  # two of them stay within what certificates allow
@@ -48,7 +48,7 @@ class Faults:
         self._cluster = cluster
         self._later = cluster.simulation.later
         self._choose = cluster.simulation.random("faults")
-        self._held: dict[object, Undo] = {}  # by host, or by the links
+        self._held: set[object] = set()  # hosts, and the links
         self._due = 0  # number of the fault that waits for its moment; 0: none
         self._ended = False
         self._offset_s = 0.0  # of all clocks
@@ -56,9 +56,8 @@ class Faults:
         self._rest()
 
     def end(self) -> None:
+        """No new ones; the others are `over` when their time is."""
         self._ended = True
-        for subject, undo in list(self._held.items()):
-            self._release(subject, undo)
 
     def _rest(self) -> None:
         self._later(self._choose.uniform(*CALM_S), self._aim)
@@ -97,7 +96,7 @@ class Faults:
             case "daemon killed":
                 self._hold(host, host.kill_daemon, host.start_daemon)
             case "daemon stopped":
-                self._hold(host, host.stop_daemon, partial(self._start_again, host, host.process))
+                self._hold(host, host.stop_daemon, partial(self._start_again, host))
             case "daemon frozen":
                 self._hold(host, host.freeze_daemon, host.thaw_daemon)
             case "main loop stalled" | "consensus stalled":
@@ -152,20 +151,19 @@ class Faults:
 
     def _hold(self, subject: object, do: Undo, undo: Undo, seconds: float = 0.0) -> None:
         do()
-        self._held[subject] = undo = partial(undo)  # a new object, by which this fault is told from a later one
+        self._held.add(subject)
         seconds = seconds or self._choose.uniform(*self._choose.choice(HOLD_S))
         self._later(seconds, partial(self._release, subject, undo))
 
     def _release(self, subject: object, undo: Undo) -> None:
-        if self._held.get(subject) is undo:
-            del self._held[subject]
-            undo()
+        self._held.remove(subject)
+        undo()
 
-    def _start_again(self, host: Host, process: object) -> None:
+    def _start_again(self, host: Host) -> None:
         """When the daemon has finished stopping."""
-        if host.process is process and host.daemon_runs:
-            self._hold(host, lambda: None, partial(self._start_again, host, process), _DAEMON_POLL_S)
-        elif not host.daemon_runs:
+        if host.daemon_runs:
+            self._hold(host, lambda: None, partial(self._start_again, host), _DAEMON_POLL_S)
+        else:
             host.start_daemon()
 
     @property

@@ -18,6 +18,7 @@ import trio
 from google.protobuf.message import Message
 
 from proto import control_pb2 as control
+from proto.process.side_loops import innermost
 from tests.churn.operator import CALL_SECONDS_MAX, POLL_SECONDS, RETRIED, code_of
 from tests.disorder import apps, clients, judging
 from tests.disorder.clients import RETRY_SECONDS_MAX, Clients
@@ -26,11 +27,13 @@ from tests.disorder.model import AppModel, Model, held
 from tests.simulated.disorder.faults import Faults
 from tests.simulated.world.cluster import Cluster, simulated_cluster
 
-SECONDS = 15.0
-SIZES = ((1, 0), (2, 0), (1, 2), (3, 0), (3, 0), (3, 0), (3, 0), (3, 1), (3, 2), (5, 0))  # may vote, workers
-APP_COUNTS = (1, 2, 2, 3)
-PAUSE_S = (0.0, 4.0)  # of one client between two changes
-BACK_S_MAX = 2.0
+SECONDS = 12.0
+SIZES = ((1, 0), (1, 0), (2, 0), (1, 1), *[(3, 0)] * 9, (3, 1), (3, 2), (5, 0))  # hosts that may vote, workers
+APP_COUNTS = (1, 1, 2)
+PAUSE_S = (0.0, 3.0)  # of one client between two changes
+BACK_S_MAX = 1.5
+REMOVE_ALL_SHARE = 0.25  # of the seeds
+TRACEBACK_FRAMES_MAX = 8
 PORT = 18000
 PREFIX = "d-"
 WAIT_S_MAX = RETRY_SECONDS_MAX + QUIET_SECONDS_MAX
@@ -99,11 +102,12 @@ class Disorder:
         cluster.wait_steady()
         simulation.call(finish, self._operator, model, BACK_S_MAX, seconds_max=WAIT_S_MAX)
         self._converge()
-        simulation.call(remove_all, self._operator, model)
-        self._converge()
+        if self._choose.random() < REMOVE_ALL_SHARE:
+            simulation.call(remove_all, self._operator, model)
+            self._converge()
 
     def _end(self) -> None:
-        self._simulation.note("disorder", "faults and changes end")
+        self._simulation.note("disorder", "no more faults and changes")
         self.clients.stopping = True
         self.faults.end()
 
@@ -146,7 +150,7 @@ class Disorder:
         path = self._cluster.folder / "compose.yaml"
         path.write_text(apps.compose(app.name, services))
         (self._cluster.folder / ".env").write_text(f"{apps.SECRET}={apps.environment(app.name)[apps.SECRET]}\n")
-        if "Deploying" in self._fairway("deploy", "deploy", str(path), "--take-over", "--timeout", "10s"):
+        if "Deploying" in self._fairway("deploy", "deploy", str(path), "--take-over", "--timeout", "8s"):
             app.deployed(services)
         else:  # the request may or may not have arrived
             self._ask(app.name, "deploy", lambda: clients.deploy(self._operator, app, services))
@@ -180,6 +184,16 @@ class Disorder:
         self._simulation.call(*arguments, seconds_max=WAIT_S_MAX)
 
 
+def _described(error: Exception) -> str:
+    """A verdict in its own words; with the end of a traceback where something crashed."""
+    error.__notes__ = []
+    verdict = str(error) if isinstance(error, AssertionError) else ""
+    if verdict and error.__cause__ is None:
+        return verdict
+    crash = innermost(error.__cause__ if verdict else error)
+    return "".join([f"{verdict or 'crashed'}\n", *traceback.format_exception(crash, limit=-TRACEBACK_FRAMES_MAX)])
+
+
 def run(seed: int, seconds: float = SECONDS, *, tell: bool = False) -> Result:
     """Whatever goes wrong is the result's `problem`. `tell`: with the story."""
     result, cluster, disorder = Result(seed), None, None
@@ -197,9 +211,7 @@ def run(seed: int, seconds: float = SECONDS, *, tell: bool = False) -> Result:
                 result.simulated_s, result.digest = cluster.simulation.now_s, cluster.simulation.digest()
                 result.story = cluster.story() if tell else []
     except Exception as error:
-        error.__notes__ = []
-        plain = isinstance(error, AssertionError) and error.__cause__ is None and str(error)
-        result.problem = plain or "".join(traceback.format_exception(error, limit=-6))
+        result.problem = _described(error)
     if disorder is not None:
         checks = Counter({str(rule): count for rule, count in cluster.judge.checks.items()})
         result.counts = {"changes": disorder.clients.done, "faults": disorder.faults.counts, "checks": checks}
