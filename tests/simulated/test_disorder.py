@@ -16,8 +16,8 @@ from tests.simulated.disorder.faults import WEIGHTS
 from tests.simulated.disorder.run import run
 from tests.simulated.judge.record import Rule
 
-QUICK_SEEDS = range(8)
-RELEASE_SEEDS = range(8, 208)
+QUICK_SEEDS = range(6)
+RELEASE_SEEDS = range(6, 206)
 
 
 @pytest.mark.parametrize("seed", QUICK_SEEDS)

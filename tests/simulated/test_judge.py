@@ -184,3 +184,24 @@ def test_cluster_that_does_not_converge(cluster: Cluster, monkeypatch: pytest.Mo
         leader.daemon.parts.voter.leadership.current.failing["planning"] = Failure(0, "it took too long")
     with fires(cluster, Rule.CONVERGENCE, words):
         cluster.judge.finish()
+
+
+def test_scale_that_changes_nothing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert deploy(cluster, 1) == 0
+    cluster.fairway("scale", "shop/web=2")
+    assert cluster.judge.checks[Rule.WORDS] == 2
+    monkeypatch.setattr("cli.printing.words.plural", lambda *_: "3 tasks")
+    with fires(cluster, Rule.WORDS, "never scaled"):
+        cluster.fairway("scale", "shop/web=2")
+
+
+def test_unexpected_error_in_a_leader_loop(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as broken, pytest.raises(AssertionError, match="logged an unexpected error"):
+        broken.setattr(replicas, "begin_rollout", None)
+        deploy(cluster, 1)
+
+
+def test_daemon_that_crashes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as broken, pytest.raises(AssertionError, match="fairwayd crashed"):
+        broken.setattr(task_runner, "next_step", None)
+        deploy(cluster, 1)

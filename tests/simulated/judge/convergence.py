@@ -59,6 +59,9 @@ def _sight(record: Record, host: Host, store: stored.Stored, *, strict: bool) ->
     volumes = store.all(objects.Volume)
     kept = {volume.meta.id for volume in volumes if any(copy.node_id == node_id for copy in volume.copies)}
     known = {task.meta.id for task in mine} | {volume.meta.id for volume in volumes}
+    domain = store.all(objects.Cluster)[0].network.dns_domain
+    services = (f"{service.meta.name}.{service.app}.{domain}" for service in store.all(objects.Service))
+    names = [before + service for service in services for before in ("", "tasks.")]
     return Sight(
         tasks={
             "containers": {each for each in containers if each in record.lives or strict} | starting,
@@ -69,6 +72,7 @@ def _sight(record: Record, host: Host, store: stored.Stored, *, strict: bool) ->
         strangers=[f"{each} has a hold, a mount or secrets" for each in sorted(host.disks.leftovers() - known)],
         veths=len(attached),
         volumes=host.disks.stored() - kept if strict else set(),
+        names={name: set(host.kernel.resolve(name) or ()) for name in names if strict},
         backends={
             frontend.vip: {each.address for each in host.kernel.backends[service_id]}
             for service_id, frontend in host.kernel.frontends.items()
