@@ -19,7 +19,7 @@ from storage.drivers.image import Image
 from storage.errors import StorageFailure
 from storage.holds import Hold, Holds
 from storage.replica import Replica
-from tests.storage.replication import ONE, THREE, TWO, send
+from tests.storage.replication import ONE, THREE, TWO, send, xfs_pool
 
 pytestmark = pytest.mark.root
 
@@ -27,10 +27,6 @@ pytestmark = pytest.mark.root
 @pytest.fixture
 def replica_of(tmp_path):
     """Makes replicas in a pool on xfs."""
-    pool, disk = tmp_path / "pool", tmp_path / "disk"
-    subprocess.run(["mkfs.xfs", "-q", "-d", f"file,name={disk},size=2g"], check=True)
-    mounting.mount_image(disk, pool, "xfs", "nouuid")
-    disk.unlink()
     made = []
 
     def make(name, file_system):
@@ -39,11 +35,10 @@ def replica_of(tmp_path):
         made.append((Btrfs if file_system == "btrfs" else Image)(volume, pool / name, tmp_path / name))
         return Replica(made[-1])
 
-    yield make
-    for driver in made:
-        trio.run(driver.unmount)
-    subprocess.run(["umount", "--lazy", pool], check=True)
-    pool.rmdir()
+    with xfs_pool(tmp_path) as pool:
+        yield make
+        for driver in made:
+            trio.run(driver.unmount)
 
 
 @pytest.mark.parametrize("file_system", ["xfs", "btrfs"])
