@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from cli.failure import EXIT_INTERRUPTED
@@ -93,3 +95,24 @@ def test_app_can_be_deployed_again_while_it_is_removed(cluster: Cluster) -> None
     assert all(cluster.store.get(objects.Task, each) is not None for each in before)
     cluster.deploy(text)
     assert len(ids(cluster)) == 3 and before.isdisjoint(ids(cluster))
+
+
+def test_context_reaches_the_cluster_through_another_host_after_a_power_cut(cluster: Cluster) -> None:
+    laptop = cluster.new_host()
+    founded = cluster._founded
+    pem = {
+        "certificate": founded.operator_certificate_pem,
+        "key": founded.operator_private_key_pem,
+        "ca": founded.ca_certificate_pem,
+    }
+    context = {
+        "name": "work",
+        "cluster_id": founded.cluster_id,
+        "addresses": [cluster["host-1"].address, cluster["host-2"].address],
+        "pem": {kind: content.decode() for kind, content in pem.items()},
+    }
+    cluster.fairway("context", "import", "-", stdin=json.dumps(context), host=laptop)
+    assert "host-3" in cluster.fairway("--context", "work", "node", "ls", host=laptop).stdout
+    cluster["host-1"].cut_power()
+    cluster.sleep(5)
+    assert "down" in cluster.fairway("--context", "work", "node", "ls", host=laptop).stdout

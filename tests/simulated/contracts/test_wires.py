@@ -50,6 +50,17 @@ REQUEST = RenewCertificateRequest(request_pem=b"hello")
 CHUNK = bytes(256 << 10)
 
 
+@pytest.fixture(autouse=True)
+def patient_channels(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A busy machine must not end a handshake or a connection."""
+    timeouts = ("grpc.min_reconnect_backoff_ms", "grpc.keepalive_timeout_ms", "grpc.http2.ping_timeout_ms")
+    monkeypatch.setattr(peers, "OPTIONS", options_with(dict.fromkeys(timeouts, int(PATIENCE_S * 1000))))
+
+
+def options_with(changes: dict[str, int]) -> list[tuple[str, Any]]:
+    return list((dict(peers.OPTIONS) | changes).items())
+
+
 def contract(story: Story) -> Callable[..., None]:
     @pytest.mark.parametrize("kind", ["real", "simulated"])
     def test(kind: str, tmp_path: Path) -> None:
@@ -237,7 +248,7 @@ async def test_message_over_the_limit_is_refused(hosts: TwoHosts) -> None:
     async def large(*_: Any) -> Any:
         return RenewCertificateReply(certificate_pem=bytes(2000))
 
-    options = [*peers.OPTIONS[1:], ("grpc.max_receive_message_length", 1000)]
+    options = options_with({"grpc.max_receive_message_length": 1000})
     async with hosts.serving(renew_certificate=large):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(peers, "OPTIONS", options)
@@ -386,7 +397,7 @@ async def test_keepalive_ends_calls_to_a_frozen_daemon(hosts: TwoHosts) -> None:
     soon = {"grpc.keepalive_time_ms": 1000, "grpc.keepalive_timeout_ms": 1000, "grpc.http2.ping_timeout_ms": 1000}
     await hosts.start_daemon()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(peers, "OPTIONS", list((dict(peers.OPTIONS) | soon).items()))
+        patch.setattr(peers, "OPTIONS", options_with(soon | {"grpc.min_reconnect_backoff_ms": 1000}))
         stream = hosts.stub.Exec(wait_for_ready=True)
     assert await echoed(stream) == b"ping"
     await hosts.signal_daemon(signal.SIGSTOP)
