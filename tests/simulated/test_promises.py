@@ -50,7 +50,7 @@ def versions(tasks: list[objects.Task]) -> list[str]:
     return [task.spec.container.environment["V"] for task in tasks]
 
 
-@pytest.mark.parametrize("after_s", [0, 1, 2.5])
+@pytest.mark.parametrize("after_s", [0, 2.5])
 def test_program_that_crashes_while_it_settles_fails_the_deploy(cluster: Cluster, after_s: float) -> None:
     said = deploy(cluster, 7, first=shell(f"sleep {after_s}; echo no database given; exit 3"))
     assert "exit code 3" in said

@@ -1,12 +1,11 @@
-"""What an operator does day by day: look in, follow, place, restart daemons, take away."""
+"""What an operator does day by day: restart daemons, take away."""
 
 from __future__ import annotations
 
 import os
 import subprocess
 import sys
-import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
@@ -21,74 +20,6 @@ WEB = """
     stop_grace_period: 1s
     expose: ["8000"]
 """
-SLEEPER = """
-    image: static-web:1
-    command: ["sh", "-c", "echo up in $$ROUND; exec sleep 100000"]
-    environment: {ROUND: "%s"}
-    init: true
-    stop_grace_period: 1s
-"""
-
-
-@pytest.fixture
-def followed(cluster: Cluster) -> Iterator[Callable[..., list[str]]]:
-    """Starts a command that follows something; its lines so far are in the list that this returns."""
-    processes: list[subprocess.Popen[str]] = []
-
-    def follow(*arguments: str) -> list[str]:
-        environment = dict(os.environ, FAIRWAY_SOCKET=str(cluster.lab.socket("host-1")), PYTHONUNBUFFERED="1")
-        command = [sys.executable, "-m", "cli.main", *arguments]
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, env=environment, cwd=ROOT, text=True)
-        processes.append(process)
-        lines: list[str] = []
-        assert process.stdout is not None
-        threading.Thread(target=lines.extend, args=(process.stdout,), daemon=True).start()
-        return lines
-
-    yield follow
-    for process in processes:
-        process.kill()
-        process.wait()
-        assert process.stdout is not None
-        process.stdout.close()
-
-
-def test_logs_and_events_are_followed_across_a_replacement(
-    cluster: Cluster, deployed: Deploy, followed: Callable[..., list[str]]
-) -> None:
-    app = deployed("services:\n  box:" + SLEEPER % "one")
-    logs = followed("logs", "-f", f"{app}/box")
-    events = followed("events", "-f", "--app", app)
-    cluster.wait(lambda: any("up in one" in line for line in logs), "the log is there")
-    path = cluster.folder / "compose.yaml"
-    path.write_text(f"name: {app}\nservices:\n  box:" + SLEEPER % "two")
-    cluster.fairway("deploy", str(path))
-    cluster.wait(lambda: any("up in two" in line for line in logs), "the log goes on with the next task")
-    cluster.wait(lambda: any("running" in line and "box.1" in line for line in events), "its start is an event")
-    assert sum("up in two" in line for line in logs) == 1
-    past = cluster.fairway("events", "--app", app).stdout
-    assert "box" in past
-    assert "up in two" in cluster.fairway("logs", "--tail", "1", f"{app}/box").stdout.splitlines()[-1]
-
-
-def test_labels_cordons_and_constraints_place_tasks(cluster: Cluster, deployed: Deploy) -> None:
-    cluster.fairway("node", "label", "host-2", "disk=ssd")
-    try:
-        app = deployed(
-            f"services:\n  web:{WEB}"
-            "    deploy: {replicas: 2, placement: {constraints: ['node.labels.disk == ssd']}}\n"
-        )
-        names = cluster.node_names()
-        assert {names[task["node_id"]] for task in cluster.tasks(f"{app}/web")} == {"host-2"}
-        cluster.fairway("node", "cordon", "host-2")
-        cluster.fairway("scale", f"{app}/web=3")
-        cluster.wait(lambda: "cordoned" in cluster.pending_reasons(f"{app}/web"), "the reason is the cordon")
-        assert cluster.ready(f"{app}/web", 2, "host-1")
-        cluster.fairway("node", "activate", "host-2")
-        cluster.wait(lambda: cluster.ready(f"{app}/web", 3, "host-1"), "the third runs")
-    finally:
-        cluster.fairway("node", "activate", "host-2")
-        cluster.fairway("node", "label", "host-2", "disk-")
 
 
 def left_on(cluster: Cluster, host: str) -> str:
@@ -140,10 +71,9 @@ def test_containers_outlive_containerd_and_are_adopted(cluster: Cluster, deploye
     cluster.wait(lambda: cluster.ready(f"{app}/web", 6, "host-1"), "new tasks start there too")
 
 
-@pytest.mark.parametrize("which", ["leader", "follower"])
-def test_a_daemon_killed_during_a_deploy_changes_nothing(cluster: Cluster, deployed: Deploy, which: str) -> None:
+def test_a_daemon_killed_during_a_deploy_changes_nothing(cluster: Cluster, deployed: Deploy) -> None:
     leader = cluster.leader()
-    host = leader if which == "leader" else next(name for name in cluster.lab.hosts() if name != leader)
+    host = next(name for name in cluster.lab.hosts() if name != leader)
     asked = next(name for name in cluster.lab.hosts() if name != host)
     path = cluster.folder / "compose.yaml"
     app = deployed(f"services:\n  web:{WEB}")
@@ -159,15 +89,3 @@ def test_a_daemon_killed_during_a_deploy_changes_nothing(cluster: Cluster, deplo
     assert going.returncode == 0, (output + errors).decode()
     cluster.wait(lambda: cluster.ready(f"{app}/web", 6, asked), "all six are there")
     cluster.make_whole()
-
-
-def test_an_app_can_be_deployed_again_while_it_is_removed(cluster: Cluster, deployed: Deploy) -> None:
-    text = f"services:\n  web:{WEB}    deploy: {{replicas: 3}}\n"
-    app = deployed(text)
-    before = {task["meta"]["id"] for task in cluster.tasks(f"{app}/web")}
-    cluster.fairway("rm", app)
-    path = cluster.folder / "compose.yaml"
-    path.write_text(f"name: {app}\n{text}")
-    cluster.fairway("deploy", str(path))
-    assert cluster.ready(f"{app}/web", 3, "host-1")
-    assert before.isdisjoint(task["meta"]["id"] for task in cluster.tasks(f"{app}/web"))

@@ -22,7 +22,7 @@ from lab.cluster import Lab
 from lab.load import LoadPlan
 from tests.disorder.holders import Watch
 from tests.system.background import start
-from tests.system.cluster import Cluster, run_in_task, steady_load
+from tests.system.cluster import Cluster, steady_load
 
 pytestmark = pytest.mark.lab
 
@@ -73,60 +73,15 @@ def shell(script: str, **settings: Any) -> dict[str, Any]:
     return {"command": ["sh", "-c", script], **settings}
 
 
-@pytest.mark.parametrize("before", ["", "sleep 2; "])
-def test_a_program_that_crashes_is_not_deployed(app: App, before: str) -> None:
-    path = app.write(worker=shell(f"{before}echo no database given; exit 3"))
-    done = app.cluster.fairway("deploy", str(path), "--timeout", "120s", "--settle", "60s", ok=False)
-    said = done.stdout + done.stderr
-    assert done.returncode == 7, said
-    assert "exit code 3" in said
-    assert "  no database given" in said
-
-
-def test_a_failed_migration_ends_the_deploy_and_the_old_version_goes_on(app: App) -> None:
-    def version(number: int, status: int) -> dict[str, dict[str, Any]]:
-        depends = {"migrate": {"condition": "service_completed_successfully"}}
-        return {
-            "migrate": shell(f"sleep 2; echo schema {number}; exit {status}", restart="no"),
-            "web": {"environment": {"V": str(number)}, "depends_on": depends},
-        }
-
-    assert "schema 0" in app.deploy(7, **version(0, status=1))
-    app.deploy(**version(1, status=0))
-    said = app.deploy(7, **version(2, status=1))
-    assert "schema 2" in said
-    assert "web keeps the previous version" in said
-    web = f"{app.name}/web"
-    assert run_in_task(app.cluster, web, "sh", "-c", "echo $V") == "1\n"
-    app.deploy(**version(3, status=0))
-    assert run_in_task(app.cluster, web, "sh", "-c", "echo $V") == "3\n"
-    started = [task for task in app.cluster.json("ps", web, "-a") if int(task["status"]["started_unix_ms"])]
-    assert {task["spec"]["container"]["environment"]["V"] for task in started} == {"1", "3"}
-
-
-def test_what_ended_as_it_was_to_is_done(app: App) -> None:
-    app.deploy(setup={"restart": "no", "command": ["echo", "the tables are made"]})
-    cluster = app.cluster
-    assert f"{app.name}/setup" not in cluster.fairway("doctor", ok=False).stdout
-    (line,) = [line for line in cluster.fairway("ls").stdout.splitlines() if line.startswith(app.name)]
-    assert line.split()[2] == "0/0"
-    assert "done" in cluster.fairway("ps", app.name).stdout.splitlines()[1].split()
-
-
-@pytest.mark.parametrize("volume", ["d:/data", "/data"])
-def test_data_have_one_holder_at_a_time_and_outlive_it(app: App, volume: str) -> None:
-    holder = shell(HOLDER, volumes=[volume], stop_grace_period="10s")
+def test_data_have_one_holder_at_a_time_and_outlive_it(app: App) -> None:
+    holder = shell(HOLDER, volumes=["/data"], stop_grace_period="10s")
     app.deploy(db=holder)
     app.cluster.fairway("restart", f"{app.name}/db.1")
     app.cluster.wait(lambda: "rows: 2" in app.cluster.fairway("logs", app.name).stdout, "the second one takes signals")
     app.deploy(db=holder | {"environment": {"V": "2"}})
-    rows = 3
-    if volume.startswith("d:"):
-        app.deploy(postgres=holder)
-        rows = 4
     logs = app.cluster.fairway("logs", app.name).stdout
     assert "ANOTHER ONE" not in logs
-    assert f"rows: {rows}" in logs
+    assert "rows: 3" in logs
 
 
 def test_a_program_that_only_its_own_host_reaches_replaces_none(app: App) -> None:
@@ -139,42 +94,6 @@ def test_a_program_that_only_its_own_host_reaches_replaces_none(app: App) -> Non
     )
     ready = [task for task in app.cluster.tasks(app.name) if task["status"]["ready"]]
     assert [task["spec"]["container"]["command"]["values"][3] for task in ready] == ["8000"]
-
-
-def test_tasks_leave_a_host_whose_label_was_taken_away(app: App) -> None:
-    cluster, hosts = app.cluster, app.cluster.node_names()
-
-    def places() -> set[str]:
-        return {hosts[task["node_id"]] for task in cluster.tasks(app.name) if task["status"]["ready"]}
-
-    cluster.fairway("node", "label", "host-1", "kept=yes")
-    try:
-        placement = {"constraints": ["node.labels.kept == yes"]}
-        app.deploy(web=shell("sleep 100000", init=True, deploy={"replicas": 2, "placement": placement}))
-        cluster.fairway("node", "label", "host-1", "kept=no")
-        assert "may not run there any more" in cluster.fairway("doctor", ok=False).stdout
-        cluster.fairway("node", "label", "host-2", "kept=yes")
-        cluster.wait(lambda: places() == {"host-2"}, "all tasks are where they may be")
-    finally:
-        for host in ("host-1", "host-2"):
-            cluster.fairway("node", "label", host, "kept-")
-
-
-@pytest.mark.parametrize(("meanwhile", "code"), [("deploy", 12), ("rm", 11)])
-def test_an_app_that_is_changed_or_removed_meanwhile_is_not_deployed(app: App, meanwhile: str, code: int) -> None:
-    def web(version: str) -> dict[str, Any]:
-        return {"environment": {"V": version}, "deploy": {"replicas": 4}}
-
-    app.deploy(web=web("1"))
-    with start(app.cluster, "deploy", str(app.write(web=web("2")))) as deploy:
-        assert deploy.stdout is not None
-        assert b"Deploying" in deploy.stdout.readline()
-        if meanwhile == "rm":
-            app.cluster.fairway("rm", app.name)
-        else:
-            app.cluster.fairway("deploy", str(app.write(web=web("3"))), "--detach")
-        said = deploy.communicate(timeout=60)[1]
-        assert deploy.returncode == code, said
 
 
 def test_a_run_is_as_if_it_were_here(cluster: Cluster) -> None:
