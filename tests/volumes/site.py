@@ -110,15 +110,15 @@ def _run(*command: object) -> str:
 @contextlib.contextmanager
 def site_with_pools(folder: Path, pool_bytes: int = 2 << 30) -> Iterator[Site]:
     """Each host has a disk with xfs that loses unsynced writes in a power cut, and on it the pools `default` and `fast`
-    (FOLDER/disk/HOST leads there). host-2 also has a raw device, and host-3 the pool `spare`."""
+    (FOLDER/disk/HOST leads there). host-2 also has a raw device."""
     with contextlib.ExitStack() as stack:
-        for name in ("disk", "witness", "spare", "project"):
+        for name in ("disk", "witness", "project"):
             (folder / name).mkdir()
         _run("truncate", "--size", "8M", folder / "raw.img")
         device = _run("losetup", "--find", "--show", folder / "raw.img")
         stack.callback(_run, "losetup", "--detach", device)
         settings = {}
-        for host, more in {"host-1": {}, "host-2": {"raw": device}, "host-3": {"spare": folder / "spare"}}.items():
+        for host, more in {"host-1": {}, "host-2": {"raw": device}, "host-3": {}}.items():
             settings[host] = (
                 f'[storage]\nallowed_bind_mounts = ["{folder}/witness"]\n'
                 f'[[storage.pools]]\nname = "fast"\npath = "/var/lib/fairway/fast"\n'

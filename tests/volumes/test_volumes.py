@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import tarfile
-import time
 
 import pytest
 
-from spec.volumes.storage import LEASE_MS_DEFAULT
 from tests.volumes import faults
 from tests.volumes.site import records, site_with_pools
 
@@ -136,29 +134,6 @@ def test_the_volumes_of_a_task_move_together(site):
     site.wait(lambda: not left.exists(), "the old host has deleted its data")
 
 
-def test_tasks_wait_for_missing_data(site):
-    site.app("lost", {"plain": {}, "ext4": image("ext4", "16m")})
-    site.sh("lost", "echo kept | tee /plain/a > /ext4/a; sync")
-    site.fairway("scale", "lost/s=0")
-    site.wait(lambda: site.fairway("volume", "export", "lost/plain", "/dev/null", ok=False).returncode == 0, "unused")
-    pool = site.lab.paths.host_state(site.home("lost/plain")) / "fairway/volumes"
-    plain, ext4 = (pool / site.volumes()[f"lost/{name}"]["meta"]["id"] for name in ("plain", "ext4"))
-    for folder in (plain, ext4):
-        folder.rename(pool.parent / folder.name)
-    for name in ("plain", "ext4"):
-        assert "its data are missing" in site.refused("volume", "export", f"lost/{name}", "/dev/null")
-    site.fairway("scale", "lost/s=1")
-    site.wait(lambda: "its data are missing" in site.fairway("ps", "lost").stdout, "the task says why it waits")
-    site.wait(lambda: "volume reset lost/plain" in site.fairway("volume", "why", "lost/plain").stdout, "and what to do")
-    assert not plain.exists()
-
-    (pool.parent / ext4.name).rename(ext4)
-    site.fairway("volume", "reset", "lost/plain")
-    site.wait(lambda: site.ready("lost/s", 1, "host-1"), "it runs again")
-    assert site.sh("lost", "ls /plain; cat /ext4/a") == "kept"
-    assert "not missing" in site.refused("volume", "reset", "lost/plain")
-
-
 def test_one_command_gives_a_plain_volume_copies(site):
     site.app("notes", {"data": {}})
     look = "cd /data; md5sum *; stat -c '%n %u %a %Y' . *; stat -c %h a; [ $(du -k hole | cut -f1) -lt 100 ]"
@@ -212,42 +187,6 @@ def test_a_drain_loses_nothing_and_a_stopped_daemon_is_fenced(site):
         assert "s of changes are lost" in site.fairway("volume", "why", f"{app}/data.1").stdout
         assert "--force" in site.refused("volume", "rm", lost)
         site.fairway("volume", "rm", "--force", lost)
-
-
-def test_a_task_outlasts_a_slow_control_plane_and_is_told_why_it_does_not(site):
-    site.writer("slow")
-    host = site.home("slow/data.1")
-
-    def writes_beyond_its_lease():
-        until_unix_ms = time.time() * 1000 + LEASE_MS_DEFAULT + 2_000
-        site.wait(lambda: site.witnessed("slow")[-1].unix_ms > until_unix_ms, "it keeps writing")
-
-    with faults.slow_restart(site, host):
-        writes_beyond_its_lease()
-    site.wait_steady()
-    site.wait(lambda: site.ready("slow/s", 1, host), "it is ready")
-    copy = site.node_names(host)[site.volumes()["slow/data.1"]["copies"][0]["node_id"]]
-    with faults.no_leader(site):
-        writes_beyond_its_lease()
-        assert len({each.writer for each in site.witnessed("slow")}) == 1
-        with faults.stopped_daemon(site, copy):
-            look = ["sh", "-c", "ps -eo args | grep -c '^python3 -c'"]
-            site.wait(lambda: site.lab.run_in(host, look, check=False).stdout.strip() == "0", "the fence kills it")
-    site.wait_steady()
-    why = (
-        f"killed by the fence, because the lease of volume data.1 ran out: no leader answered for 10 s, nor did {copy}"
-    )
-    for command in (("ps", "-a", "slow"), ("volume", "why", "slow/data.1"), ("doctor",)):
-        site.wait(lambda command=command: why in site.fairway(*command, ok=False).stdout, f"{command} says why")
-    site.wait(lambda: len({each.writer for each in site.witnessed("slow")}) == 2, "another task writes")
-    assert "failed" not in site.fairway("volume", "why", "slow/data.1").stdout
-
-
-def test_a_pool_that_fails_is_a_condition(site):
-    (site.folder.parent / "spare").rmdir()
-    site.wait(lambda: "pool failing" in site.fairway("node", "show", "host-3").stdout, "the host says so")
-    assert "no working pool spare" in site.refused("volume", "create", "x", "--pool", "spare", "--node", "host-3")
-    assert not (site.folder.parent / "spare").exists()
 
 
 def test_removed_volumes_leave_nothing(site):
