@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import tarfile
+import time
 
 import pytest
 
+from spec.volumes.storage import LEASE_MS_DEFAULT
 from tests.volumes import faults
 from tests.volumes.site import records, site_with_pools
 
@@ -187,6 +189,36 @@ def test_a_drain_loses_nothing_and_a_stopped_daemon_is_fenced(site):
         assert "s of changes are lost" in site.fairway("volume", "why", f"{app}/data.1").stdout
         assert "--force" in site.refused("volume", "rm", lost)
         site.fairway("volume", "rm", "--force", lost)
+
+
+@pytest.mark.release
+def test_a_task_outlasts_a_slow_control_plane_and_is_told_why_it_does_not(site):
+    site.writer("slow")
+    host = site.home("slow/data.1")
+
+    def writes_beyond_its_lease():
+        until_unix_ms = time.time() * 1000 + LEASE_MS_DEFAULT + 2_000
+        site.wait(lambda: site.witnessed("slow")[-1].unix_ms > until_unix_ms, "it keeps writing")
+
+    with faults.slow_restart(site, host):
+        writes_beyond_its_lease()
+    site.wait_steady()
+    site.wait(lambda: site.ready("slow/s", 1, host), "it is ready")
+    copy = site.node_names(host)[site.volumes()["slow/data.1"]["copies"][0]["node_id"]]
+    with faults.no_leader(site):
+        writes_beyond_its_lease()
+        assert len({each.writer for each in site.witnessed("slow")}) == 1
+        with faults.stopped_daemon(site, copy):
+            look = ["sh", "-c", "ps -eo args | grep -c '^python3 -c'"]
+            site.wait(lambda: site.lab.run_in(host, look, check=False).stdout.strip() == "0", "the fence kills it")
+    site.wait_steady()
+    why = (
+        f"killed by the fence, because the lease of volume data.1 ran out: no leader answered for 10 s, nor did {copy}"
+    )
+    for command in (("ps", "-a", "slow"), ("volume", "why", "slow/data.1"), ("doctor",)):
+        site.wait(lambda command=command: why in site.fairway(*command, ok=False).stdout, f"{command} says why")
+    site.wait(lambda: len({each.writer for each in site.witnessed("slow")}) == 2, "another task writes")
+    assert "failed" not in site.fairway("volume", "why", "slow/data.1").stdout
 
 
 def test_removed_volumes_leave_nothing(site):
