@@ -89,6 +89,8 @@ def test_a_command_after_the_loss_of_the_leader_waits_for_the_next(
 
 def test_a_command_waits_through_a_second_round_of_the_election(cluster: Cluster) -> None:
     former, (asked, other) = cluster.wait_leader(), cluster.followers()
+    cluster.links.partition([former], [other])
+    cluster.fairway("token", "create")  # `other` lacks it and cannot win, so no split vote adds a third round
     former.kill_daemon()
     other.raft.stall(4.0)  # two election timeouts
     cluster.fairway("node", "label", asked.name, "waited=yes", host=asked)
@@ -105,7 +107,7 @@ def test_a_refusal_for_want_of_a_leader_does_not_shorten_the_wait_in_the_next_el
     cluster.make_whole()
     former, (other,) = cluster.wait_leader(), set(cluster.followers()) - {asked}
     former.kill_daemon()
-    other.raft.stall(3.5)
+    other.raft.stall(1.5)
     cluster.wait(lambda: asked.raft.status().leader_id is None, "the host knows no leader")
     cluster.fairway("node", "ls", host=asked)
 
@@ -188,3 +190,19 @@ def test_a_leader_with_a_full_disk_is_replaced_and_votes_again_when_there_is_roo
     revision = cluster.store.revision
     cluster.wait(lambda: former.raft.status().applied_revision >= revision, "it has caught up")
     assert former.raft.status().role == "follower"
+
+
+def test_connections_to_a_silent_host_time_out_and_return_with_it(cluster: Cluster) -> None:
+    leader, (lost, idle) = cluster.wait_leader(), cluster.followers()
+    node_id = cluster.node(lost).meta.id
+
+    def connected(host: Host) -> bool:
+        return any(peer.connected and peer.node_id == node_id for peer in host.raft.status().peers)
+
+    cluster.wait(lambda: connected(leader) and connected(idle), "both are connected to it")
+    lost.cut_power()
+    busy_s = cluster.wait(lambda: not connected(leader), "heartbeats are not acknowledged")
+    assert 5 <= busy_s < 5.5
+    assert busy_s + cluster.wait(lambda: not connected(idle), "keep-alive probes are not answered") < 7.5
+    lost.power_on()
+    assert cluster.wait(lambda: connected(leader) and connected(idle), "both are connected again") < 3.5
