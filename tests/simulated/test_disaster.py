@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from daemon.config.sections import BackupConfig, TimingConfig
+from daemon.identity.certificates import NODE_LIFETIME_DAYS
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats import passphrase as sealing
@@ -156,6 +157,21 @@ def test_a_voter_that_lost_its_state_gets_its_vote_back(cluster: Cluster) -> Non
     host.power_on()
     cluster.wait(lambda: host.raft.status().role == "learner", "it has no vote")
     wait_voting(cluster, cluster.hosts)
+
+
+def test_a_cluster_whose_certificates_expired_while_it_was_off_is_back_in_30_seconds(
+    make_cluster: Callable[..., Cluster],
+) -> None:
+    cluster = make_cluster(hosts=3, workers=1)
+    cluster.sleep(2)  # a voter signs its own certificate from its tables, which trail the log by a second
+    for host in cluster.hosts:
+        host.cut_power()
+    for host in reversed(cluster.hosts):  # the worker first: nobody is there yet to renew its certificate
+        host.jump_clock((NODE_LIFETIME_DAYS + 30) * 86_400)
+        host.power_on()
+    assert cluster.wait_steady() < 30
+    for host in cluster.hosts:
+        assert host.daemon.parts.identity.certificate.not_valid_after_utc.timestamp() > host.clock.unix_ns() / 1e9
 
 
 def test_a_survivor_recovers_and_the_others_follow_when_they_return(cluster: Cluster) -> None:

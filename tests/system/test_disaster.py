@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import grpc
@@ -13,13 +12,13 @@ import pytest
 
 from cli.printing import output
 from proto import control_pb2, control_pb2_grpc
+from tests.system.backups import PASSPHRASE, backup, join
 from tests.system.cluster import APP, Cluster, Failed
 from tests.system.conftest import make_lab
 
 pytestmark = pytest.mark.lab
 
 HOSTS = ("host-1", "host-2", "host-3")
-PASSPHRASE = "correct horse battery staple"
 MOTD = "from the project's folder"
 
 
@@ -52,17 +51,6 @@ def is_whole(cluster: Cluster, host: str, names: set[str]) -> bool:
     found = status(cluster, host)
     up = {one["name"] for one in found["members"] if one["voter"] and one["role"] in ("leader", "follower")}
     return found["quorum"] and up == names
-
-
-def join(cluster: Cluster, host: str, address: str, token: str) -> None:
-    cluster.wait(lambda: cluster.local_status(host)["phase"] != "starting", f"{host} has started")
-    cluster.fairway("join", address, "--token", token, host=host)
-
-
-def backup(cluster: Cluster, name: str, host: str = "host-1") -> Path:
-    path = cluster.folder / name
-    cluster.fairway("backup", "create", str(path), "--passphrase-file", str(cluster.folder / "passphrase"), host=host)
-    return path
 
 
 def test_a_leader_that_stops_hands_over_first(disaster: Cluster) -> None:
