@@ -72,7 +72,7 @@ def test_five_hosts_vote_and_workers_run_tasks_without_the_state(make_cluster: M
 
 def test_a_worker_refuses_operator_commands(with_worker: Cluster) -> None:
     done = with_worker.fairway("scale", "wide/web=1", host=with_worker["host-2"], ok=False)
-    assert done.returncode != 0 and "worker" in done.stderr
+    assert done.returncode != 0 and "this host is a worker and has no say" in done.stderr
     assert with_worker.service("wide/web").spec.replicas == 2
 
 

@@ -82,7 +82,9 @@ def test_a_command_after_the_loss_of_the_leader_waits_for_the_next(
 ) -> None:
     former, asked = cluster.wait_leader(), cluster.followers()[0]
     fault(former)
+    began_s = cluster.simulation.now_s
     assert "host-1" in cluster.fairway(*command, host=asked).stdout
+    assert cluster.simulation.now_s - began_s < 7  # two election timeouts, and the time to find the old leader silent
     assert cluster.leader() not in (None, former)
     assert labels(cluster, cluster["host-1"]) == ({"waited": "yes"} if "label" in command else {})
 
