@@ -165,7 +165,7 @@ def test_a_restart_of_the_leader_replaces_no_task_after_a_slow_election(cluster:
     cluster.wait(lambda: elected(cluster) in followers, "another host is elected")
     cluster.sleep(0.0001)  # its main loop has seen that, and waits for the read barrier
     elected(cluster).stall_daemon(delay_s)
-    assert wait_replaced(cluster, former) >= delay_s
+    assert wait_replaced(cluster, former) == pytest.approx(delay_s, abs=0.01)
     cluster.sleep(1)
     assert cluster.node(former).state == objects.NODE_STATE_SILENT
     cluster.make_whole()

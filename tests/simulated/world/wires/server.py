@@ -24,6 +24,8 @@ _OPTIONS = dict(OPTIONS)
 _STREAM = {False: "unary", True: "stream"}
 _STOPPED = Status(grpc.StatusCode.UNAVAILABLE, "Cancelling all calls")
 
+STOP_S = 0.001  # until a stopping server has closed its port
+
 
 class DirectPortal:
     """Stands for `Portal`: the server starts its handlers in the portal's nursery, so there is nothing to cross."""
@@ -56,6 +58,8 @@ class Server:
         try:
             yield
         finally:
+            with trio.CancelScope(shield=True):
+                await trio.sleep(STOP_S)
             self.owner.stop_listening(place)
             self.stopping = True
             for accepted in self.accepted:
