@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
+import subprocess
 from collections import Counter
 from pathlib import Path
 from typing import Any
@@ -107,6 +110,42 @@ def test_a_host_looks_at_itself(tmp_path: Path) -> None:
     trio.run(agent.look)
     assert reports.first("192.0.2.1").conditions_changed
     assert not set(told(reports)) & {READ_ONLY, FAILING, CONTAINERD}
+
+
+def run(*command: object) -> str:
+    return subprocess.run(
+        list(map(str, command)), check=True, timeout=60, capture_output=True, text=True
+    ).stdout.strip()
+
+
+@pytest.mark.root
+def test_a_read_only_or_failing_disk_is_reported(tmp_path: Path) -> None:
+    volumes, image = tmp_path / "volumes", tmp_path / "disk.img"
+    config = Config(
+        host=HostConfig(state_folder=tmp_path),
+        storage=StorageConfig(volumes_folder=volumes),
+        logs=LogsConfig(folder=tmp_path),
+    )
+
+    def look() -> set[str]:
+        reports = Reports()
+        trio.run(ConditionAgent(config, System(config), lambda: "", reports).look)
+        return set(told(reports)) & {READ_ONLY, FAILING}
+
+    volumes.mkdir()
+    image.touch()
+    os.truncate(image, 16 << 20)
+    run("mkfs.ext4", "-q", "-O", "^has_journal", image)  # with a journal, errors would make it read-only
+    with contextlib.ExitStack() as stack:
+        stack.callback(run, "losetup", "--detach", device := run("losetup", "--find", "--show", image))
+        run("mount", "-t", "ext4", "-o", "ro,errors=continue", device, volumes)
+        stack.callback(run, "umount", "--lazy", volumes)
+        assert look() == {READ_ONLY}
+        run("mount", "-o", "remount,rw", volumes)
+        assert look() == set()
+        os.truncate(image, 64 << 10)  # writes beyond it end with EIO
+        run("losetup", "--set-capacity", device)
+        assert look() == {FAILING}
 
 
 @pytest.mark.parametrize(
