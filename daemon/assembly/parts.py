@@ -51,6 +51,7 @@ from daemon.volumes.keeper import VolumeKeeper
 from daemon.volumes.presence import Presence
 from daemon.volumes.role import Host
 from proto.host_pb2 import ReadTaskFilesReply, RenewCertificateReply, RenewCertificateRequest
+from proto.objects_pb2 import Cluster
 from proto.process import clock
 from proto.process.grpc_trio import call
 
@@ -173,7 +174,7 @@ class Parts:
     async def _ask_renewal(self, request: RenewCertificateRequest) -> RenewCertificateReply:
         identity = self.identity
         if is_out_of_date(identity, clock.unix_ms()):
-            if self.voter is not None:
+            if self.voter is not None and len(self.voter.store.table(Cluster)):  # not if it has lost its state
                 own = await trio.to_thread.run_sync(sign_own, identity, self.voter.store, clock.unix_ms())
                 return RenewCertificateReply(certificate_pem=own)
             return await renew_by_join_port(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable
 
 import pytest
@@ -102,3 +103,14 @@ def test_leader_with_a_slow_clock_finishes_the_update_of_the_one_before(make_clu
     cluster.simulation.later(2, leader.kill_daemon)
     cluster.simulation.later(5, leader.start_daemon)
     cluster.deploy(APP.format(round=2, replicas=4), "--timeout", "60s", host=others[0])
+
+
+def test_voter_without_its_state_renews_an_expired_certificate(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=3)
+    cluster.sleep(2)
+    for host in cluster.hosts:
+        host.cut_power()
+    shutil.rmtree(cluster["host-3"].config.host.state_folder / "raft")
+    jump_all(cluster, YEAR_S)
+    cluster.make_whole()
+    assert cluster.leader() is not None

@@ -342,6 +342,10 @@ class Simulation:
                 process._at_exit.pop()()
 
 
+def _refuse_network(host: object, *_: object, **__: object) -> None:
+    raise NotImplementedError(f"a simulation must not reach {host} through this machine's network")
+
+
 def _refuse_program(popen: subprocess.Popen[bytes], arguments: object, *_: object, **__: object) -> None:
     raise NotImplementedError(f"a simulation starts no real program: {arguments}")
 
@@ -361,8 +365,10 @@ def simulated(seed: int) -> Iterator[Simulation]:
         (ec, "generate_private_key", lambda curve: ec.derive_private_key(1 + int.from_bytes(entropy(31)), curve)),
         (os, "fsync", lambda _: None),
         (os, "chown", lambda *_, **__: None),  # it needs root, so the owners of files are not simulated
-        (subprocess.Popen, "__init__", _refuse_program),
         (os, "fchown", lambda *_: None),
+        (subprocess.Popen, "__init__", _refuse_program),
+        (trio.socket, "getaddrinfo", _refuse_network),
+        (trio, "open_tcp_stream", _refuse_network),
     )
     with contextlib.ExitStack() as stack:
         for owner, name, value in replaced:
