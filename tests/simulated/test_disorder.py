@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 from collections import Counter
@@ -46,14 +47,15 @@ def test_failing_seed_is_reported_and_the_next_one_runs(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def crash_or_spin(self: running.Disorder, _: float) -> None:
-        while self._simulation.seed == 1:
-            pass
+        if self._simulation.seed == 1:
+            assert signal.setitimer(signal.ITIMER_PROF, 0.001)[0], "the seed's CPU time is not limited"
+            while True:
+                pass
         raise KeyError("crash")
 
     monkeypatch.setattr(running.Disorder, "run", crash_or_spin)
-    monkeypatch.setattr(command, "CPU_S_MAX", 0.7)
     assert command.main(["--simulated", "--seeds", "1..2", "--jobs", "1", "--seconds", "5"]) == 1
     printed = capsys.readouterr().out
-    assert "more than 0.7 s of CPU" in printed and "KeyError: 'crash'" in printed
+    assert "more than 60 s of CPU" in printed and "KeyError: 'crash'" in printed
     assert "replay: ./run disorder --simulated --seeds 2 --seconds 5 --show" in printed
     assert "2 failed: 1 2" in printed

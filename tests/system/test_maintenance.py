@@ -27,7 +27,7 @@ def test_a_host_is_patched_and_rebooted_without_a_failed_request(site: Cluster) 
     options = ("--hosts", "host-2", "--script", str(script), "--reboot", "--check", "test ! -e /run/old-boot")
     site.lab.client(via=["host-1", "host-3"])
     try:
-        with steady_load(site, f"http://{site.vip('web')}:8000/", seconds=900) as finish:
+        with steady_load(site, f"http://{site.vip('web')}:8000/") as finish:
             said = site.fairway("maintenance", "run", *options, "--deadline", "2m").stdout
             result = finish()
     finally:

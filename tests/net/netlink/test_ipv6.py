@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from net.netlink.namespaces import within_namespace
+ import wait_until
 from tests.net.world import (
     CLIENT,
     CONFIG,
@@ -161,9 +162,13 @@ def test_a_withdrawn_task_keeps_its_connections_until_it_is_gone(world: World) -
         assert lines.readline() == "still here\n"
         world.apply(endpoints=changed(one1=None))
         before = resent(kept)
-        with pytest.raises(ConnectionResetError):
+
+        def unanswered() -> bool:
             kept.sendall(b"gone?\n")
-            lines.readline()
+            return lines.readline() != "gone?\n"
+
+        with pytest.raises(ConnectionResetError):
+            wait_until(unanswered, "the connection has lingered and is reset")
         assert resent(kept) - before <= RESENT_WITHIN_A_SECOND
 
 

@@ -16,6 +16,7 @@ from daemon.agent.volume_agent import VolumeAgent
 from daemon.config.sections import Config, HostConfig, LogsConfig, PoolConfig, StorageConfig
 from daemon.garbage import garbage_plan
 from daemon.garbage.observation import Need, Observer
+from daemon.host.system import System
 from daemon.host.view import HostView
 from daemon.state.tasks import alive, ended, named_volumes
 from daemon.volumes.disks import Disks
@@ -169,7 +170,7 @@ class Machine:
 
     async def prune(self) -> list[str]:
         """As `fairway prune --volumes`; the ids of what it has deleted."""
-        observer = _VolumeObserver(self._config, None, self._plain, self.view)
+        observer = _VolumeObserver(self._config, System(self._config), None, self._plain, self.view)
         items = await observer.items(Need((), (), {}, self._tasks.__contains__, self.view.complete), 0)
         planned = garbage_plan.plan(await observer.file_systems(), items, 0, 100, 100, {"volume"})
         for each in planned.going:
