@@ -8,7 +8,6 @@ from dataclasses import replace
 import pytest
 
 from net.netlink.namespaces import within_namespace
- import wait_until
 from tests.net.world import (
     CLIENT,
     CONFIG,
