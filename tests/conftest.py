@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import gc
+import multiprocessing.util
 import os
 import signal
 from collections.abc import Generator
@@ -28,6 +29,7 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of a thousand process
 def pytest_configure(config: pytest.Config) -> None:
     tiers.enforce_marks()
     if not _is_worker(config):
+        multiprocessing.util.get_temp_dir()  # outside the run's folder, since it removes its own even later
         stack = contextlib.ExitStack()
         atexit.register(stack.close)  # later than pytest's own clean-up: libraries remove temporary files at exit
         folder = stack.enter_context(cleanup.run_folder())

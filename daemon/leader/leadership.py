@@ -131,9 +131,9 @@ class Leadership:
                 try:
                     await self._member.read_barrier(BARRIER_TIMEOUT_S)
                     await self._hold_office(former, of_features)
-                except NotServed as reason:  # it was elected, and no majority has confirmed it
-                    logger.info("this host does not lead yet: %s", reason)
-                except Exception:
+                except* NotServed as reasons:  # it was elected, and no majority has confirmed it
+                    logger.info("this host does not lead yet: %s", reasons.exceptions[0])
+                except* Exception:  # also one that comes in a group with the end of the leadership
                     logger.exception("leading failed; starting over")
                 await trio.sleep(RESTART_BACK_OFF_S)
 

@@ -40,7 +40,7 @@ async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
                     await run()
                     nursery.cancel_scope.cancel()
                 return
-            except Exception as error:
+            except* Exception as error:  # also one that comes in a group with a cancellation
                 words = kind_and_place(error)
                 if logged:
                     _failing[name] = first_s, words

@@ -58,3 +58,24 @@ def test_the_end_of_one_time_in_office_leaves_the_next_one_alone(
         assert leadership.current is None
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def test_an_error_at_the_end_of_the_leadership_does_not_end_the_daemon() -> None:
+    async def fail_when_cancelled() -> None:
+        try:
+            await trio.sleep_forever()
+        finally:
+            raise KeyError
+
+    async def work() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fail_when_cancelled)
+            await trio.sleep_forever()
+
+    async def main() -> None:
+        leadership = Leadership(ElectedTwice(), "a", TimingConfig(), 7, Sockets())
+        leadership._loops = lambda *_: []
+        with trio.move_on_after(10):
+            await leadership.run([Loop("failing", 1, work)])
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
