@@ -108,6 +108,18 @@ def test_floating_address_on_two_hosts(cluster: Cluster) -> None:
 
 
 @three_hosts
+def test_floating_address_that_outlasts_a_partition(cluster: Cluster) -> None:
+    cluster.fairway("node", "drain", "host-1")
+    assert deploy(cluster, 1, ports=["8080:8000"], x_fairway={"floating_addresses": ["198.18.0.100"]}) == 0
+    cluster.sleep(10)
+    holder = next(host for host in cluster.hosts if host.kernel.floating)
+    cluster.links.partition([holder])
+    holder.kill_daemon()
+    with fires(cluster, Rule.FLOATING_ADDRESS, "before"):
+        holder.kernel.hold("198.18.0.100", 5)
+
+
+@three_hosts
 def test_drain_beyond_the_budget(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     extension = STATEFUL | {"disruption_budget": {"max_unavailable": 1}}
     assert deploy(cluster, 1, volumes=["data:/data"], deploy={"replicas": 3}, x_fairway=extension) == 0

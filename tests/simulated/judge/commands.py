@@ -81,6 +81,8 @@ class Commands:
         return moments[max(old - 1, 0) :]
 
     def _check_success(self, moments: list[Moment], verb: str, app: str, name: str, *, settles: bool) -> None:
+        # A crash that the leader could not hear of is no reason to wait.
+        settles = settles and not self._record.troubled_since(moments[0].at_s)
         before = {service.meta.id: service.generation for service, _ in moments[0].of(app, name)}
 
         def is_new(service: objects.Service) -> bool:

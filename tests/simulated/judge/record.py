@@ -86,7 +86,7 @@ class Record:
         self._trouble_s = -math.inf
         cluster.on_commit.append(self._committed)
         cluster.on_host.append(lambda host: host.containerd.observers.append(partial(self._observed, host)))
-        cluster.on_host.append(lambda host: host.on_consensus.append(lambda *_: self._note_trouble()))
+        cluster.on_host.append(lambda host: host.raft.on_status.append(lambda _: self._note_trouble()))
         cluster.links.on_change.append(self._note_trouble)
 
     @property
@@ -127,7 +127,8 @@ class Record:
 
     def troubled_since(self, since_s: float) -> bool:
         """Whether news may have been held up since then."""
-        return self._trouble_s >= since_s or not self.faultless() or self.cluster.leader() is None
+        held_back = self.cluster.simulation.held_back_since(since_s)
+        return self._trouble_s >= since_s or held_back or not self.faultless() or self.cluster.leader() is None
 
     def _note_trouble(self) -> None:
         self._trouble_s = self.now_s
@@ -139,10 +140,10 @@ class Record:
             if task.meta.id in self.lives:
                 self.lives[task.meta.id].task = task
         for before, after in changed(batch, objects.Node):
-            if before is not None and after is not None and before.state != after.state:
-                self._note_trouble()
-                if before.state == objects.NODE_STATE_DOWN:
-                    self.returned_s[after.meta.name] = self.now_s
+            if before is not None and after is not None and before.state == objects.NODE_STATE_DOWN != after.state:
+                self.returned_s[after.meta.name] = self.now_s
+        if not self.faultless():
+            self._note_trouble()
 
     def _observed(self, host: Host, event: str, container: Container) -> None:
         if event == "started" and container.id in self._tasks:

@@ -29,6 +29,10 @@ class Links:
     def whole(self) -> bool:
         return not (self._cut or self._slow_s or self.dropped_ports)
 
+    @property
+    def slow(self) -> bool:
+        return bool(self._slow_s)
+
     def host_at(self, address: str) -> Host | None:
         return next((host for host in self.hosts if host.address == address), None)
 

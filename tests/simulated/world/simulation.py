@@ -172,6 +172,7 @@ class Simulation:
         self._processes: list[Process] = []
         self._steps: deque[Callable[[], object]] = deque()
         self._steps_without_time = 0
+        self._released_s = -math.inf
         self._threads = self.random("threads")
         self._outcome: outcome.Outcome[None] | None = None
 
@@ -283,7 +284,12 @@ class Simulation:
         for task in waiting:
             self._runner.runq.append(task)
 
+    def held_back_since(self, since_s: float) -> bool:
+        """Whether a living process or thread was frozen or stalled at any time since then."""
+        return self._released_s >= since_s or any(each.alive and each.frozen for each in self._processes)
+
     def release(self, process: Process) -> None:
+        self._released_s = self.now_s
         self._runner.runq.extend(process.held)
         process.held.clear()
 
