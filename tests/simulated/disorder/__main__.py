@@ -74,6 +74,6 @@ def _bounded(seconds: float, show: bool, seed: int) -> Result:
     signal.signal(signal.SIGPROF, interrupt)
     signal.setitimer(signal.ITIMER_PROF, limit_s, 1.0)  # again and again, since the product survives errors
     try:
-        return run(seed, seconds, tell=show)
+        return run(seed, seconds, show=show)
     finally:
         signal.setitimer(signal.ITIMER_PROF, 0)

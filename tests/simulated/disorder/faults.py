@@ -59,6 +59,10 @@ class Faults:
         """No new ones; the others are `over` when their time is."""
         self._ended = True
 
+    @property
+    def over(self) -> bool:
+        return not self._held
+
     def _rest(self) -> None:
         self._later(self._choose.uniform(*CALM_S), self._aim)
 
@@ -165,7 +169,3 @@ class Faults:
             self._hold(host, lambda: None, partial(self._start_again, host), _DAEMON_POLL_S)
         else:
             host.start_daemon()
-
-    @property
-    def over(self) -> bool:
-        return not self._held

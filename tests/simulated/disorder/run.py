@@ -139,7 +139,7 @@ class Disorder:
             elif what == "rollback":
                 service = choose.choice(sorted(app.services))
                 self._fairway("rollback", "service", "rollback", f"{app.name}/{service}", "--timeout", "8s")
-                self._ask(app.name, "", lambda: clients.read_version(self._operator, app, service))
+                self._simulation.call(clients.read_version, self._operator, app, service, seconds_max=WAIT_S_MAX)
             elif what == "drain":
                 self._drain()
             else:
@@ -180,8 +180,7 @@ class Disorder:
         return done.stdout
 
     def _ask(self, subject: str, what: str, change: clients.Change) -> None:
-        arguments = (self.clients.attempt, subject, what, change) if what else (change,)
-        self._simulation.call(*arguments, seconds_max=WAIT_S_MAX)
+        self._simulation.call(self.clients.attempt, subject, what, change, seconds_max=WAIT_S_MAX)
 
 
 def _described(error: Exception) -> str:
@@ -194,8 +193,8 @@ def _described(error: Exception) -> str:
     return "".join([f"{verdict or 'crashed'}\n", *traceback.format_exception(crash, limit=-TRACEBACK_FRAMES_MAX)])
 
 
-def run(seed: int, seconds: float = SECONDS, *, tell: bool = False) -> Result:
-    """Whatever goes wrong is the result's `problem`. `tell`: with the story."""
+def run(seed: int, seconds: float = SECONDS, *, show: bool = False) -> Result:
+    """Whatever goes wrong is the result's `problem`. `show`: with the story."""
     result, cluster, disorder = Result(seed), None, None
     hosts, workers = random.Random(seed).choice(SIZES)
     memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
@@ -209,7 +208,7 @@ def run(seed: int, seconds: float = SECONDS, *, tell: bool = False) -> Result:
                 disorder.run(seconds)
             finally:
                 result.simulated_s, result.digest = cluster.simulation.now_s, cluster.simulation.digest()
-                result.story = cluster.story() if tell else []
+                result.story = cluster.story() if show else []
     except Exception as error:
         result.problem = _described(error)
     if disorder is not None:

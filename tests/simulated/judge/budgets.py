@@ -34,10 +34,10 @@ class Decision:
         self.created = [task for task in self.after if earlier.get(task.meta.id, task) is None]
         served = {task.meta.id for task in self.before if serving(task)}
         self.slots = self._slots()
-        stopped = [task for task in self.after if task.meta.id in served and not wanted(task) and not ended(task)]
+        self.stopped = [task for task in self.after if task.meta.id in served and not wanted(task) and not ended(task)]
         covered = {task.slot for task in self.after if serving(task) or (wanted(task) and done_well(task))}
         # Ready tasks that are told to stop and leave their slot without one.
-        self.taken = [task for task in stopped if task.slot in self.slots - covered]
+        self.taken = [task for task in self.stopped if task.slot in self.slots - covered]
         rollout = service.rollout
         back = rollout.generation == service.generation and rollout.back_to
         self.config = rollout.config if back else service.spec.update
@@ -146,10 +146,9 @@ class Budgets:
         updating &= on_the_way
         touched = {task.slot for task in decision.created if not decision.is_old(task)}
         touched |= {task.slot for task in decision.taken if not decision.is_moved(task)}
-        begun = set()
+        begun, now = set(), {task.meta.id: task for task in decision.after}
         for slot in touched & on_the_way - updating:
             had = [task for task in decision.before if task.slot == slot and wanted(task)]
-            now = {task.meta.id: task for task in decision.after}
             if had and all(serving(task) and decision.is_old(now.get(task.meta.id, task)) for task in had):
                 begun.add(slot)
         updating |= begun
@@ -166,10 +165,7 @@ class Budgets:
                 overlaps = len(had) == 1 and decision.is_old(had[0]) and had[0].status.ready
                 record.check(Rule.ORDER, not overlaps, f"{name_of(task)} is created before the old task has stopped")
             return
-        for task in decision.after:
-            was = next((each for each in decision.before if each.meta.id == task.meta.id), None)
-            if was is None or not serving(was) or wanted(task) or not decision.is_old(task):
-                continue
-            if not decision.is_moved(task) and not _may_stop_first(task, decision):
+        for task in decision.stopped:
+            if decision.is_old(task) and not decision.is_moved(task) and not _may_stop_first(task, decision):
                 problem = f"{name_of(task)} is told to stop before its replacement is ready"
                 record.check(Rule.ORDER, task not in decision.taken, problem)

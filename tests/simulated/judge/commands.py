@@ -24,6 +24,7 @@ LISTING_AGE_S_MAX = 1.0
 SETTLE_S_MIN = 1.0
 _SUCCESS = re.compile(r"^(Deployed|Rolled back|Rolled out|Promoted) ([^/ ]+)/?(\S*) in \S+s\.$", re.MULTILINE)
 _FAILURE = re.compile(r"^fairway: (?:deploy|rollback|abort|promote|resume) ([^/: ]+)\S*: ([^: ]+)", re.MULTILINE)
+_KEPT = re.compile(r"; (\S+) keeps the previous version")
 _SCALED = re.compile(r"^([^/ ]+)/(\S+): (\d+) tasks? wanted$", re.MULTILINE)
 
 
@@ -36,6 +37,7 @@ class Moment:
     tasks: list[objects.Task]
 
     def of(self, app: str, name: str = "") -> list[tuple[objects.Service, list[objects.Task]]]:
+        """`app` may also be the name of a service, which a command takes without its app."""
         services = [
             each for each in self.services if app in (each.app, each.meta.name) and name in ("", each.meta.name)
         ]
@@ -65,6 +67,8 @@ class Commands:
             self._check_success(moments, *found.groups(), settles="--settle" not in " ".join(arguments))
         elif found := _FAILURE.search(said):
             self._check_failure(moments, done.returncode, *found.groups())
+            for name in _KEPT.findall(said):
+                self._check_kept(moments, found[1], name)
 
     def _now(self) -> Moment:
         store = self._record.cluster.store
@@ -153,6 +157,14 @@ class Commands:
             words, holds = claims[code]
             true = any(holds(*each) for moment in self._recent(moments) for each in moment.of(app, name))
             self._record.check(Rule.WORDS, true, f"exit {code} says that {app}/{name} {words}, which is not so")
+
+    def _check_kept(self, moments: list[Moment], app: str, name: str) -> None:
+        kept = any(
+            all(task.generation != service.generation for task in tasks if task.status.started_unix_ms)
+            for moment in self._recent(moments)
+            for service, tasks in moment.of(app, name)
+        )
+        self._record.check(Rule.WORDS, kept, f"{app}/{name} is said to keep its version, and a new task has started")
 
     def _has_failed(self, service: objects.Service, tasks: list[objects.Task]) -> bool:
         """A container of it ended unasked, or a task could not start, was unhealthy or lost, or a run was too slow."""
