@@ -20,7 +20,12 @@ from proto import objects_pb2 as objects
 CALL_SECONDS_MAX = 10.0
 RETRY_SECONDS_MAX = 60.0  # a change of leaders ends within it
 POLL_SECONDS = 0.25
-RETRIED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.ABORTED)
+RETRIED = (
+    grpc.StatusCode.UNAVAILABLE,
+    grpc.StatusCode.DEADLINE_EXCEEDED,
+    grpc.StatusCode.ABORTED,
+    grpc.StatusCode.CANCELLED,  # by a daemon that stops
+)
 _RECONNECT = (("grpc.initial_reconnect_backoff_ms", 200), ("grpc.max_reconnect_backoff_ms", 1000))
 
 
