@@ -22,7 +22,7 @@ from proto.process.side_loops import innermost
 from tests.churn.operator import CALL_SECONDS_MAX, POLL_SECONDS, RETRIED, code_of
 from tests.disorder import apps, clients, judging
 from tests.disorder.clients import RETRY_SECONDS_MAX, Clients
-from tests.disorder.finishing import QUIET_SECONDS_MAX, finish, remove_all
+from tests.disorder.finishing import QUIET_SECONDS_MAX, activate, finish, remove_all
 from tests.disorder.model import AppModel, Model, held
 from tests.simulated.disorder.faults import Faults
 from tests.simulated.world.cluster import Cluster, simulated_cluster
@@ -91,6 +91,7 @@ class Disorder:
 
     def run(self, seconds: float) -> None:
         cluster, simulation, model = self._cluster, self._simulation, self._model
+        simulation.call(activate, self._operator, model)
         for number in range(2):
             simulation.start(self._work, simulation.random(f"client {number}"))
         simulation.later(seconds, self._end)
@@ -128,7 +129,7 @@ class Disorder:
     def _command(self) -> None:
         choose = self._choose
         app = choose.choice(self._model.apps)
-        what = choose.choice(["deploy"] * 5 + ["scale", "rollback", "drain", "drain", "transfer"])
+        what = choose.choice(["deploy"] * 4 + ["drain"] * 4 + ["rollback"] * 2 + ["scale", "transfer"])
         with held(app) as free:
             if not free:
                 return
@@ -137,7 +138,7 @@ class Disorder:
             elif what == "scale":
                 self._scale(app, choose.choice(sorted(app.services)), choose.randint(0, apps.REPLICAS_MAX))
             elif what == "rollback":
-                service = choose.choice(sorted(app.services))
+                service = max(sorted(app.services), key=lambda name: len(app.versions[name]))
                 self._fairway("rollback", "service", "rollback", f"{app.name}/{service}", "--timeout", "8s")
                 self._simulation.call(clients.read_version, self._operator, app, service, seconds_max=WAIT_S_MAX)
             elif what == "drain":
