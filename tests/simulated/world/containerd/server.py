@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from proto import containerd_pb2 as api
-from runtime.errors import AlreadyExists, CannotStart, NotFound, NotPossible, RuntimeFailure
+from runtime.errors import AlreadyExists, CannotStart, NotFound, NotPossible, RuntimeFailure, TimedOut
 from runtime.logs import files as log_files
 from runtime.logs import ids as log_ids
 from runtime.logs.format import LineSplitter
@@ -192,7 +192,7 @@ class Containerd:
 
     def _wait_task(self, request: api.WaitRequest, _lease: str) -> api.WaitResponse:
         if (container := self.task(request)).state != "stopped":
-            raise NotImplementedError("only a task that was killed can be waited for")
+            raise TimedOut("the task has not ended")  # at once; a real caller gives up after a moment
         return api.WaitResponse(exit_status=container.exit_code)
 
     def _list_tasks(self, _request: api.ListTasksRequest, _lease: str) -> api.ListTasksResponse:
