@@ -55,6 +55,13 @@ def slots_of(
     }
 
 
+def closed_slots(service: objects.Service, nodes: Mapping[str, objects.Node]) -> dict[int, str]:
+    """Of a service that follows hosts: the slots whose host gets no new task now, each with the host's name."""
+    if not follows_hosts(service.spec):
+        return {}
+    return {node.network.ordinal: node.meta.name for node in nodes.values() if not _may_have(node, has_one=False)}
+
+
 def serving_wanted(service: objects.Service, tasks: Iterable[objects.Task]) -> int:
     """How many tasks of a service are to run now, of a service with these tasks: those that have done what they were to
     do are not."""

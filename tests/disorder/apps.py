@@ -100,7 +100,7 @@ def in_order(choose: random.Random, app: App) -> dict[str, Wanted]:
 
 
 def mended(app: App, services: Collection[str], version: str) -> dict[str, Wanted]:
-    """The app with these of its services such that their tasks do not fail, and without dependencies on removed jobs."""
+    """The app with these services no longer failing, and without dependencies on removed jobs."""
     app = {name: wanted if wanted.after in app else replace(wanted, after="") for name, wanted in app.items()}
     return {
         name: replace(wanted, breaks=False, unhealthy=False, version=version) if name in services else wanted

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
+from cli.failure import EXIT_TIMED_OUT
 from proto import objects_pb2 as objects
 from tests.simulated.site import APP, WEB, running
 from tests.simulated.world.cluster import Cluster
@@ -107,3 +110,24 @@ def test_pending_tasks_leave_with_their_app(make_cluster: Callable[..., Cluster]
         assert [task.status.state for task in cluster.store.table(objects.Task)] == [objects.TASK_STATE_PENDING] * 2
         cluster.fairway("rm", "site")
     assert not list(cluster.store.table(objects.Task))
+
+
+@pytest.mark.parametrize("order", ["start-first", "stop-first", "volume"])
+def test_global_update_leaves_a_cordoned_host_its_task_until_it_is_active(
+    make_cluster: Callable[..., Cluster], order: str
+) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    cluster.load_image()
+    if order == "volume":
+        compose = GLOBAL.replace("deploy:", "volumes: ['data:/data'], deploy:") + "\nvolumes: {data: {}}"
+    else:
+        compose = GLOBAL.replace("mode: global", f"mode: global, update_config: {{order: {order}}}")
+    cluster.deploy(compose % 1)
+    cluster.fairway("node", "cordon", "host-1")
+    waiting = cluster.deploy(compose % 2, "--timeout", "10s", ok=False)
+    assert waiting.returncode == EXIT_TIMED_OUT
+    assert ("is cordoned" if order == "start-first" else "waits until host-1 accepts tasks") in waiting.stdout
+    assert [task.generation for task in cluster.serving(WEB)] == [1, 2]
+    cluster.fairway("node", "activate", "host-1")
+    cluster.wait_stored(lambda: [task.generation for task in cluster.serving(WEB)] == [2, 2], "it goes on", 10)
+    assert cluster.service(WEB).rollout.message == ""

@@ -37,6 +37,7 @@ from daemon.orchestration.services.rollout import (
     course_of,
     end_split,
     judge,
+    tell_waiting,
     tracked,
     waits_for_others,
 )
@@ -49,7 +50,15 @@ from daemon.state.leases import clash, host_ports
 from daemon.state.migration import gave_up, moves
 from daemon.state.misfits import misfits
 from daemon.state.reasons import DEVICES_HELD, PORT_TAKEN, hindered_by
-from daemon.state.services import has_own_volumes, is_ordered, kept_until_unix_ms, left_out, slots_of
+from daemon.state.services import (
+    closed_slots,
+    follows_hosts,
+    has_own_volumes,
+    is_ordered,
+    kept_until_unix_ms,
+    left_out,
+    slots_of,
+)
 from daemon.state.task_steps import create_task, forget_tasks, lose_tasks_of_lost_hosts, stop_task
 from daemon.state.tasks import (
     age_key,
@@ -149,7 +158,7 @@ def plan_service(draft: Draft, service: objects.Service, nodes: Mapping[str, obj
         if draft.full:
             break
         _plan_slot(draft, slots, slot, nodes)
-    _update(draft, slots, len(filled))
+    _update(draft, slots, len(filled), closed_slots(service, nodes))
     _drain(draft, slots, nodes)
     forget_tasks(draft, draft.tasks_of(service.meta.id), filled)
 
@@ -309,8 +318,8 @@ def _pattern(slots: Slots, slot: int) -> objects.Task | None:
     return old[0] if old else last
 
 
-def _update(draft: Draft, slots: Slots, slot_count: int) -> None:
-    """Begins to replace tasks of older versions, within the bounds named above."""
+def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, str]) -> None:
+    """Begins to replace tasks of older versions, within the bounds named above. `closed`: see `closed_slots`."""
     if slots.held_back:
         return
     outdated = []
@@ -326,6 +335,9 @@ def _update(draft: Draft, slots: Slots, slot_count: int) -> None:
                     draft.wake_at(at)
         else:
             outdated.append(slot)
+    kept = [slot for slot in outdated if slot in closed and _leaves_a_gap(slots, slot)]
+    if follows_hosts(slots.service.spec):
+        tell_waiting(draft, slots.service, [closed[slot] for slot in kept])
     fetching = {slot for slot in outdated if _image_comes(draft, slots, slots.wanted[slot][-1])}
     if fetching and len(fetching) == len(outdated):
         return
@@ -333,10 +345,10 @@ def _update(draft: Draft, slots: Slots, slot_count: int) -> None:
     if not advance(draft, slots.service, slots.course, counts) or slots.halted:
         return
     room = course_of(slots.service, slot_count).limit - counts.fresh - len(slots.gaps)
-    for slot in sorted(outdated, key=lambda slot: (_costs_a_ready_task(slots, slot), slot)):
+    for slot in sorted(outdated, key=lambda slot: (slot in closed, _costs_a_ready_task(slots, slot), slot)):
         if draft.full or room <= 0:
             return
-        if slot in fetching:
+        if slot in fetching or slot in kept:
             continue
         old = slots.wanted[slot][-1]
         if _costs_a_ready_task(slots, slot) and unsettled >= slots.course.at_once:
@@ -344,6 +356,12 @@ def _update(draft: Draft, slots: Slots, slot_count: int) -> None:
         unsettled += 1
         room -= 1
         _replace(draft, slots, slot, old, None, "replaced by a newer version")
+
+
+def _leaves_a_gap(slots: Slots, slot: int) -> bool:
+    """Whether updating the slot stops a task before the next one has a host."""
+    old = slots.wanted[slot][-1]
+    return slots.must_empty(slot) or (assigned(old) and not ended(old) and _stops_first(slots, old))
 
 
 def _costs_a_ready_task(slots: Slots, slot: int) -> bool:

@@ -7,7 +7,7 @@ replaces what had been replaced and no more, and one after a blue/green switch f
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from daemon.errors import Refused
@@ -171,6 +171,14 @@ def judge(draft: Draft, service: objects.Service, course: Course, slots: int, fa
     edited.rollout.state = Rollout.STATE_FAILED
     edited.rollout.message = words
     return False
+
+
+def tell_waiting(draft: Draft, service: objects.Service, hosts: Sequence[str]) -> None:
+    """Has the rollout say on which hosts it keeps old tasks because they accept no new ones."""
+    words = f"waits until {hosts[0]} accepts tasks" if hosts else ""
+    rollout = service.rollout
+    if tracked(service) and rollout.state == objects.Rollout.STATE_GOING and not rollout.back_to:
+        draft.edit(service).rollout.message = words
 
 
 def advance(draft: Draft, service: objects.Service, course: Course, counts: Counts) -> bool:

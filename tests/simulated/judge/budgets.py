@@ -73,7 +73,8 @@ class Decision:
 
 
 def _takes_tasks(node: objects.Node) -> bool:
-    return node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_CORDONED
+    is_open = node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_CORDONED
+    return is_open and not node.description.missing_features
 
 
 def _required(budget: objects.DisruptionBudget, slots: int) -> int:
