@@ -3,9 +3,12 @@ on, and a version that fails and is not gone back from is replaced."""
 
 from __future__ import annotations
 
+from collections import Counter
+
 import grpc
 import trio
 
+from daemon.state.tasks import alive, assigned
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.churn.operator import code_of
@@ -56,6 +59,8 @@ async def finish_step(operator: Asked, model: Model, *, mend: bool) -> bool:
         room = wanted.per_node_max * sum(wanted.bay in ("", host.bay) for host in model.hosts)
         if wanted.per_node_max and service.spec.replicas > room:
             await scale(operator, model.app(service.app), service.meta.name, room)
+        elif mend and wanted.per_node_max and service.HasField("traffic") and await _old_side_blocks(operator, service):
+            await scale(operator, model.app(service.app), service.meta.name, service.spec.replicas - 1)
         if wanted.breaks:
             failing.setdefault(service.app, set()).add(service.meta.name)
         elif service.rollout.generation == service.generation and service.rollout.state != Rollout.STATE_DONE:
@@ -65,6 +70,14 @@ async def finish_step(operator: Asked, model: Model, *, mend: bool) -> bool:
         if mend and (services := failing.get(app.name)):
             await deploy(operator, app, apps.mended(app.services, services, model.new_version()))
     return not failing and not open_rollouts
+
+
+async def _old_side_blocks(operator: Asked, service: objects.Service) -> bool:
+    """Whether a new task is pending while old ones, which stay until the switch, exceed the new limit of a host."""
+    request = control.ListTasksRequest(service=f"{service.app}/{service.meta.name}")
+    tasks = [task for task in (await operator.call("ListTasks", request)).tasks if alive(task)]
+    old = Counter(task.node_id for task in tasks if task.generation != service.generation)
+    return not all(map(assigned, tasks)) and max(old.values(), default=0) > service.spec.placement.per_node_max
 
 
 async def _go_on(operator: Asked, service: objects.Service) -> None:
