@@ -11,6 +11,7 @@ import contextlib
 import logging
 import socket
 import ssl
+import traceback
 from collections import deque
 from collections.abc import Iterator
 from typing import Protocol
@@ -134,8 +135,9 @@ async def secured(plain: trio.SocketStream, context: ssl.SSLContext, settings: R
     try:
         raw.setblocking(False)
         connection = context.wrap_socket(raw, server_side=server_side, do_handshake_on_connect=False)
-    except BaseException:
+    except BaseException as error:
         raw.close()
+        _close_unfinished(error)
         raise
     line = Line(connection)
     try:
@@ -151,6 +153,14 @@ async def secured(plain: trio.SocketStream, context: ssl.SSLContext, settings: R
     except BaseException:
         line.close()
         raise
+
+
+def _close_unfinished(error: BaseException) -> None:
+    """Where the other end has reset the connection, `wrap_socket` fails after it has taken the descriptor over, and
+    leaves it open (CPython gh-113280). Only the traceback still leads to that socket."""
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        if isinstance(unfinished := frame.f_locals.get("self"), ssl.SSLSocket):
+            unfinished.close()
 
 
 def _quick(stream: trio.SocketStream, settings: RaftSettings) -> None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import select
 import socket
 import sqlite3
+import struct
 from pathlib import Path
 
 import pytest
@@ -194,6 +196,22 @@ def test_a_turn_that_fails_for_who_rang_ends_the_run() -> None:
             turns.ring()
 
     trio.run(main)
+
+
+async def _secure_after_reset(folder: Path) -> None:
+    own, other = _connected()
+    other.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    other.close()
+    select.select([own], [], [], 20)
+    descriptor, stream = own.fileno(), trio.SocketStream(trio.socket.from_stdlib_socket(own))
+    context = Authority(folder).tls("a").client_context()
+    with pytest.raises(ConnectionResetError) as failure:
+        await secured(stream, context, RaftSettings(folder, "a", "127.0.0.1", 1), server_side=False)
+    assert not Path(f"/proc/self/fd/{descriptor}").exists(), failure
+
+
+def test_a_connection_that_is_reset_before_its_handshake_is_closed(tmp_path: Path) -> None:
+    trio.run(_secure_after_reset, tmp_path)
 
 
 def test_what_the_kernel_does_not_take_at_once_arrives_later_whole_and_in_order(tmp_path: Path) -> None:
