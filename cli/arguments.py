@@ -20,6 +20,7 @@ _CONNECTION_HELP = """Run 'fairway COMMAND --help' for more information on a com
 environment variables:
   FAIRWAY_CONTEXT  context to use, like --context
   FAIRWAY_SOCKET   Unix socket of fairwayd, like --socket
+  FAIRWAY_TENANT   tenant to work in, like --tenant
   FAIRWAY_CONFIG   folder of the contexts (default: ~/.config/fairway)
 Options override variables, and variables override the current context ('fairway context use').
 A socket overrides a context.
@@ -30,7 +31,12 @@ _FIRST_WORDS = frozenset(command.path.partition(" ")[0] for command in catalogue
 _COLUMN = max(map(len, _FIRST_WORDS))
 # The same: they mean what they mean after it.
 _OF_COMPOSE = frozenset({"-f", "--file", "-p", "--project-name", "--profile", "--env-file", "--project-directory"})
-_WITH_VALUE = {"--context": "--context", "--socket": "--socket", "-c": "--context"}  # before the command
+_WITH_VALUE = {
+    "--context": "--context",
+    "--socket": "--socket",
+    "-c": "--context",
+    "--tenant": "--tenant",
+}  # before the command
 
 
 class _Parser(argparse.ArgumentParser):
@@ -202,6 +208,7 @@ def _add_connection(parser: argparse.ArgumentParser, default: Any) -> None:
     group = parser.add_argument_group("connection")
     group.add_argument("--context", metavar="NAME", default=default, help="context to use (see 'fairway context ls')")
     group.add_argument("--socket", metavar="PATH", default=default, help="Unix socket of fairwayd")
+    group.add_argument("--tenant", metavar="NAME", default=default, help="tenant to work in (see 'fairway tenant ls')")
 
 
 def _overview() -> str:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from operator import methodcaller
 from typing import Any, TypeVar, cast
+from urllib.parse import quote
 
 import grpc
 
@@ -17,7 +18,7 @@ from cli import contexts
 from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.printing.plain_replies import without_colours
 from proto import control_pb2_grpc
-from proto.rules.metadata import REFUSAL_CODE
+from proto.rules.metadata import REFUSAL_CODE, TENANT
 
 T = TypeVar("T")
 
@@ -73,7 +74,8 @@ def choose_target(context: str | None, socket_path: str | None, environment: Map
 def connect(options: argparse.Namespace) -> Cluster:
     """The cluster that a command's options, or else the environment, choose."""
     for_people = getattr(options, "output", "json") != "json"
-    return Cluster(choose_target(options.context, options.socket, os.environ), for_people=for_people)
+    tenant = getattr(options, "tenant", None) or os.environ.get("FAIRWAY_TENANT", "")
+    return Cluster(choose_target(options.context, options.socket, os.environ), for_people=for_people, tenant=tenant)
 
 
 def connect_local(options: argparse.Namespace) -> Cluster:
@@ -95,10 +97,11 @@ class _Methods:
 class Cluster:
     """A connection that is made when first needed, to the first place that answers."""
 
-    def __init__(self, target: Target, *, for_people: bool = False) -> None:
+    def __init__(self, target: Target, *, for_people: bool = False, tenant: str = "") -> None:
         """`for_people`: what is in the replies is printed as text, to a terminal perhaps."""
         self._target = target
         self._for_people = for_people
+        self.tenant = tenant  # that every call asks for; may be ALL_TENANTS
         self._next = 0
         self._channel: grpc.Channel | None = None
 
@@ -127,7 +130,7 @@ class Cluster:
     def call(self, asked: str, invoke: Callable[[control_pb2_grpc.ControlStub], T], *, repeatable: bool = False) -> T:
         """One call of Control. `asked` begins the message of a failure. With `repeatable`, the other
         addresses are tried where one is unavailable: only for what changes nothing the second time."""
-        return self._attempt(asked, lambda channel: invoke(control_pb2_grpc.ControlStub(channel)), repeatable)
+        return self._attempt(asked, lambda channel: invoke(self._control(channel)), repeatable)
 
     def local(self, asked: str, invoke: Callable[[control_pb2_grpc.LocalStub], T]) -> T:
         """One call of Local, which only a host's own socket serves."""
@@ -139,7 +142,7 @@ class Cluster:
         """The replies of a streaming call; the call is cancelled when the iterator is closed."""
         replies: Iterator[T] | None = None
         try:
-            replies = invoke(control_pb2_grpc.ControlStub(self._connect(asked)))
+            replies = invoke(self._control(self._connect(asked)))
             for reply in replies:
                 yield without_colours(reply) if self._for_people else reply
         except grpc.RpcError as error:
@@ -152,6 +155,13 @@ class Cluster:
         """The next call connects anew, to the next address."""
         self.close()
         self._next += 1
+
+    def _control(self, channel: grpc.Channel) -> control_pb2_grpc.ControlStub:
+        stub = control_pb2_grpc.ControlStub(channel)
+        if self.tenant:
+            for name, method in list(vars(stub).items()):
+                setattr(stub, name, partial(method, metadata=((TENANT, quote(self.tenant, safe="*")),)))
+        return stub
 
     def _attempt(self, asked: str, invoke: Callable[[grpc.Channel], T], repeatable: bool) -> T:
         attempts = len(self._target.places) if repeatable else 1

@@ -10,6 +10,7 @@ from typing import Any
 
 import trio
 
+from daemon.access.dispatch import dispatched
 from daemon.assembly.feature import Feature
 from daemon.assembly.features import FEATURES
 from daemon.assembly.parts import Parts
@@ -79,8 +80,7 @@ class ClusterHost:
                     while first is not None and leadership.current is None:
                         await leadership.wait_changed()
             host = methods_of(HOST, [handler for each in features for handler in each.host_handlers])
-            control = [handler for each in features for handler in each.control_handlers]
-            task_status.started(Running(parts, host, methods_of(CONTROL, control) if voter is not None else {}))
+            task_status.started(Running(parts, host, _control_methods(voter, features) if voter is not None else {}))
             await parts.agent.removed_from_cluster.wait()
             logger.warning("this host was removed from the cluster; stopping its tasks")
             await parts.agent.stop_all()
@@ -111,6 +111,11 @@ class ClusterHost:
             member, identity.node_id, config.timing, config.garbage.image_keep_days, self._machine.sockets
         )
         return VoterContext(config, identity, member, leadership, peers, partial(self._places.leader_of, member))
+
+
+def _control_methods(voter: VoterContext, features: Sequence[Feature]) -> Mapping[str, Callable[..., Any]]:
+    handlers = methods_of(CONTROL, [handler for each in features for handler in each.control_handlers])
+    return dispatched(voter, handlers, [around for each in features for around in each.around_calls])
 
 
 async def _start(nursery: trio.Nursery, parts: Parts, features: Sequence[Feature]) -> None:

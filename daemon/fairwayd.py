@@ -30,17 +30,12 @@ from daemon.stopping import say_goodbye
 from proto import objects_pb2 as objects
 from proto.process import clock, durable
 from proto.process.grpc_trio import Portal
+from proto.rules.callers import Runs
 from proto.store_pb2 import Transaction
 
 logger = logging.getLogger(__name__)
 
 HAND_OVER_S_MAX = 3.0  # a stop waits no longer for another host to lead
-# Calls about tasks that run. A voter passes them on to the tasks' hosts itself, so they outlast the leader.
-ABOUT_TASKS = (
-    *("Exec", "Logs", "CopyFrom", "CopyTo", "Forward"),
-    *("ReadUsage", "ListProcesses", "StopTask", "SignalTasks"),
-)
-ANSWERED_BY_ANY_VOTER = ("RaftStatus", "Doctor", "TracePath", "ReadMetrics")  # when nobody leads as well
 
 NOT_A_MEMBER = "this host belongs to no cluster yet; run `fairway init` to begin one or `fairway join` to enter one"
 NOT_THERE_NOW = "fairwayd on this host is starting or stopping; nothing was changed: try again in a moment"
@@ -251,10 +246,10 @@ class Fairwayd:
         self, method: Method, caller: Caller, context: Context, receive: Receive, send: Send, request: Any
     ) -> bool:
         parts = self._require_parts()
-        name, voter = method.descriptor.name, parts.voter
-        if voter is not None and name in ANSWERED_BY_ANY_VOTER:
+        runs, voter = method.rule.runs, parts.voter
+        if voter is not None and runs is Runs.ANY_VOTER:
             return False
-        if voter is not None and name in ABOUT_TASKS and await voter.is_up_to_date():
+        if voter is not None and runs is Runs.CURRENT_VOTER and await voter.is_up_to_date():
             return False
         forwarder = parts.link.forwarder
         return await forwarder.redirect(method, caller, context, receive, send, request)

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from daemon.errors import Kind, Refused
 from proto import objects_pb2 as objects
 from raft.store import Store
+from raft.view import nameable
 from spec.volumes.storage import full_name
 
 
@@ -28,7 +29,7 @@ def find_node(store: Store, text: str) -> objects.Node:
 
 def find_services(store: Store, target: str, app: str = "") -> list[objects.Service]:
     """Services by NAME, APP/NAME, `container_name` or id; all of `app` (or of the cluster) where `target` is empty."""
-    services = [s for s in store.table(objects.Service) if not app or s.app == app]
+    services = [s for s in nameable(store).table(objects.Service) if not app or s.app == app]
     if not target:
         return services
     wanted_app, slash, name = target.rpartition("/")
@@ -54,6 +55,7 @@ def find_services(store: Store, target: str, app: str = "") -> list[objects.Serv
 def find_service(store: Store, target: str) -> objects.Service:
     """The one service that `target` names."""
     found = find_services(store, target)
+    _require_one_tenant(target, found)
     if len(found) > 1:
         apps = ", ".join(sorted(f"{service.app}/{service.meta.name}" for service in found))
         raise Refused(f"{target!r} is the name of several services ({apps}); write APP/SERVICE")
@@ -62,22 +64,24 @@ def find_service(store: Store, target: str) -> objects.Service:
 
 def find_app(store: Store, name: str) -> objects.App:
     """An app by name or id."""
-    for app in store.table(objects.App):
-        if name in (app.meta.name, app.meta.id):
-            return app
-    hint = did_you_mean(name, (app.meta.name for app in store.table(objects.App)))
+    apps = nameable(store).table(objects.App)
+    if found := [app for app in apps if name in (app.meta.name, app.meta.id)]:
+        _require_one_tenant(name, found)
+        return found[0]
+    hint = did_you_mean(name, (app.meta.name for app in apps))
     raise Refused(f"there is no app {name!r}{hint}; `fairway ls` lists them", Kind.NOT_FOUND)
 
 
 def find_tasks(store: Store, target: str) -> list[objects.Task]:
     """Tasks by id, unique beginning of an id, SERVICE.SLOT or APP/SERVICE.SLOT; else those of a service."""
     wanted_app, slash, name = target.rpartition("/")
-    tasks = [task for task in store.table(objects.Task) if not slash or task.app == wanted_app]
+    tasks = [task for task in nameable(store).table(objects.Task) if not slash or task.app == wanted_app]
     exact = [task for task in tasks if target == task.meta.id]
     if exact:
         return exact
     named = [task for task in tasks if task.meta.name == name]
     if named:
+        _require_one_tenant(target, named)
         return sorted(named, key=lambda task: task.meta.created_unix_ms)
     starting = [task for task in tasks if len(target) >= 4 and task.meta.id.startswith(target)]
     if len(starting) == 1:
@@ -85,8 +89,10 @@ def find_tasks(store: Store, target: str) -> list[objects.Task]:
     try:
         services = find_services(store, target)
     except Refused:
-        known = {(task.app, name) for task in store.table(objects.Task) for name in (task.meta.name, task.service)}
-        apps = [app.meta.name for app in store.table(objects.App)]
+        known = {
+            (task.app, name) for task in nameable(store).table(objects.Task) for name in (task.meta.name, task.service)
+        }
+        apps = [app.meta.name for app in nameable(store).table(objects.App)]
         if target in apps:
             parts = sorted(f"{app}/{name}" for app, name in known if app == target and "." not in name)
             raise Refused(
@@ -96,6 +102,7 @@ def find_tasks(store: Store, target: str) -> list[objects.Task]:
         raise Refused(
             f"there is no task or service {target!r}{hint}; `fairway ps` lists them", Kind.NOT_FOUND
         ) from None
+    _require_one_tenant(target, services)
     ids = {service.meta.id for service in services}
     return sorted((task for task in tasks if task.service_id in ids), key=lambda task: task.meta.created_unix_ms)
 
@@ -108,6 +115,11 @@ def running_task(store: Store, target: str) -> objects.Task:
             return task
     states = ", ".join(sorted({objects.TaskState.Name(task.status.state)[11:].lower() for task in tasks}))
     raise Refused(f"no task of {target!r} is running (they are: {states or 'none'})", Kind.NOT_POSSIBLE)
+
+
+def _require_one_tenant(name: str, found: Iterable[objects.App | objects.Service | objects.Task]) -> None:
+    if len(tenants := sorted({each.meta.tenant for each in found})) > 1:
+        raise Refused(f"{name!r} exists in several tenants ({', '.join(tenants)}); choose one with --tenant")
 
 
 def did_you_mean(text: str, names: Iterable[str]) -> str:
@@ -128,7 +140,7 @@ def find_policy(store: Store, text: str) -> objects.Policy:
     tenant, slash, name = text.rpartition("/")
     found = [
         policy
-        for policy in store.table(objects.Policy)
+        for policy in nameable(store).table(objects.Policy)
         if policy.meta.id == text or (policy.meta.name == name and (not slash or policy.meta.tenant == tenant))
     ]
     if len(found) > 1:
@@ -136,7 +148,7 @@ def find_policy(store: Store, text: str) -> objects.Policy:
         raise Refused(f"{text!r} is the name of several policies ({names}); write TENANT/NAME")
     if found:
         return found[0]
-    services = list(store.table(objects.Service))
+    services = list(nameable(store).table(objects.Service))
     if any(text == f"{each.app}/{each.meta.name}" and each.spec.HasField("policy") for each in services):
         raise Refused(
             f"the policy {text} is in the Compose file of its app: change it there and deploy again", Kind.NOT_POSSIBLE
@@ -146,7 +158,7 @@ def find_policy(store: Store, text: str) -> objects.Policy:
 
 def find_volume(store: Store, text: str, *, exact: bool = False) -> objects.Volume:
     """By id, APP/NAME, or as files call it; unless `exact`, also by a NAME that only one app has. Raises Refused."""
-    volumes = [(full_name(each), each) for each in store.table(objects.Volume)]
+    volumes = [(full_name(each), each) for each in nameable(store).table(objects.Volume)]
     for means in (
         lambda name, each: text in (name, each.meta.id),
         lambda _, each: text == (each.shared_name or f"{each.app}_{each.meta.name}"),

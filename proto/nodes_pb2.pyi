@@ -405,7 +405,12 @@ class Tenant(_message.Message):
     META_FIELD_NUMBER: _builtins.int
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     QUOTA_FIELD_NUMBER: _builtins.int
+    ISOLATED_FIELD_NUMBER: _builtins.int
     description: _builtins.str
+    isolated: _builtins.bool
+    """60 and above need feature level 6.
+    made by `fairway tenant create`; false: "default", or one that a request made by naming it
+    """
     @_builtins.property
     def meta(self) -> Global___Meta: ...
     @_builtins.property
@@ -418,10 +423,11 @@ class Tenant(_message.Message):
         meta: Global___Meta | None = ...,
         description: _builtins.str = ...,
         quota: _budgets_pb2.Quota | None = ...,
+        isolated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "meta", b"meta", "quota", b"quota"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "isolated", b"isolated", "meta", b"meta", "quota", b"quota"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

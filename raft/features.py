@@ -23,7 +23,8 @@ WORKLOADS_LEVEL = 2  # kinds of services that a leader who knows none would run 
 COMPOSE_LEVEL = 3  # files that travel with a deploy, further keys of Compose files
 STORAGE_LEVEL = 4  # drivers, claims and copies of volumes
 DATA_LEVEL = 5  # hosts know which volumes have held data, and promise each other not to take one over
-FEATURE_LEVEL = 5
+ACCESS_LEVEL = 6  # accounts, isolated tenants, the audit log, rotation of the CA and the cluster key
+FEATURE_LEVEL = 6
 CLUSTERS = "clusters"
 
 

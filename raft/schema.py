@@ -8,6 +8,7 @@ object, so the functions here are pure and change only together with the object'
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
@@ -15,15 +16,25 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account
 from proto.http_pb2 import Certificate, Fault, Issuer
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
 from proto.packages_pb2 import Signer
 from proto.webhooks_pb2 import Webhook
-from raft.features import COMPOSE_LEVEL, WORKLOADS_LEVEL
+from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, WORKLOADS_LEVEL
 
 Key = Hashable
 KeysOf = Callable[[Any], tuple[Key, ...]]
 UniqueKeyOf = Callable[[Any], Key | None]
+
+
+class Owner(enum.Enum):
+    """Whose the objects of a kind are, which decides who sees them. Only admins change those of no tenant."""
+
+    TENANT = enum.auto()  # the one in `meta.tenant`
+    SHARED = enum.auto()  # the cluster's, and all tenants see them
+    CLUSTER = enum.auto()  # seen with a grant for the whole cluster
+    ADMINS = enum.auto()
 
 
 @dataclass(frozen=True)
@@ -36,6 +47,7 @@ class Kind:
 
     message: type[Message]
     table: str
+    owner: Owner
     indexes: Mapping[str, KeysOf] = field(default_factory=dict)
     unique: Mapping[str, UniqueKeyOf] = field(default_factory=dict)
     level: int = 1
@@ -108,20 +120,22 @@ def _name_in_tenant(stored: Any) -> Key | None:
 CREATED, UPDATED, REMOVED = "created", "updated", "removed"
 
 KINDS: tuple[Kind, ...] = (
-    Kind(objects.Cluster, "clusters", secret=("ca_private_key_sealed",), for_hosts="cluster"),
-    Kind(objects.Tenant, "tenants", unique={"name": _name}),
-    Kind(objects.Node, "nodes", unique={"name": _name}),
-    Kind(objects.JoinToken, "join_tokens"),
-    Kind(objects.App, "apps", unique={"name": _name_in_tenant}, told=(CREATED, REMOVED)),  # key: (tenant, name)
+    Kind(objects.Cluster, "clusters", Owner.SHARED, secret=("ca_private_key_sealed",), for_hosts="cluster"),
+    Kind(objects.Tenant, "tenants", Owner.TENANT, unique={"name": _name}),
+    Kind(objects.Node, "nodes", Owner.SHARED, unique={"name": _name}),
+    Kind(objects.JoinToken, "join_tokens", Owner.ADMINS),
+    Kind(objects.App, "apps", Owner.TENANT, unique={"name": _name_in_tenant}, told=(CREATED, REMOVED)),
     Kind(
         objects.Service,
         "services",
+        Owner.TENANT,
         indexes={"app": _app},  # key: (tenant, app)
         unique={"name": _name_in_app},  # key: (tenant, app, name)
     ),
     Kind(
         objects.Task,
         "tasks",
+        Owner.TENANT,
         indexes={
             "node": lambda task: _one(task.node_id),
             "service": lambda task: _one(task.service_id),
@@ -132,6 +146,7 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         objects.Network,
         "networks",
+        Owner.TENANT,
         indexes={"app": _app},
         unique={"name": _name_in_app},
         told=(CREATED, REMOVED),
@@ -140,6 +155,7 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         objects.Policy,
         "policies",
+        Owner.TENANT,
         unique={"name": _name_in_tenant},  # key: (tenant, name)
         told=(CREATED, UPDATED, REMOVED),
         for_hosts="policy",
@@ -147,6 +163,7 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         objects.Volume,
         "volumes",
+        Owner.TENANT,
         indexes={
             "app": _app,
             "node": lambda volume: _one(volume.node_id),
@@ -159,6 +176,7 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         objects.TaskFile,
         "task_files",
+        Owner.TENANT,
         indexes={"name": lambda file: ((file.meta.tenant, file.kind, file.meta.name),)},
         unique={"version": lambda file: (file.meta.tenant, file.kind, file.meta.name, file.version)},
         level=WORKLOADS_LEVEL,
@@ -167,6 +185,7 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         objects.Image,
         "images",
+        Owner.TENANT,
         indexes={"manifest": lambda image: _one(image.manifest_digest)},
         unique={"name": _name},
         for_hosts="image",
@@ -174,6 +193,7 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         objects.Registry,
         "registries",
+        Owner.TENANT,
         unique={"name": _name},
         level=WORKLOADS_LEVEL,
         secret=("sealed_password",),
@@ -182,6 +202,7 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         Issuer,
         "issuers",
+        Owner.SHARED,
         unique={"name": _name},
         level=COMPOSE_LEVEL,
         secret=("sealed_account_key",),
@@ -190,33 +211,53 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         Certificate,
         "certificates",
+        Owner.CLUSTER,
         unique={"name": _name},
         level=COMPOSE_LEVEL,
         secret=("sealed_key",),
         for_hosts="certificate",
     ),
-    Kind(Fault, "faults", unique={"name": _name}, level=COMPOSE_LEVEL, told=(CREATED, REMOVED), for_hosts="fault"),
-    Kind(Signer, "signers", unique={"name": _name}, level=COMPOSE_LEVEL, told=(CREATED, REMOVED)),
+    Kind(
+        Fault,
+        "faults",
+        Owner.TENANT,
+        unique={"name": _name},
+        level=COMPOSE_LEVEL,
+        told=(CREATED, REMOVED),
+        for_hosts="fault",
+    ),
+    Kind(Signer, "signers", Owner.CLUSTER, unique={"name": _name}, level=COMPOSE_LEVEL, told=(CREATED, REMOVED)),
     Kind(
         Webhook,
         "webhooks",
+        Owner.TENANT,
         unique={"name": _name},
         level=COMPOSE_LEVEL,
         secret=("sealed_url", "sealed_secret"),
         told=(CREATED, REMOVED),
     ),
-    Kind(Maintenance, "maintenances", unique={"name": _name}, level=COMPOSE_LEVEL, secret=("sealed_script",)),
+    Kind(
+        Maintenance,
+        "maintenances",
+        Owner.CLUSTER,
+        unique={"name": _name},
+        level=COMPOSE_LEVEL,
+        secret=("sealed_script",),
+    ),
     Kind(
         MaintenanceSchedule,
         "schedules",
+        Owner.CLUSTER,
         unique={"name": _name},
         level=COMPOSE_LEVEL,
         secret=("sealed_script",),
         told=(CREATED, REMOVED),
     ),
+    Kind(Account, "accounts", Owner.ADMINS, unique={"name": _name}, level=ACCESS_LEVEL),
     Kind(
         objects.Lease,
         "leases",
+        Owner.SHARED,
         indexes={"holder": lambda lease: _one(lease.holder_id), "kind": lambda lease: (lease.kind,)},
         unique={"name": _name},
     ),

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from google.protobuf.message import Message
 
 from proto import objects_pb2 as objects
 from proto import store_pb2
 from raft.features import level
-from raft.schema import kind_of_message, meta_of
+from raft.schema import kind_of_message, kind_of_table, meta_of
+from raft.watch import Change
 
 ANY_VERSION = 2**64 - 1
 TRANSACTION_FORMAT = 1
@@ -74,6 +75,14 @@ class TransactionBuilder:
             else:
                 self._add(operation)
         return self.needs(other._level)
+
+    def changes(self, get: Callable[[type[Message], str], Message | None]) -> Iterator[Change]:
+        """What it writes, each object beside the one that is stored now; `get` is `Store.get`."""
+        for operation in self._operations.values():
+            kind = kind_of_table(operation.table)
+            if kind is not None and not operation.check_only:
+                after = kind.message.FromString(operation.object) if operation.object else None
+                yield Change(operation.table, operation.id, get(kind.message, operation.id), after)
 
     def build(self, request_id: str, actor: str, now_unix_ms: int) -> store_pb2.Transaction:
         """The command. `request_id` (26 random characters) is kept by the caller for a retry."""

@@ -18,13 +18,14 @@ import trio
 
 from daemon.agent.session.connection import Leader
 from daemon.errors import Kind, Refused
-from daemon.rpc.caller import CALLER_KEY, Caller, forwarded_actor
+from daemon.rpc.caller import CALLER_KEY, ORIGIN_KEY, Caller, forwarded_actor
 from daemon.rpc.errors import NO_LEADER
 from daemon.rpc.peers import Peers
 from daemon.rpc.relay import relay
 from daemon.rpc.service import Context, Method, Receive, Send
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest
 from proto.process.grpc_trio import call
+from proto.rules.metadata import TENANT
 
 CALL_TIMEOUT_S = 60.0
 ELECTION_S_MAX = 4.5  # where a majority is up: the first round may end in a split vote
@@ -157,7 +158,7 @@ class Forwarder:
             method,
             receive if streams_in else request,
             send if streams_out else None,
-            metadata=((CALLER_KEY, caller.actor),),
+            metadata=((CALLER_KEY, caller.actor), (TENANT, caller.tenant), (ORIGIN_KEY, caller.origin)),
             timeout=timeout_s,
         )
         if reply is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from daemon.access.dispatch import Around
 from daemon.doctor.metrics import Collector
 from daemon.leader.loops import Loop
 
@@ -20,4 +21,5 @@ class Feature:
     followers: Sequence[Callable[[], None]] = ()  # called at each change of the host's view
     host_handlers: Sequence[object] = ()
     control_handlers: Sequence[object] = ()
+    around_calls: Sequence[Around] = ()  # of the control API; the first feature's is the outermost
     metrics: Sequence[Collector] = ()

@@ -95,7 +95,7 @@ def membership(parts: Parts) -> Iterator[Feature]:
     if voter is not None:
         yield Feature(
             vital_loops=[partial(keep_peers_known, voter.member)],
-            control_handlers=[ControlCluster(voter, parts.events), ControlRaft(voter)],
+            control_handlers=[ControlCluster(parts.events), ControlRaft()],
         )
 
 
@@ -141,25 +141,25 @@ def tasks(parts: Parts) -> Iterator[Feature]:
             TaskAccessApi(runtime, parts.agent.stop_task),
         ],
     )
-    if (voter := parts.voter) is not None:
-        yield Feature(control_handlers=[ControlTasks(voter), ControlTaskAccess(voter)])
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlTasks(), ControlTaskAccess()])
 
 
 def apps(parts: Parts) -> Iterator[Feature]:
-    if (voter := parts.voter) is not None:
+    if parts.voter is not None:
         handlers = ControlApps, ControlJobs, ControlShipped, ControlBudgets, ControlPermissions, ControlStandalone
-        yield Feature(control_handlers=[make(voter) for make in (*handlers, ControlObjects)])
+        yield Feature(control_handlers=[make() for make in (*handlers, ControlObjects)])
 
 
 def networks(parts: Parts) -> Iterator[Feature]:
-    if (voter := parts.voter) is not None:
-        yield Feature(control_handlers=[ControlEncryption(voter), ControlPolicies(voter, parts.doctor)])
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlEncryption(), ControlPolicies(parts.doctor)])
 
 
 def secrets(parts: Parts) -> Iterator[Feature]:
     yield Feature(host_handlers=[SecretsApi(parts.voter)])
     if parts.voter is not None:
-        yield Feature(control_handlers=[ControlFiles(parts.voter)])
+        yield Feature(control_handlers=[ControlFiles()])
 
 
 def images(parts: Parts) -> Iterator[Feature]:
@@ -179,8 +179,8 @@ def images(parts: Parts) -> Iterator[Feature]:
             starts=[pulls.offers.run],
             leader_loops=[Loop("image pulls", 2, WantedPulls(voter.store, pulls).work, wakes=wakes, settle_s=2)],
             control_handlers=[
-                ControlImages(voter, store, config.host.state_folder / "incoming", parts.images.changed, pulls),
-                ControlRegistries(voter, pulls),
+                ControlImages(store, config.host.state_folder / "incoming", parts.images.changed, pulls),
+                ControlRegistries(pulls),
             ],
         )
 
@@ -199,7 +199,7 @@ def volumes(parts: Parts) -> Iterator[Feature]:
         metrics=[partial(volume_metrics, keeper.host)],
     )
     if parts.voter is not None:
-        yield Feature(control_handlers=[ControlVolumes(parts.voter)])
+        yield Feature(control_handlers=[ControlVolumes()])
 
 
 def routes(parts: Parts) -> Iterator[Feature]:
@@ -211,7 +211,7 @@ def routes(parts: Parts) -> Iterator[Feature]:
         metrics=[lambda: http_metrics(proxy.traffic.counts)],
     )
     if (voter := parts.voter) is not None:
-        yield Feature(leader_loops=IngressKeeper(voter).loops(), control_handlers=[ControlRoutes(voter)])
+        yield Feature(leader_loops=IngressKeeper(voter).loops(), control_handlers=[ControlRoutes()])
 
 
 def maintenance(parts: Parts) -> Iterator[Feature]:
@@ -223,7 +223,7 @@ def maintenance(parts: Parts) -> Iterator[Feature]:
         host_handlers=[MaintenanceApi(parts.link.leader, steps)],
     )
     if (voter := parts.voter) is not None:
-        yield Feature(leader_loops=Maintainer(voter).loops(), control_handlers=[ControlMaintenance(voter)])
+        yield Feature(leader_loops=Maintainer(voter).loops(), control_handlers=[ControlMaintenance()])
 
 
 def doctor(parts: Parts) -> Iterator[Feature]:
@@ -233,19 +233,19 @@ def doctor(parts: Parts) -> Iterator[Feature]:
         metrics=[HostMetrics(parts.subject)],
     )
     if parts.voter is not None:
-        yield Feature(control_handlers=[ControlDoctor(parts.voter, parts.doctor)])
+        yield Feature(control_handlers=[ControlDoctor(parts.doctor)])
 
 
 def garbage(parts: Parts) -> Iterator[Feature]:
     yield Feature(side_loops={"garbage collection": parts.garbage.run}, host_handlers=[GarbageApi(parts.garbage)])
     if parts.voter is not None:
-        yield Feature(control_handlers=[ControlGarbage(parts.voter)])
+        yield Feature(control_handlers=[ControlGarbage()])
 
 
 def chaos(parts: Parts) -> Iterator[Feature]:
     yield Feature(host_handlers=[ChaosApi(HostFaults(parts.runtime, parts.config.garbage.low_percent))])
     if parts.voter is not None:
-        yield Feature(control_handlers=[ControlChaos(parts.voter)])
+        yield Feature(control_handlers=[ControlChaos()])
 
 
 def events(parts: Parts) -> Iterator[Feature]:
@@ -258,7 +258,7 @@ def backups(parts: Parts) -> Iterator[Feature]:
     if parts.voter is not None and parts.backups is not None:
         yield Feature(
             side_loops={"scheduled backups": parts.backups.run},
-            control_handlers=[ControlBackup(parts.voter, parts.file_archives)],
+            control_handlers=[ControlBackup(parts.file_archives)],
         )
 
 

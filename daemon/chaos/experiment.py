@@ -8,11 +8,11 @@ from collections.abc import Sequence
 import grpc
 import trio
 
+from daemon.access.call import Call
 from daemon.chaos.experiment_plan import choose, over_budget, standing_without
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_service
-from daemon.rpc.caller import Caller
 from daemon.rpc.service import Send
 from proto import objects_pb2 as objects
 from proto.chaos_pb2 import ChaosReport, HoldFaultRequest, RunChaosRequest, TaskFault
@@ -30,18 +30,15 @@ _CALL_FAILURES = {
 class ControlChaos:
     """Runs on the leader."""
 
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
-
-    async def run_chaos(self, request: RunChaosRequest, _caller: Caller, send: Send) -> None:
-        store, busy = await self._context.current_store(), self._context.under_experiment
+    async def run_chaos(self, request: RunChaosRequest, call: Call, send: Send) -> None:
+        store, busy = await call.current_store(), call.under_experiment
         service = find_service(store, request.service)
         if service.meta.id in busy:
             raise Refused("another experiment runs on this service; wait for its end", Kind.NOT_POSSIBLE)
         tasks = choose(store, service, request, random.SystemRandom())
         busy.add(service.meta.id)
         try:
-            report = await _Experiment(self._context, service, request, send).run(tasks)
+            report = await _Experiment(call, service, request, send).run(tasks)
         finally:
             busy.remove(service.meta.id)
         await send(report)

@@ -20,12 +20,11 @@ from raft.transaction import TransactionBuilder
 from spec.app import part_name_problem
 from spec.volumes.storage import settled, standalone_problems
 
-TENANT = "default"
 NO_APP = ""
 
 
 def plan_create_part(
-    store: Store, asked: StandalonePart, now_unix_ms: int, new_id: Callable[[], str]
+    store: Store, tenant: str, asked: StandalonePart, now_unix_ms: int, new_id: Callable[[], str]
 ) -> tuple[bool, TransactionBuilder]:
     """Whether it was there before. Raises Refused: INVALID, CONFLICT where an app has one of that name."""
     if problem := part_name_problem(asked.name):
@@ -34,7 +33,7 @@ def plan_create_part(
         raise Refused("; ".join(map(str, problems)))
     builder = TransactionBuilder()
     for part in _parts(store, asked):
-        if part.meta.tenant == TENANT and called(part) == asked.name:
+        if part.meta.tenant == tenant and called(part) == asked.name:
             if (
                 isinstance(part, objects.Volume)
                 and asked.HasField("storage")
@@ -45,17 +44,17 @@ def plan_create_part(
                 return True, builder
             raise Refused(f"app {part.app} has a {_word(asked)} {asked.name} already; use that one", Kind.CONFLICT)
     if not asked.network:
-        return False, _create_volume(Draft(store, now_unix_ms, new_id), asked)
+        return False, _create_volume(Draft(store, now_unix_ms, new_id), tenant, asked)
     meta = objects.Meta(
-        id=new_id(), name=asked.name, tenant=TENANT, labels=asked.labels, created_unix_ms=now_unix_ms, format=1
+        id=new_id(), name=asked.name, tenant=tenant, labels=asked.labels, created_unix_ms=now_unix_ms, format=1
     )
     network = objects.Network(meta=meta, app=NO_APP, shared_name=asked.name, internal=asked.internal)
     lease, network.ordinal = LeasePool(store).network_ordinal(network.meta.id)
     return False, builder.create(lease).create(network)
 
 
-def _create_volume(draft: Draft, asked: StandalonePart) -> TransactionBuilder:
-    volume = new_volume(draft, TENANT, asked.name)
+def _create_volume(draft: Draft, tenant: str, asked: StandalonePart) -> TransactionBuilder:
+    volume = new_volume(draft, tenant, asked.name)
     volume.meta.labels.update(asked.labels)
     if asked.HasField("storage"):
         volume.storage.CopyFrom(settled(asked.storage))

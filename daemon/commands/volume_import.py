@@ -20,14 +20,14 @@ from spec.volumes.storage import Can
 
 
 def plan_import(
-    store: Store, target: VolumeTarget, now_unix_ms: int, new_id: Callable[[], str]
+    store: Store, target: VolumeTarget, now_unix_ms: int, new_id: Callable[[], str], tenant: str = DEFAULT_TENANT
 ) -> tuple[objects.Volume, TransactionBuilder]:
     """The volume as it will be, bound to its host; made where the app has none of this name yet.
 
     Raises Refused: NOT_POSSIBLE while a task uses it or where it is on another host than the one that is named."""
     builder, draft = TransactionBuilder(), Draft(store, now_unix_ms, new_id)
     app = next((app for app in store.table(objects.App) if app.meta.name == target.app), None)
-    tenant = app.meta.tenant if app is not None else DEFAULT_TENANT
+    tenant = app.meta.tenant if app is not None else tenant
     before = store.table(objects.Volume).unique("name", (tenant, target.app, target.volume))
     volume = objects.Volume()
     if before is None:

@@ -10,7 +10,7 @@ from daemon.doctor.cluster_findings_plan import CHECKS, Answer, ClusterFacts, cl
 from daemon.doctor.finding_words import note
 from daemon.doctor.host_doctor import HostDoctor
 from daemon.doctor.host_findings_plan import CHECKS as HOST_CHECKS
-from daemon.doctor.raft_status import ControlRaft
+from daemon.doctor.raft_status import ask_voters
 from daemon.identity.certificates import load_certificate, validity_unix_ms
 from daemon.rpc.asking import ask_each
 from daemon.rpc.peers import target
@@ -43,7 +43,7 @@ class Consultation:
         raft = control.RaftStatusReply()
 
         async def ask_raft() -> None:
-            raft.CopyFrom(await ControlRaft(context).ask(nodes))
+            raft.CopyFrom(await ask_voters(context, nodes))
 
         async def ask_self() -> None:
             answers[own_id] = Answer(await self._own.examine())

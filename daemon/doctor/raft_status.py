@@ -8,10 +8,10 @@ import grpc
 import trio
 
 from daemon import lookup
+from daemon.access.call import Call
 from daemon.context import VoterContext
 from daemon.doctor.raft_status_plan import raft_status
 from daemon.errors import Kind, Refused
-from daemon.rpc.caller import Caller
 from daemon.rpc.peers import target
 from proto import control_pb2 as control
 from proto import host_pb2 as host
@@ -84,28 +84,12 @@ def own_part(member: Member) -> host.RaftMember:
 class ControlRaft:
     """The status runs on any voter, with or without a majority: that is when people look."""
 
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
-
-    async def raft_status(self, _request: control.RaftStatusRequest, _caller: Caller) -> control.RaftStatusReply:
-        return await self.ask(self._context.store.table(objects.Node))
-
-    async def ask(self, known: Iterable[objects.Node]) -> control.RaftStatusReply:
-        """`known`: all nodes; the store of a host that takes no part is empty."""
-        context = self._context
-        own = own_part(context.member)
-        nodes = [node for node in known if node.role == objects.NODE_ROLE_VOTER or node.meta.id in own.voters]
-        answers: dict[str, host.RaftMember | str] = {context.identity.node_id: own}
-        async with trio.open_nursery() as nursery:
-            for node in nodes:
-                if node.meta.id != context.identity.node_id:
-                    nursery.start_soon(self._ask, node, answers)
-        return raft_status(nodes, answers, context.identity.node_id)
+    async def raft_status(self, _request: control.RaftStatusRequest, context: Call) -> control.RaftStatusReply:
+        return await ask_voters(context, context.store.table(objects.Node))
 
     async def transfer_leadership(
-        self, request: control.TransferLeadershipRequest, _caller: Caller
+        self, request: control.TransferLeadershipRequest, context: Call
     ) -> control.TransferLeadershipReply:
-        context = self._context
         context.leading()
         store = await context.current_store()
         wanted = lookup.find_node(store, request.node) if request.node else None
@@ -115,13 +99,26 @@ class ControlRaft:
             return control.TransferLeadershipReply(leader_name=context.node_name(there), former_name=here)
         return control.TransferLeadershipReply(leader_name=here, former_name=here)
 
-    async def _ask(self, node: objects.Node, answers: dict[str, host.RaftMember | str]) -> None:
-        stub = self._context.host(node)
-        try:
-            answers[node.meta.id] = await call(
-                stub.ReadRaft(host.ReadRaftRequest(), timeout=ASK_TIMEOUT_S)  # type: ignore[arg-type]
-            )
-        except grpc.aio.AioRpcError as error:
-            silent = error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
-            where = f"does not answer at {target(node.address, node.api_port)}"
-            answers[node.meta.id] = where if silent else error.details() or error.code().name.lower()
+
+async def ask_voters(context: VoterContext, known: Iterable[objects.Node]) -> control.RaftStatusReply:
+    """`known`: all nodes; the store of a host that takes no part is empty."""
+    own = own_part(context.member)
+    nodes = [node for node in known if node.role == objects.NODE_ROLE_VOTER or node.meta.id in own.voters]
+    answers: dict[str, host.RaftMember | str] = {context.identity.node_id: own}
+    async with trio.open_nursery() as nursery:
+        for node in nodes:
+            if node.meta.id != context.identity.node_id:
+                nursery.start_soon(_ask, context, node, answers)
+    return raft_status(nodes, answers, context.identity.node_id)
+
+
+async def _ask(context: VoterContext, node: objects.Node, answers: dict[str, host.RaftMember | str]) -> None:
+    stub = context.host(node)
+    try:
+        answers[node.meta.id] = await call(
+            stub.ReadRaft(host.ReadRaftRequest(), timeout=ASK_TIMEOUT_S)  # type: ignore[arg-type]
+        )
+    except grpc.aio.AioRpcError as error:
+        silent = error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
+        where = f"does not answer at {target(node.address, node.api_port)}"
+        answers[node.meta.id] = where if silent else error.details() or error.code().name.lower()

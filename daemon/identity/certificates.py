@@ -1,7 +1,8 @@
 """The cluster's certificates: its CA, nodes and operators, and who a peer's certificate says it is.
 
 X.509 v3 (RFC 5280), EC P-256. Identity stands in a URI of the subject alternative name:
-`fairway://CLUSTER/node/ID`, `fairway://CLUSTER/operator/NAME`; a node's id is also bound to its key.
+`fairway://CLUSTER/node/ID`, `fairway://CLUSTER/operator/NAME`, `fairway://CLUSTER/account/ID`; a node's id is also
+bound to its key.
 """
 
 from __future__ import annotations
@@ -36,17 +37,18 @@ CERTIFICATE_BYTES_MAX = 16 << 10
 
 _DAY_MS = 86_400_000
 _OPERATOR_NAME = re.compile(r"[a-z0-9](?:[a-z0-9._-]{0,61}[a-z0-9])?")
-_URI = re.compile(r"fairway://([0-9a-z]{26})/(node|operator)/([a-z0-9._-]{1,63})")
+_URI = re.compile(r"fairway://([0-9a-z]{26})/(node|operator|account)/([a-z0-9._-]{1,63})")
 
 
 class PeerKind(enum.Enum):
     NODE = "node"
-    OPERATOR = "operator"
+    OPERATOR = "operator"  # an admin
+    ACCOUNT = "account"  # has the rights of its Account; builds without roles refuse it
 
 
 @dataclass(frozen=True)
 class PeerIdentity:
-    """Who holds a certificate of the cluster; `name` is a node's id or an operator's name."""
+    """Who holds a certificate of the cluster; `name` is the id of a node or an account, or an operator's name."""
 
     kind: PeerKind
     name: str
@@ -109,6 +111,11 @@ class CertificateAuthority:
         usages = (ExtendedKeyUsageOID.CLIENT_AUTH,)
         return self.sign_leaf(name, key, names, usages, now_unix_ms, OPERATOR_LIFETIME_DAYS)
 
+    def sign_account(self, key: PublicKey, cluster_id: str, account_id: str, now_unix_ms: int, days: float) -> bytes:
+        """PEM of a certificate for the holder of an account; client only."""
+        names = (x509.UniformResourceIdentifier(f"fairway://{cluster_id}/account/{account_id}"),)
+        return self.sign_leaf(account_id, key, names, (ExtendedKeyUsageOID.CLIENT_AUTH,), now_unix_ms, days)
+
     def certificate_pem(self) -> bytes:
         return certificate_pem(self.certificate)
 
@@ -122,7 +129,7 @@ class CertificateAuthority:
         names: tuple[x509.GeneralName, ...],
         usages: tuple[x509.ObjectIdentifier, ...],
         now_unix_ms: int,
-        lifetime_days: int,
+        lifetime_days: float,
     ) -> bytes:
         issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
         certificate = (
@@ -220,14 +227,14 @@ def node_server_name(node_id: str) -> str:
     return f"{node_id}.node.fairway"
 
 
-def _builder(common_name: str, key: PublicKey, now_unix_ms: int, days: int) -> x509.CertificateBuilder:
+def _builder(common_name: str, key: PublicKey, now_unix_ms: int, days: float) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .subject_name(_name(common_name))
         .public_key(key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(_moment(now_unix_ms - CLOCK_SKEW_MS_MAX))
-        .not_valid_after(_moment(now_unix_ms + days * _DAY_MS))
+        .not_valid_after(_moment(now_unix_ms + round(days * _DAY_MS)))
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 

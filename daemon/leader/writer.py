@@ -15,7 +15,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, Protocol, TypeVar, cast
 
 import trio
 
@@ -55,10 +55,22 @@ def swapped(planned: tuple[R, TransactionBuilder]) -> tuple[TransactionBuilder, 
     return planned[1], planned[0]
 
 
+class Author(Protocol):
+    """Somebody whose changes are limited by their rights (daemon/access/call.py)."""
+
+    @property
+    def actor(self) -> str: ...
+
+    def planned(
+        self, plan: Plan[R], store: Store, now_unix_ms: int, make_id: Callable[[], str]
+    ) -> tuple[TransactionBuilder, R]:
+        """Runs `plan` on what the author may see. Raises Refused where it changes what the author may not."""
+
+
 class _Change(Generic[R]):
     """One caller's change, planned once."""
 
-    def __init__(self, plan: Plan[R], actor: str, request_id: str) -> None:
+    def __init__(self, plan: Plan[R], actor: str | Author, request_id: str) -> None:
         self.plan, self.actor, self.request_id = plan, actor, request_id
         self.planned = trio.Event()
         self.value: R | None = None
@@ -84,8 +96,10 @@ class Writer:
     def store(self) -> Store:
         return self._member.store
 
-    async def commit(self, plan: Plan[R], actor: str, request_id: str = "") -> tuple[R, int]:
+    async def commit(self, plan: Plan[R], actor: str | Author, request_id: str = "") -> tuple[R, int]:
         """Runs `plan(store, now_unix_ms, new_id)` and commits what it built; its value and the revision.
+
+        `actor` is a name only where the cluster acts on its own behalf, or on that of a host.
 
         `plan` must not keep the store's objects, and cannot wait for anything. A plan without operations commits
         nothing. Planned anew where something changed meanwhile. Raises Refused, also with what `plan` raised.
@@ -169,10 +183,14 @@ class Writer:
     def _planned(self, change: _Change[Any]) -> Transaction | None:
         change.refusal = None
         try:
-            builder, change.value = change.plan(self.store, self._now_unix_ms(), self._new_id)
+            actor, given = change.actor, (self.store, self._now_unix_ms(), self._new_id)
+            if isinstance(actor, str):
+                builder, change.value = change.plan(*given)
+            else:
+                (builder, change.value), actor = actor.planned(change.plan, *given), actor.actor
             if not len(builder):
                 return None
-            transaction = builder.build(change.request_id, change.actor, self._now_unix_ms())
+            transaction = builder.build(change.request_id, actor, self._now_unix_ms())
             early = too_early(self.store, transaction)
             if early:  # before it is chained to others: older builds would stop at it
                 raise Refused(early, Kind.NOT_POSSIBLE)

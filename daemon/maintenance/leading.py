@@ -11,6 +11,7 @@ from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.identity.field_sealing import opened_field, seal_fields
 from daemon.leader.loops import Loop, changes_to
+from daemon.leader.writer import Author
 from daemon.maintenance import steps_plan as steps
 from daemon.maintenance.runs_plan import open_runs
 from daemon.maintenance.schedules_plan import next_schedule, plan_window
@@ -52,7 +53,7 @@ def consensus_of(status: RaftStatus) -> Consensus:
     return Consensus(leader_id, voters, voters & {leader_id, *following})
 
 
-async def commit_draft(context: VoterContext, change: Callable[[Draft], T], actor: str = "leader") -> T:
+async def commit_draft(context: VoterContext, change: Callable[[Draft], T], actor: str | Author = "leader") -> T:
     """Raises Refused."""
 
     def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, T]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import grpc
@@ -13,10 +13,11 @@ import grpc.aio
 
 from daemon.errors import Kind, Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind
-from daemon.rpc.caller import Caller, caller_of, forwarded_actor
+from daemon.rpc.caller import ORIGIN_KEY, Caller, caller_of, forwarded_actor, metadata_of, origin_of
 from daemon.rpc.errors import abort, removal
 from proto import objects_pb2 as objects
 from proto.rules.callers import HOSTS, LOCAL_ROOT, NOBODY, OPERATORS, VOTERS, Who, rule_of
+from proto.rules.metadata import TENANT
 
 _FOR = {
     LOCAL_ROOT: "this call is for root on the host itself",
@@ -40,11 +41,11 @@ def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Stan
     """On whose behalf a method runs. Raises Refused (DENIED) for everyone whom the table does not name."""
     callers = rule_of(path).callers
     caller = caller_of(context, standing.cluster_id)
-    who = _who(caller, standing)
+    who, tenant = _who(caller, standing), metadata_of(context, TENANT)
     if who is Who.VOTER and callers & Who.OPERATOR and (actor := forwarded_actor(context)):
-        return _passed_on(caller, actor)
+        return Caller(_passed_on(caller, actor), tenant, metadata_of(context, ORIGIN_KEY))
     if who & callers:
-        return caller
+        return replace(caller, tenant=tenant, origin=origin_of(context))
     if who is NOBODY:
         if standing.leads:  # the others may be behind
             raise removal()
@@ -64,7 +65,7 @@ _WORDS = {Who.ROOT: "no host", Who.OPERATOR: "an operator", Who.VOTER: "a host",
 def _who(caller: Caller, standing: Standing) -> Who:
     if caller.peer is None:
         return Who.ROOT if standing.votes else Who.ROOT_OF_WORKER
-    if caller.peer.kind is PeerKind.OPERATOR:
+    if caller.peer.kind is not PeerKind.NODE:
         return Who.OPERATOR
     node = standing.node(caller.peer.name)
     if node is None:
@@ -72,12 +73,12 @@ def _who(caller: Caller, standing: Standing) -> Who:
     return Who.VOTER if node.role == objects.NODE_ROLE_VOTER else Who.WORKER
 
 
-def _passed_on(voter: Caller, actor: str) -> Caller:
+def _passed_on(voter: Caller, actor: str) -> PeerIdentity | None:
     kind, _, name = actor.partition("/")
-    if kind == PeerKind.OPERATOR.value and name:
-        return Caller(PeerIdentity(PeerKind.OPERATOR, name))
+    if kind in (PeerKind.OPERATOR.value, PeerKind.ACCOUNT.value) and name:
+        return PeerIdentity(PeerKind(kind), name)
     if actor == "local/root":
-        return Caller(None)
+        return None
     raise Refused(f"{voter.actor} passes on a call of {actor!r}, who is no operator", Kind.DENIED)
 
 

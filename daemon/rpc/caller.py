@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
+from urllib.parse import unquote
 
 import grpc.aio
 from cryptography import x509
@@ -15,6 +16,7 @@ from daemon.identity.certificates import PeerIdentity, PeerKind, certificate_der
 logger = logging.getLogger(__name__)
 
 CALLER_KEY = "fairway-caller"  # metadata of a call that a voter passes on to the leader
+ORIGIN_KEY = "fairway-origin"  # the same
 
 
 @dataclass(frozen=True)
@@ -22,6 +24,8 @@ class Caller:
     """A peer with a certificate of the cluster, or root on this host (`peer` is None)."""
 
     peer: PeerIdentity | None
+    tenant: str = ""  # that it asks for
+    origin: str = field(default="", compare=False)  # its address; empty for a Unix socket
 
     @property
     def local(self) -> bool:
@@ -62,16 +66,17 @@ def caller_of(context: grpc.aio.ServicerContext[Any, Any], cluster_id: str | Non
 
 def forwarded_actor(context: grpc.aio.ServicerContext[Any, Any]) -> str:
     """Who called the voter that passed this call on; empty where the call came directly."""
-    for key, value in context.invocation_metadata() or ():
-        if key == CALLER_KEY:
-            return str(value)
-    return ""
+    return metadata_of(context, CALLER_KEY)
 
 
-def require_operator(caller: Caller) -> None:
-    """Raises Refused (DENIED) unless an operator or root on this host calls."""
-    if caller.peer is not None and caller.peer.kind is not PeerKind.OPERATOR:
-        raise Refused(f"{caller.actor} is a host; this call is for operators", Kind.DENIED)
+def metadata_of(context: grpc.aio.ServicerContext[Any, Any], wanted: str) -> str:
+    return next((str(value) for key, value in context.invocation_metadata() or () if key == wanted), "")
+
+
+def origin_of(context: grpc.aio.ServicerContext[Any, Any]) -> str:
+    """The other end's IP address; empty for a Unix socket."""
+    scheme, _, place = unquote(context.peer()).partition(":")
+    return "" if scheme == "unix" else place.rpartition(":")[0].strip("[]")
 
 
 def require_node(caller: Caller) -> str:

@@ -33,7 +33,7 @@ from daemon.rpc.caller import Caller
 from daemon.rpc.errors import abort, abort_as
 from proto import control_pb2, host_pb2
 from proto.process.grpc_trio import Portal, call
-from proto.rules.callers import rule_of
+from proto.rules.callers import Rule, rule_of
 
 logger = logging.getLogger(__name__)
 
@@ -56,6 +56,14 @@ class Method:
     descriptor: MethodDescriptor
     path: str  # "/fairway.v1.Control/ListNodes"
 
+    @classmethod
+    def of(cls, descriptor: MethodDescriptor) -> Method:
+        return cls(descriptor, f"/{descriptor.containing_service.full_name}/{descriptor.name}")
+
+    @property
+    def rule(self) -> Rule:
+        return rule_of(self.path)
+
     @property
     def python_name(self) -> str:
         return re.sub(r"(?<!^)(?=[A-Z])", "_", self.descriptor.name).lower()
@@ -70,7 +78,7 @@ class Method:
 
     def is_repeatable(self, request: Any) -> bool:
         """Whether a second call does no harm."""
-        changes_once = not rule_of(self.path).changes or bool(getattr(request, "request_id", ""))
+        changes_once = not self.rule.changes or bool(getattr(request, "request_id", ""))
         return changes_once and not self.descriptor.server_streaming and not self.descriptor.client_streaming
 
 
@@ -88,7 +96,7 @@ def service_handler(
     is not implemented."""
     handlers: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
     for descriptor in service.methods:
-        method = Method(descriptor, f"/{service.full_name}/{descriptor.name}")
+        method = Method.of(descriptor)
         function = getattr(implementation, method.python_name)
         handlers[descriptor.name] = _handler(method, function, portal, redirect)
     return grpc.method_handlers_generic_handler(service.full_name, handlers)
@@ -98,7 +106,7 @@ def methods_of(service: ServiceDescriptor, handlers: Sequence[object]) -> dict[s
     """Each method of `service` by its Python name. ValueError unless exactly one of `handlers` has it."""
     methods = {}
     for descriptor in service.methods:
-        name = Method(descriptor, "").python_name
+        name = Method.of(descriptor).python_name
         found = [getattr(handler, name) for handler in handlers if hasattr(handler, name)]
         if len(found) != 1:
             raise ValueError(f"{descriptor.full_name} has {len(found)} handlers")

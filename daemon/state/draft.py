@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import cached_property
+from itertools import chain
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
@@ -19,6 +20,7 @@ from proto import objects_pb2 as objects
 from raft.schema import KINDS, meta_of
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
+from raft.view import whole
 
 M = TypeVar("M", bound=Message)
 
@@ -43,8 +45,10 @@ class Draft:
 
     @cached_property
     def pools(self) -> Pools:
-        """What volumes have reserved. Who places one counts it here."""
-        return Pools(self.volumes())
+        """What the volumes of all tenants have reserved. Who places one counts it here."""
+        others = () if whole(self.store) is self.store else whole(self.store).table(objects.Volume)
+        own = self.store.table(objects.Volume)
+        return Pools(chain(self.volumes(), (volume for volume in others if volume.meta.id not in own)))
 
     @cached_property
     def resumable_tasks(self) -> dict[tuple[str, int, int], list[objects.Task]]:

@@ -1,5 +1,5 @@
-"""Who may call which gRPC method, and whether it changes anything: one table for all services. daemon/rpc/access.py
-enforces it.
+"""Who may call which gRPC method, with which right, and where it runs: one table for all services.
+daemon/rpc/access.py enforces who calls, and daemon/access/ the rights.
 
 A method that is not here is refused to everybody, and `python -m proto.generate --check` names it.
 """
@@ -9,6 +9,8 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable
 from dataclasses import dataclass
+
+from proto.rules.roles import Verb
 
 
 class Who(enum.Flag):
@@ -28,14 +30,41 @@ VOTERS = Who.VOTER
 HOSTS = Who.VOTER | Who.WORKER
 
 
+class Scope(enum.Enum):
+    """Where an operator needs a method's verb."""
+
+    CLUSTER = "cluster"
+    TENANT = "tenant"  # in the tenant of the call, or in the app that it is about
+    OWN = "own"  # nowhere: the answer covers what the caller has
+
+
+class Runs(enum.Enum):
+    """Which voter serves a method of Control."""
+
+    LEADER = enum.auto()
+    CURRENT_VOTER = enum.auto()  # any that is up to date, so that a call about a running task outlasts the leader
+    ANY_VOTER = enum.auto()  # also when nobody leads
+
+
 @dataclass(frozen=True)
 class Rule:
     callers: Who
     changes: bool = True  # False: a second call does no harm where the answer to the first was lost
+    verb: Verb = Verb.ADMIN
+    scope: Scope = Scope.CLUSTER
+    runs: Runs = Runs.LEADER
 
 
 def _each(callers: Who, names: str, *, changes: bool = True) -> dict[str, Rule]:
     return dict.fromkeys(names.split(), Rule(callers, changes))
+
+
+def _reads(verb: Verb, scope: Scope, names: str, runs: Runs = Runs.LEADER) -> dict[str, Rule]:
+    return dict.fromkeys(names.split(), Rule(OPERATORS, False, verb, scope, runs))
+
+
+def _changes(verb: Verb, scope: Scope, names: str, runs: Runs = Runs.LEADER) -> dict[str, Rule]:
+    return dict.fromkeys(names.split(), Rule(OPERATORS, True, verb, scope, runs))
 
 
 # Service -> method. Whatever acts on tasks, volumes or the state of a host is for voters, which ask on behalf of
@@ -47,27 +76,30 @@ METHODS: dict[str, dict[str, Rule]] = {
         "ListOwnImages ReadOwnSpace CollectOwnGarbage",
     ),
     "fairway.v1.Control": {
-        **_each(
-            OPERATORS,
-            """
-            GetCluster ListNodes ListTokens PlanApp CheckShipped ListApps ListServices ListTasks Why WatchTasks Logs
-            Inspect ReadUsage ListProcesses ListImages InspectImage ReadSpace ListRegistries ListEvents RaftStatus
-            Doctor TracePath ReadMetrics GetEncryption ListPolicies TestPolicy ListFiles ListQuotas ListPermissions
-            CopyFrom CreateBackup ReadMaintenanceLog ListRoutes ReadTraffic ExportVolume ExplainVolume
-            """,
-            changes=False,
-        ),
-        **_each(
-            OPERATORS,
-            """
-            UpdateNode RemoveNode CreateToken RevokeToken DeployApp RemoveApp CreatePart RemovePart ScaleService
-            RemoveService TriggerJob RunOnce SteerRollout Exec RestartTasks StopTask SignalTasks RunChaos CopyTo Forward
-            ImportVolume LoadImage RemoveImage PullImage TagImage PruneImages CollectGarbage UpdateRegistry
-            RemoveRegistry TransferLeadership UpdateEncryption ApplyPolicies RemovePolicy CreateFile
-            RemoveFile CreateObject RemoveObject SetQuota RemoveQuota Allow Disallow Rebalance
-            StartMaintenance SteerMaintenance SetSchedule RemoveSchedule ChangeVolume
-            """,
-        ),
+        **_reads(Verb.VIEW, Scope.OWN, "GetCluster ListNodes ListQuotas ListPermissions"),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks WatchTasks Why Inspect ListEvents"),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListImages InspectImage ListRegistries ListFiles ExplainVolume"),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes ReadTraffic"),
+        **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage ListProcesses", Runs.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "TracePath", Runs.ANY_VOTER),
+        **_reads(Verb.VIEW, Scope.CLUSTER, "ReadSpace GetEncryption"),
+        **_reads(Verb.VIEW, Scope.CLUSTER, "RaftStatus Doctor ReadMetrics", Runs.ANY_VOTER),
+        **_reads(Verb.DEPLOY, Scope.TENANT, "PlanApp CheckShipped"),
+        **_changes(Verb.DEPLOY, Scope.TENANT, "DeployApp RemoveApp ScaleService RemoveService SteerRollout"),
+        **_changes(Verb.DEPLOY, Scope.TENANT, "RestartTasks TriggerJob LoadImage PullImage TagImage"),
+        **_changes(Verb.DEPLOY, Scope.TENANT, "StopTask SignalTasks", Runs.CURRENT_VOTER),
+        **_reads(Verb.EXEC, Scope.TENANT, "CopyFrom", Runs.CURRENT_VOTER),
+        **_changes(Verb.EXEC, Scope.TENANT, "Exec CopyTo Forward", Runs.CURRENT_VOTER),
+        **_changes(Verb.EXEC, Scope.TENANT, "RunOnce"),
+        **_reads(Verb.MANAGE, Scope.TENANT, "ExportVolume"),
+        **_changes(Verb.MANAGE, Scope.TENANT, "CreateFile RemoveFile CreatePart RemovePart ImportVolume ChangeVolume"),
+        **_changes(Verb.MANAGE, Scope.TENANT, "RemoveImage PruneImages UpdateRegistry RemoveRegistry"),
+        **_changes(Verb.MANAGE, Scope.TENANT, "ApplyPolicies RemovePolicy CreateObject RemoveObject RunChaos"),
+        **_reads(Verb.ADMIN, Scope.CLUSTER, "ListTokens CreateBackup ReadMaintenanceLog"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "UpdateNode RemoveNode CreateToken RevokeToken TransferLeadership"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "SetQuota RemoveQuota Allow Disallow"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "Rebalance CollectGarbage UpdateEncryption"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "StartMaintenance SteerMaintenance SetSchedule RemoveSchedule"),
     },
     "fairway.v1.Host": {
         **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy"),

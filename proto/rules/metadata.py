@@ -3,3 +3,5 @@
 from __future__ import annotations
 
 REFUSAL_CODE = "fairway-code"  # trailing, with every refusal by a daemon: what is refused, for programs
+TENANT = "fairway-tenant"  # of a call: the tenant that it is about; absent: the caller's only one, or "default"
+ALL_TENANTS = "*"  # as its value, for calls that change nothing: all that the caller may see

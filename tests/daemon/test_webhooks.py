@@ -22,7 +22,6 @@ from daemon.api.event_log import EventLog
 from daemon.api.events_plan import events_of
 from daemon.api.inspecting import inspect
 from daemon.errors import Refused
-from daemon.rpc.caller import Caller
 from daemon.webhooks import Answer, WebhookSender, post, wants
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -92,12 +91,14 @@ def voter(model: ClusterModel) -> Any:
         identity=SimpleNamespace(cluster_id="c", cluster_key=b"k" * 32),
         leadership=SimpleNamespace(current=leading),
         leading=lambda: leading,
+        tenant="default",
+        change=lambda plan: leading.writer.commit(lambda store, *_: (plan(store), None), "test"),
     )
 
 
 async def create(context: Any, **fields: Any) -> Webhook:
     request = control.CreateObjectRequest(object=control.InspectReply(webhooks=[Webhook(**fields)]))
-    reply = await ControlObjects(context).create_object(request, Caller(None))
+    reply = await ControlObjects().create_object(request, context)
     return reply.object.webhooks[0]
 
 
@@ -146,9 +147,7 @@ async def _send_events(receiver: Receiver) -> None:
         assert len(receiver.got) == 3  # no second try
         with pytest.raises(Refused, match="there is a webhook team already"):
             await create(context, meta=meta, sealed_url=receiver.url.encode())
-        await ControlObjects(context).remove_object(
-            control.RemoveObjectRequest(kind="webhook", name="team"), Caller(None)
-        )
+        await ControlObjects().remove_object(control.RemoveObjectRequest(kind="webhook", name="team"), context)
         assert not len(model.store.table(Webhook))
         nursery.cancel_scope.cancel()
 

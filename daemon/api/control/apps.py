@@ -5,50 +5,49 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from daemon import lookup
+from daemon.access.call import Call
 from daemon.api.control import views
-from daemon.api.control.part import ControlPart
 from daemon.api.control.secrets import prepared_files
 from daemon.commands.rollouts import plan_steer
 from daemon.commands.services import plan_remove_app, plan_remove_service, plan_scale
 from daemon.deploying.deploy import plan_deploy
 from daemon.deploying.repeated import as_first
 from daemon.deploying.shipped_files import check_held
-from daemon.ids import new_id
 from daemon.ingress.validating import validate_app
 from daemon.orchestration.services.job_runs import last_run_succeeded
-from daemon.rpc.caller import Caller
 from daemon.state.data_changes import service_data_warnings
 from daemon.state.services import is_job
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.process import clock
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 
 Deployed = tuple[control.PlanAppReply, objects.App]
 
 
-class ControlApps(ControlPart):
+class ControlApps:
     """Runs on the leader."""
 
-    async def plan_app(self, request: control.DeployAppRequest, _caller: Caller) -> control.PlanAppReply:
-        store = await self._context.current_store()
-        files = prepared_files(request.app, self._context.identity)
-        plan, _, _ = plan_deploy(
-            store,
-            request.app,
-            clock.unix_ms(),
-            new_id,
-            files,
-            _origin(request),
-            images_to_build=request.images_to_build,
-        )
-        await validate_app(self._context, request.app)
-        return plan
+    async def plan_app(self, request: control.DeployAppRequest, call: Call) -> control.PlanAppReply:
+        call = call.in_tenant(request.app.tenant)
+        request.app.tenant = call.tenant
+        files = prepared_files(request.app, call.identity)
 
-    async def deploy_app(self, request: control.DeployAppRequest, caller: Caller) -> control.DeployAppReply:
-        files = prepared_files(request.app, self._context.identity)
-        checked = await validate_app(self._context, request.app)
+        def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, control.PlanAppReply]:
+            changes, builder, _ = plan_deploy(
+                store, request.app, now, new_id, files, _origin(request), images_to_build=request.images_to_build
+            )
+            return builder, changes
+
+        changes = await call.dry_run(plan)
+        await validate_app(call, request.app)
+        return changes
+
+    async def deploy_app(self, request: control.DeployAppRequest, call: Call) -> control.DeployAppReply:
+        call = call.in_tenant(request.app.tenant)
+        request.app.tenant = call.tenant
+        files = prepared_files(request.app, call.identity)
+        checked = await validate_app(call, request.app)
         planned_at = 0
 
         def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, Deployed]:
@@ -60,17 +59,17 @@ class ControlApps(ControlPart):
                 builder = TransactionBuilder()
             return builder, (changes, app)
 
-        (changes, app), revision = await self._context.leading().writer.commit(plan, caller.actor, request.request_id)
+        (changes, app), revision = await call.commit(plan, request.request_id)
         generation = app.generation  # another deploy may have followed at once
         if revision <= planned_at and not changes.other_project:  # a repeat: its first try was committed before
-            changes, generation = as_first(self._context.store, changes, app, revision)
+            changes, generation = as_first(call.store, changes, app, revision)
         reply = control.DeployAppReply(plan=changes, revision=revision)
-        reply.app.CopyFrom(self._context.store.get(objects.App, app.meta.id) or app)
+        reply.app.CopyFrom(call.store.get(objects.App, app.meta.id) or app)
         reply.app.generation = generation
         return reply
 
-    async def list_apps(self, _request: control.ListAppsRequest, _caller: Caller) -> control.ListAppsReply:
-        store = await self._context.current_store()
+    async def list_apps(self, _request: control.ListAppsRequest, call: Call) -> control.ListAppsReply:
+        store = await call.current_store()
         reply = control.ListAppsReply()
         for app in sorted(store.table(objects.App), key=lambda app: app.meta.name):
             key = (app.meta.tenant, app.meta.name)
@@ -86,42 +85,37 @@ class ControlApps(ControlPart):
             )
         return reply
 
-    async def remove_app(self, request: control.RemoveAppRequest, caller: Caller) -> control.RemoveAppReply:
-        names = await self._commit(caller, lambda store, now, _id: plan_remove_app(store, request, now))
+    async def remove_app(self, request: control.RemoveAppRequest, call: Call) -> control.RemoveAppReply:
+        names = await call.apply(lambda store, now, _id: plan_remove_app(store, request, now))
         return control.RemoveAppReply(services=names)
 
-    async def list_services(self, request: control.ListServicesRequest, _caller: Caller) -> control.ListServicesReply:
-        store = await self._context.current_store()
+    async def list_services(self, request: control.ListServicesRequest, call: Call) -> control.ListServicesReply:
+        store = await call.current_store()
         found = lookup.find_services(store, request.service, request.app)
         found.sort(key=lambda service: (service.app, service.meta.name))
         all_of_them = [service if request.service else views.without_history(service) for service in found]
         return control.ListServicesReply(services=[views.service_view(store, service) for service in all_of_them])
 
-    async def scale_service(self, request: control.ScaleServiceRequest, caller: Caller) -> control.ScaleServiceReply:
+    async def scale_service(self, request: control.ScaleServiceRequest, call: Call) -> control.ScaleServiceReply:
         def plan(store: Store) -> tuple[tuple[objects.Service, list[str]], TransactionBuilder]:
             after, builder = plan_scale(store, lookup.find_service(store, request.service), request.replicas)
             return (after, service_data_warnings(store, after)), builder
 
-        service, warnings = await self._commit(caller, lambda store, _now, _id: plan(store))
-        stored = self._context.store.get(objects.Service, service.meta.id) or service
+        service, warnings = await call.apply(lambda store, _now, _id: plan(store))
+        stored = call.store.get(objects.Service, service.meta.id) or service
         return control.ScaleServiceReply(service=stored, warnings=warnings)
 
-    async def steer_rollout(self, request: control.SteerRolloutRequest, caller: Caller) -> control.SteerRolloutReply:
+    async def steer_rollout(self, request: control.SteerRolloutRequest, call: Call) -> control.SteerRolloutReply:
         def plan(store: Store, now: int) -> tuple[TransactionBuilder, tuple[objects.Service, str, list[str]]]:
             (after, message), builder = plan_steer(store, lookup.find_service(store, request.service), request, now)
             return builder, (after, message, service_data_warnings(store, after))
 
-        writer = self._context.leading().writer
-        (service, message, warnings), revision = await writer.commit(
-            lambda store, now, _: plan(store, now), caller.actor
-        )
-        stored = self._context.store.get(objects.Service, service.meta.id) or service
+        (service, message, warnings), revision = await call.commit(lambda store, now, _: plan(store, now))
+        stored = call.store.get(objects.Service, service.meta.id) or service
         return control.SteerRolloutReply(service=stored, message=message, revision=revision, warnings=warnings)
 
-    async def remove_service(self, request: control.RemoveServiceRequest, caller: Caller) -> control.RemoveServiceReply:
-        await self._change(
-            caller, lambda store: plan_remove_service(store, lookup.find_service(store, request.service))
-        )
+    async def remove_service(self, request: control.RemoveServiceRequest, call: Call) -> control.RemoveServiceReply:
+        await call.change(lambda store: plan_remove_service(store, lookup.find_service(store, request.service)))
         return control.RemoveServiceReply()
 
 

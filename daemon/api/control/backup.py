@@ -4,26 +4,23 @@ from __future__ import annotations
 
 import contextlib
 
-from daemon.api.control.part import ControlPart
+from daemon.access.call import Call
 from daemon.backup.project_files import FileArchives
 from daemon.backup.writing import backup_pieces
-from daemon.context import VoterContext
-from daemon.rpc.caller import Caller
 from daemon.rpc.service import Send
 from proto import control_pb2 as control
 from proto.process import clock
 
 
-class ControlBackup(ControlPart):
+class ControlBackup:
     """Runs on the leader."""
 
-    def __init__(self, context: VoterContext, archives: FileArchives) -> None:
-        super().__init__(context)
+    def __init__(self, archives: FileArchives) -> None:
         self._archives = archives
 
-    async def create_backup(self, request: control.CreateBackupRequest, _caller: Caller, send: Send) -> None:
-        await self._context.current_store()
-        context = self._context
+    async def create_backup(self, request: control.CreateBackupRequest, call: Call, send: Send) -> None:
+        await call.current_store()
+        context = call
         seal, key = request.seal, request.sealing_key
         made = backup_pieces(context.member, context.identity, self._archives, seal, key, clock.unix_ms())
         async with contextlib.aclosing(made) as pieces:

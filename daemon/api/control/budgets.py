@@ -4,36 +4,35 @@ from __future__ import annotations
 
 import trio
 
-from daemon.api.control.part import ControlPart
+from daemon.access.call import Call
 from daemon.commands.quotas import plan_remove_quota, plan_set_quota, quota_views
 from daemon.ids import new_id
-from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
 from proto.process import clock
 
 LOOK_S_MAX = 0.3  # for moves, while nothing else is done
 
 
-class ControlBudgets(ControlPart):
+class ControlBudgets:
     """Runs on the leader."""
 
-    async def set_quota(self, request: control.SetQuotaRequest, caller: Caller) -> control.SetQuotaReply:
-        view = await self._commit(caller, lambda store, _now, new_id: plan_set_quota(store, request, new_id))
+    async def set_quota(self, request: control.SetQuotaRequest, call: Call) -> control.SetQuotaReply:
+        view = await call.apply(lambda store, _now, new_id: plan_set_quota(store, request, new_id))
         return control.SetQuotaReply(quota=view)
 
-    async def list_quotas(self, request: control.ListQuotasRequest, _caller: Caller) -> control.ListQuotasReply:
-        return control.ListQuotasReply(quotas=quota_views(await self._context.current_store(), request.tenant))
+    async def list_quotas(self, request: control.ListQuotasRequest, call: Call) -> control.ListQuotasReply:
+        return control.ListQuotasReply(quotas=quota_views(await call.current_store(), request.tenant))
 
-    async def remove_quota(self, request: control.RemoveQuotaRequest, caller: Caller) -> control.RemoveQuotaReply:
-        view = await self._commit(caller, lambda store, _now, _id: plan_remove_quota(store, request.tenant))
+    async def remove_quota(self, request: control.RemoveQuotaRequest, call: Call) -> control.RemoveQuotaReply:
+        view = await call.apply(lambda store, _now, _id: plan_remove_quota(store, request.tenant))
         return control.RemoveQuotaReply(quota=view)
 
-    async def rebalance(self, request: control.RebalanceRequest, caller: Caller) -> control.RebalanceReply:
+    async def rebalance(self, request: control.RebalanceRequest, call: Call) -> control.RebalanceReply:
         from daemon.commands.rebalance import (
             plan_rebalance,
         )  # loads the scheduler, as being the leader does
 
-        store = await self._context.current_store()
+        store = await call.current_store()
         ends_s = trio.current_time() + LOOK_S_MAX
 
         def out_of_time() -> bool:
@@ -41,6 +40,4 @@ class ControlBudgets(ControlPart):
 
         if request.plan_only or request.status_only:
             return plan_rebalance(store, request, clock.unix_ms(), new_id, out_of_time)[0]
-        return await self._commit(
-            caller, lambda store, now, make_id: plan_rebalance(store, request, now, make_id, out_of_time)
-        )
+        return await call.apply(lambda store, now, make_id: plan_rebalance(store, request, now, make_id, out_of_time))

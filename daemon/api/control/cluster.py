@@ -7,8 +7,8 @@ from copy import deepcopy
 import trio
 
 from daemon import lookup
+from daemon.access.call import Call
 from daemon.api.control import views
-from daemon.api.control.part import ControlPart
 from daemon.api.event_log import EventLog
 from daemon.commands.nodes import plan_remove_node, plan_update_node
 from daemon.commands.tokens import token_terms
@@ -18,8 +18,7 @@ from daemon.errors import Kind, Refused
 from daemon.identity import tokens
 from daemon.identity.certificates import ca_fingerprint, load_certificate
 from daemon.ids import new_id
-from daemon.leader.writer import swapped
-from daemon.rpc.caller import Caller
+from daemon.leader.writer import Author, swapped
 from daemon.rpc.service import Send
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -27,10 +26,13 @@ from proto.process import clock
 from raft.errors import NotServed
 from raft.features import COMPOSE_LEVEL
 from raft.schema import without_secrets
+from raft.store import Store
 from raft.transaction import TransactionBuilder
 
 
-async def remove_node(context: VoterContext, request: control.RemoveNodeRequest, actor: str) -> control.RemoveNodeReply:
+async def remove_node(
+    context: VoterContext, request: control.RemoveNodeRequest, actor: str | Author
+) -> control.RemoveNodeReply:
     """On the leader. Raises Refused, UNAVAILABLE where it was the leader itself, which has handed over then."""
     leading = context.leading()
     node = lookup.find_node(await context.current_store(), request.node)
@@ -48,16 +50,15 @@ async def remove_node(context: VoterContext, request: control.RemoveNodeRequest,
     return control.RemoveNodeReply(message=message)
 
 
-class ControlCluster(ControlPart):
+class ControlCluster:
     """Runs on the leader."""
 
-    def __init__(self, context: VoterContext, events: EventLog) -> None:
-        super().__init__(context)
+    def __init__(self, events: EventLog) -> None:
         self._events = events
 
-    async def get_cluster(self, _request: control.GetClusterRequest, _caller: Caller) -> control.GetClusterReply:
-        store = await self._context.current_store()
-        status = self._context.member.status()
+    async def get_cluster(self, _request: control.GetClusterRequest, call: Call) -> control.GetClusterReply:
+        store = await call.current_store()
+        status = call.member.status()
         services = list(store.table(objects.Service))
         wanted, running = views.wanted_and_running(store.table(objects.Task), services)
         reply = control.GetClusterReply(
@@ -75,10 +76,10 @@ class ControlCluster(ControlPart):
             reply.cluster.CopyFrom(without_secrets(cluster))
         return reply
 
-    async def list_nodes(self, request: control.ListNodesRequest, _caller: Caller) -> control.ListNodesReply:
-        store = await self._context.current_store()
-        sessions = self._context.leading().sessions
-        leader_id = self._context.member.status().leader_id or ""
+    async def list_nodes(self, request: control.ListNodesRequest, call: Call) -> control.ListNodesReply:
+        store = await call.current_store()
+        sessions = call.leading().sessions
+        leader_id = call.member.status().leader_id or ""
         nodes = [lookup.find_node(store, request.node)] if request.node else list(store.table(objects.Node))
         return control.ListNodesReply(
             nodes=[
@@ -87,15 +88,15 @@ class ControlCluster(ControlPart):
             ]
         )
 
-    async def update_node(self, request: control.UpdateNodeRequest, caller: Caller) -> control.UpdateNodeReply:
-        node = await self._commit(caller, lambda store, now, _id: plan_update_node(store, request, caller.actor, now))
-        return control.UpdateNodeReply(node=self._context.store.get(objects.Node, node.meta.id) or node)
+    async def update_node(self, request: control.UpdateNodeRequest, call: Call) -> control.UpdateNodeReply:
+        node = await call.apply(lambda store, now, _id: plan_update_node(store, request, call.actor, now))
+        return control.UpdateNodeReply(node=call.store.get(objects.Node, node.meta.id) or node)
 
-    async def remove_node(self, request: control.RemoveNodeRequest, caller: Caller) -> control.RemoveNodeReply:
-        return await remove_node(self._context, request, caller.actor)
+    async def remove_node(self, request: control.RemoveNodeRequest, call: Call) -> control.RemoveNodeReply:
+        return await remove_node(call, request, call)
 
-    async def create_token(self, request: control.CreateTokenRequest, caller: Caller) -> control.CreateTokenReply:
-        cluster = next(iter(self._context.store.table(objects.Cluster)))
+    async def create_token(self, request: control.CreateTokenRequest, call: Call) -> control.CreateTokenReply:
+        cluster = next(iter(call.store.table(objects.Cluster)))
         now = clock.unix_ms()
         terms = token_terms(cluster, request, now)
         fingerprint = ca_fingerprint(load_certificate(cluster.ca_certificate_pem))
@@ -104,19 +105,19 @@ class ControlCluster(ControlPart):
         builder = TransactionBuilder().create(token)
         if token.uses_max or token.labels:
             builder.needs(COMPOSE_LEVEL)  # an older leader would let any number join, without the labels
-        await self._change(caller, lambda _store: builder)
+        await call.change(lambda _store: builder)
         return control.CreateTokenReply(token=token, text=text, valid_ms=token.expires_unix_ms - now)
 
-    async def list_tokens(self, _request: control.ListTokensRequest, _caller: Caller) -> control.ListTokensReply:
-        store = await self._context.current_store()
+    async def list_tokens(self, _request: control.ListTokensRequest, call: Call) -> control.ListTokensReply:
+        store = await call.current_store()
         known = sorted(store.table(objects.JoinToken), key=lambda token: token.meta.created_unix_ms)
         return control.ListTokensReply(tokens=[_without_secret(token) for token in known])
 
-    async def revoke_token(self, request: control.RevokeTokenRequest, caller: Caller) -> control.RevokeTokenReply:
-        def plan(store: object, _now: int, _id: object) -> tuple[TransactionBuilder, None]:
+    async def revoke_token(self, request: control.RevokeTokenRequest, call: Call) -> control.RevokeTokenReply:
+        def plan(store: Store, _now: int, _id: object) -> tuple[TransactionBuilder, None]:
             matches = [
                 token
-                for token in self._context.store.table(objects.JoinToken)
+                for token in store.table(objects.JoinToken)
                 if request.token and (token.meta.id.startswith(request.token) or token.meta.name == request.token)
             ]
             if len(matches) != 1:
@@ -126,10 +127,10 @@ class ControlCluster(ControlPart):
             token.revoked = True
             return TransactionBuilder().update(token), None
 
-        await self._context.leading().writer.commit(plan, caller.actor)
+        await call.commit(plan)
         return control.RevokeTokenReply()
 
-    async def list_events(self, request: control.ListEventsRequest, _caller: Caller, send: Send) -> None:
+    async def list_events(self, request: control.ListEventsRequest, call: Call, send: Send) -> None:
         def wanted(event: objects.Event) -> bool:
             return event.unix_ms >= request.since_unix_ms and request.app in ("", event.app)
 

@@ -2,29 +2,26 @@
 
 from __future__ import annotations
 
-from daemon.api.control.part import ControlPart
+from daemon.access.call import Call
 from daemon.commands.encryption import plan_update_encryption
 from daemon.leader.encryption_words_plan import encryption_reply
-from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
 from proto.process import clock
 from raft.store import Store
 
 
-class ControlEncryption(ControlPart):
+class ControlEncryption:
     """Runs on the leader."""
 
-    async def get_encryption(self, _request: control.GetEncryptionRequest, _caller: Caller) -> control.EncryptionReply:
-        return self._reply(await self._context.current_store())
+    async def get_encryption(self, _request: control.GetEncryptionRequest, call: Call) -> control.EncryptionReply:
+        return self._reply(call, await call.current_store())
 
-    async def update_encryption(
-        self, request: control.UpdateEncryptionRequest, caller: Caller
-    ) -> control.EncryptionReply:
-        await self._change(caller, lambda store: plan_update_encryption(store, request))
-        return self._reply(self._context.store)
+    async def update_encryption(self, request: control.UpdateEncryptionRequest, call: Call) -> control.EncryptionReply:
+        await call.change(lambda store: plan_update_encryption(store, request))
+        return self._reply(call, call.store)
 
-    def _reply(self, store: Store) -> control.EncryptionReply:
-        sessions = self._context.leading().sessions
+    def _reply(self, call: Call, store: Store) -> control.EncryptionReply:
+        sessions = call.leading().sessions
         return encryption_reply(
             store, sessions.cluster_network_revision(), sessions.network_revisions(), clock.unix_ms()
         )

@@ -6,43 +6,46 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from daemon import lookup
-from daemon.api.control.part import ControlPart
+from daemon.access.call import Call
 from daemon.rpc.asking import ask_each
-from daemon.rpc.caller import Caller
 from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
 from proto.host_pb2_grpc import HostStub
-from proto.process.grpc_trio import call
+from proto.process.grpc_trio import call as answered
 
 SPACE_S_MAX = 20.0
 COLLECT_S_MAX = 300.0
 
 
-class ControlGarbage(ControlPart):
+class ControlGarbage:
     """Runs on the leader."""
 
-    async def read_space(self, request: messages.ReadSpaceRequest, _caller: Caller) -> messages.ReadSpaceReply:
+    async def read_space(self, request: messages.ReadSpaceRequest, call: Call) -> messages.ReadSpaceReply:
         passed = messages.ReadSpaceRequest(items=request.items)
-        hosts, silent = await self._ask(request.nodes, lambda stub: stub.ReadSpace(passed, timeout=SPACE_S_MAX))
+        hosts, silent = await self._ask(call, request.nodes, lambda stub: stub.ReadSpace(passed, timeout=SPACE_S_MAX))
         return messages.ReadSpaceReply(hosts=hosts, silent=silent)
 
     async def collect_garbage(
-        self, request: messages.CollectGarbageRequest, _caller: Caller
+        self, request: messages.CollectGarbageRequest, call: Call
     ) -> messages.CollectGarbageReply:
         passed = messages.CollectGarbageRequest(plan_only=request.plan_only, logs=request.logs, volumes=request.volumes)
-        hosts, silent = await self._ask(request.nodes, lambda stub: stub.CollectGarbage(passed, timeout=COLLECT_S_MAX))
+        hosts, silent = await self._ask(
+            call, request.nodes, lambda stub: stub.CollectGarbage(passed, timeout=COLLECT_S_MAX)
+        )
         return messages.CollectGarbageReply(hosts=hosts, silent=silent)
 
-    async def _ask(self, names: Sequence[str], ask: Callable[[HostStub], Any]) -> tuple[list[Any], list[str]]:
+    async def _ask(
+        self, call: Call, names: Sequence[str], ask: Callable[[HostStub], Any]
+    ) -> tuple[list[Any], list[str]]:
         """The hosts' answers; who did not answer, and why. Raises Refused where a name is nobody's."""
-        store = await self._context.current_store()
+        store = await call.current_store()
         nodes = [lookup.find_node(store, name) for name in names] or list(store.table(objects.Node))
         answers: list[Any] = []
         silent: list[str] = []
 
         async def one(node: objects.Node) -> None:
             try:
-                answer = await call(ask(self._context.host(self._context.node(node.meta.id))))
+                answer = await answered(ask(call.host(call.node(node.meta.id))))
                 answer.node = node.meta.name
                 answers.append(answer)
             except Exception as error:

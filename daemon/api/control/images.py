@@ -10,8 +10,7 @@ from pathlib import Path
 
 import trio
 
-from daemon.api.control.part import ControlPart
-from daemon.context import VoterContext
+from daemon.access.call import Call
 from daemon.errors import Kind, Refused
 from daemon.pulling.image_plan import (
     Arrived,
@@ -23,7 +22,6 @@ from daemon.pulling.image_plan import (
     users_of,
 )
 from daemon.pulling.pulls import ImagePulls, Progress
-from daemon.rpc.caller import Caller
 from daemon.rpc.service import Receive, Send
 from daemon.runtime_failures import refused
 from proto import control_pb2 as control
@@ -36,24 +34,22 @@ ARCHIVE_BYTES_MAX = 64 << 30
 PROGRESS_INTERVAL_S = 0.2
 
 
-class ControlImages(ControlPart):
+class ControlImages:
     """Runs on the leader; an image is loaded or pulled there, and the other hosts fetch it from it."""
 
     def __init__(
         self,
-        context: VoterContext,
         images: ImageStore,
         folder: Path,
         loaded: Callable[[], None],
         pulls: ImagePulls,
     ) -> None:
-        super().__init__(context)
         self._images = images
         self._pulls = pulls
         self._folder = folder
         self._loaded = loaded
 
-    async def load_image(self, receive: Receive, caller: Caller) -> control.LoadImageReply:
+    async def load_image(self, receive: Receive, call: Call) -> control.LoadImageReply:
         await trio.to_thread.run_sync(lambda: self._folder.mkdir(parents=True, exist_ok=True))
         try:
             with tempfile.NamedTemporaryFile(dir=self._folder, prefix="load-", suffix=".tar") as file:
@@ -64,12 +60,11 @@ class ControlImages(ControlPart):
         except OSError as error:
             raise Refused(f"the archive could not be stored: {error}", Kind.EXHAUSTED) from error
         arrived = [Arrived(image) for image in images]
-        stored, _ = await self._context.leading().writer.commit(
-            lambda store, _now, new_id: plan_arrival(store, arrived, self._context.identity.node_id, new_id),
-            caller.actor,
+        stored, _ = await call.commit(
+            lambda store, _now, new_id: plan_arrival(store, arrived, call.identity.node_id, new_id),
         )
         self._loaded()
-        known = self._context.store.table(objects.Image)
+        known = call.store.table(objects.Image)
         return control.LoadImageReply(images=[known.get(image.meta.id) or image for image in stored])
 
     async def _receive_archive(self, receive: Receive, file: tempfile._TemporaryFileWrapper[bytes]) -> str:
@@ -85,24 +80,22 @@ class ControlImages(ControlPart):
             raise Refused("the archive is empty")
         return name
 
-    async def list_images(self, request: control.ListImagesRequest, _caller: Caller) -> control.ListImagesReply:
-        store = await self._context.current_store()
+    async def list_images(self, request: control.ListImagesRequest, call: Call) -> control.ListImagesReply:
+        store = await call.current_store()
         images = sorted(store.table(objects.Image), key=lambda image: image.meta.name)
         images = [image for image in images if request.all or not is_project_files(image.meta.name)]
         return control.ListImagesReply(images=images, node_count=len(store.table(objects.Node)))
 
-    async def remove_image(self, request: control.RemoveImageRequest, caller: Caller) -> control.RemoveImageReply:
-        removed, _ = await self._context.leading().writer.commit(
-            lambda store, _now, _id: plan_removal(store, request), caller.actor
-        )
+    async def remove_image(self, request: control.RemoveImageRequest, call: Call) -> control.RemoveImageReply:
+        removed, _ = await call.commit(lambda store, _now, _id: plan_removal(store, request))
         return control.RemoveImageReply(removed=removed)
 
-    async def pull_image(self, request: control.PullImageRequest, caller: Caller, send: Send) -> None:
+    async def pull_image(self, request: control.PullImageRequest, call: Call, send: Send) -> None:
         """Ends with the caller, unless another one waits for the same image."""
         progress = Progress()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_tell, progress, send)
-            image, present = await self._pulls.pull(request.image, request.refresh, caller.actor, progress)
+            image, present = await self._pulls.pull(request.image, request.refresh, call.actor, progress)
             nursery.cancel_scope.cancel()
         await send(
             control.PullImageReply(
@@ -114,24 +107,20 @@ class ControlImages(ControlPart):
             )
         )
 
-    async def inspect_image(self, request: control.InspectImageRequest, _caller: Caller) -> control.InspectImageReply:
-        store = await self._context.current_store()
+    async def inspect_image(self, request: control.InspectImageRequest, call: Call) -> control.InspectImageReply:
+        store = await call.current_store()
         image = one_matching(store, request.image)
         reply = control.InspectImageReply(image=image, services=users_of(store, image))
         with contextlib.suppress(RuntimeFailure):  # where this host does not hold it yet
             reply.manifest, reply.config = await self._images.documents(image.manifest_digest)
         return reply
 
-    async def tag_image(self, request: control.TagImageRequest, caller: Caller) -> control.TagImageReply:
-        image, _ = await self._context.leading().writer.commit(
-            lambda store, _now, new_id: plan_tag(store, request, new_id), caller.actor
-        )
+    async def tag_image(self, request: control.TagImageRequest, call: Call) -> control.TagImageReply:
+        image, _ = await call.commit(lambda store, _now, new_id: plan_tag(store, request, new_id))
         return control.TagImageReply(image=image)
 
-    async def prune_images(self, request: control.PruneImagesRequest, caller: Caller) -> control.PruneImagesReply:
-        reply, _ = await self._context.leading().writer.commit(
-            lambda store, now, _id: plan_prune(store, request, now), caller.actor
-        )
+    async def prune_images(self, request: control.PruneImagesRequest, call: Call) -> control.PruneImagesReply:
+        reply, _ = await call.commit(lambda store, now, _id: plan_prune(store, request, now))
         return reply
 
 

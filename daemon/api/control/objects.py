@@ -6,11 +6,10 @@ from collections.abc import Iterable
 from typing import Any
 
 from daemon import lookup
-from daemon.api.control.part import ControlPart
+from daemon.access.call import Call
 from daemon.errors import Kind, Refused
 from daemon.identity.field_sealing import seal_fields
 from daemon.ids import new_id
-from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
 from proto.http_pb2 import Fault
 from raft.schema import Kind as StoredKind
@@ -21,13 +20,12 @@ from spec.forms import form_of
 from spec.stored import STORED, Stored
 
 OBJECTS_MAX = 200  # of one kind
-TENANT = "default"
 
 
-class ControlObjects(ControlPart):
+class ControlObjects:
     """Runs on the leader."""
 
-    async def create_object(self, request: control.CreateObjectRequest, caller: Caller) -> control.CreateObjectReply:
+    async def create_object(self, request: control.CreateObjectRequest, call: Call) -> control.CreateObjectReply:
         """What is secret is sealed before anything else is done with it."""
         given = [(field.name, each) for field, values in request.object.ListFields() for each in values]
         row = next((row for row in STORED if row.form and [row.plural] == [name for name, _ in given]), None)
@@ -38,18 +36,18 @@ class ControlObjects(ControlPart):
         if problems := form.problems(made):
             raise Refused(f"{row.word} {made.meta.name}: {'; '.join(map(str, problems))}")
         form.settle(made)
-        made.meta.id, made.meta.tenant, made.meta.format = new_id(), TENANT, 1
-        seal_fields(self._context.identity, made)
-        await self._change(caller, lambda store: plan_create(store, row, made))
+        made.meta.id, made.meta.tenant, made.meta.format = new_id(), call.tenant, 1
+        seal_fields(call.identity, made)
+        await call.change(lambda store: plan_create(store, row, made))
         reply = control.CreateObjectReply()
         getattr(reply.object, row.plural).append(without_secrets(made))
         return reply
 
-    async def remove_object(self, request: control.RemoveObjectRequest, caller: Caller) -> control.RemoveObjectReply:
+    async def remove_object(self, request: control.RemoveObjectRequest, call: Call) -> control.RemoveObjectReply:
         row = next((row for row in STORED if row.form and row.word == request.kind), None)
         if row is None:
             raise Refused(f"{request.kind!r} is not one of {_words()}")
-        await self._change(caller, lambda store: plan_remove(store, row, request.name))
+        await call.change(lambda store: plan_remove(store, row, request.name))
         return control.RemoveObjectReply()
 
 

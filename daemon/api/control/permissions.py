@@ -2,26 +2,23 @@
 
 from __future__ import annotations
 
-from daemon.api.control.part import ControlPart
+from daemon.access.call import Call
 from daemon.commands.own_folders import mount_warnings
 from daemon.commands.permissions import permission_views, plan_allow, plan_disallow
-from daemon.rpc.caller import Caller, require_operator
 from proto import control_pb2 as control
 
 
-class ControlPermissions(ControlPart):
+class ControlPermissions:
     """Runs on the leader."""
 
-    async def allow(self, request: control.AllowRequest, caller: Caller) -> control.AllowReply:
-        require_operator(caller)
-        permission = await self._commit(caller, lambda store, now, _id: plan_allow(store, request, caller.actor, now))
-        return control.AllowReply(permission=permission, warnings=mount_warnings(permission, self._context.config))
+    async def allow(self, request: control.AllowRequest, call: Call) -> control.AllowReply:
+        permission = await call.apply(lambda store, now, _id: plan_allow(store, request, call.actor, now))
+        return control.AllowReply(permission=permission, warnings=mount_warnings(permission, call.config))
 
     async def list_permissions(
-        self, _request: control.ListPermissionsRequest, _caller: Caller
+        self, _request: control.ListPermissionsRequest, call: Call
     ) -> control.ListPermissionsReply:
-        return control.ListPermissionsReply(permissions=permission_views(await self._context.current_store()))
+        return control.ListPermissionsReply(permissions=permission_views(await call.current_store()))
 
-    async def disallow(self, request: control.DisallowRequest, caller: Caller) -> control.DisallowReply:
-        require_operator(caller)
-        return await self._commit(caller, lambda store, _now, _id: plan_disallow(store, request))
+    async def disallow(self, request: control.DisallowRequest, call: Call) -> control.DisallowReply:
+        return await call.apply(lambda store, _now, _id: plan_disallow(store, request))

@@ -5,26 +5,24 @@ from __future__ import annotations
 
 import grpc
 
-from daemon.api.control.part import ControlPart
+from daemon.access.call import Call
 from daemon.errors import Refused
-from daemon.rpc.caller import Caller
 from daemon.state.images import image_of_digest
 from proto import objects_pb2 as objects
 from proto import shipped_pb2 as shipped
-from proto.process.grpc_trio import call
-from spec.app import DEFAULT_TENANT
+from proto.process.grpc_trio import call as answered
 
 COMPARE_S_MAX = 20.0
 
 
-class ControlShipped(ControlPart):
+class ControlShipped:
     """Runs on the leader."""
 
-    async def check_shipped(self, request: shipped.CheckShippedRequest, _caller: Caller) -> shipped.CheckShippedReply:
-        store = await self._context.current_store()
+    async def check_shipped(self, request: shipped.CheckShippedRequest, call: Call) -> shipped.CheckShippedReply:
+        call = call.in_tenant(request.tenant)
+        store = await call.current_store()
         volumes = {
-            volume.meta.name: volume
-            for volume in store.table(objects.Volume).by("app", (request.tenant or DEFAULT_TENANT, request.app))
+            volume.meta.name: volume for volume in store.table(objects.Volume).by("app", (call.tenant, request.app))
         }
         reply = shipped.CheckShippedReply(
             missing=[digest for digest in request.digests if image_of_digest(store, digest) is None],
@@ -34,17 +32,19 @@ class ControlShipped(ControlPart):
             volume = volumes.get(update.volume)
             if volume is None or not volume.node_id:
                 continue  # nothing is in it yet
-            differences = await self._compare(volume, update.tree)
+            differences = await self._compare(call, volume, update.tree)
             if differences.kept_count or differences.problem:
                 differences.volume = update.volume
                 reply.differences.append(differences)
         return reply
 
-    async def _compare(self, volume: objects.Volume, tree: shipped.ShippedTree) -> shipped.VolumeDifferences:
+    async def _compare(
+        self, call: Call, volume: objects.Volume, tree: shipped.ShippedTree
+    ) -> shipped.VolumeDifferences:
         request = shipped.CompareVolumeRequest(volume_id=volume.meta.id, tree=tree)
         try:
-            stub = self._context.host(self._context.node(volume.node_id))
-            found: shipped.VolumeDifferences = await call(stub.CompareVolume(request, timeout=COMPARE_S_MAX))  # type: ignore[arg-type]
+            stub = call.host(call.node(volume.node_id))
+            found: shipped.VolumeDifferences = await answered(stub.CompareVolume(request, timeout=COMPARE_S_MAX))  # type: ignore[arg-type]
         except Refused as refused:
             return shipped.VolumeDifferences(problem=refused.message)
         except grpc.aio.AioRpcError as error:

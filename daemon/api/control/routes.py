@@ -6,26 +6,25 @@ import json
 
 import grpc
 
-from daemon.api.control.part import ControlPart
+from daemon.access.call import Call
 from daemon.errors import Refused
 from daemon.ingress.listing_plan import list_routes
 from daemon.ingress.traffic import LOG_LINES_MAX
 from daemon.rpc.asking import ask_each
-from daemon.rpc.caller import Caller
 from proto import http_pb2 as http
 from proto import objects_pb2 as objects
-from proto.process.grpc_trio import call
+from proto.process.grpc_trio import call as answered
 
 HOST_S_MAX = 5.0
 
 
-class ControlRoutes(ControlPart):
+class ControlRoutes:
     """Runs on the leader."""
 
-    async def list_routes(self, _request: http.ListRoutesRequest, _caller: Caller) -> http.ListRoutesReply:
-        return http.ListRoutesReply(routes=list_routes(await self._context.current_store()))
+    async def list_routes(self, _request: http.ListRoutesRequest, call: Call) -> http.ListRoutesReply:
+        return http.ListRoutesReply(routes=list_routes(await call.current_store()))
 
-    async def read_traffic(self, request: http.ReadTrafficRequest, _caller: Caller) -> http.ReadTrafficReply:
+    async def read_traffic(self, request: http.ReadTrafficRequest, call: Call) -> http.ReadTrafficReply:
         if request.log_lines > LOG_LINES_MAX:
             raise Refused(f"at most {LOG_LINES_MAX} lines can be read")
         reply = http.ReadTrafficReply()
@@ -34,8 +33,8 @@ class ControlRoutes(ControlPart):
 
         async def ask(node: objects.Node) -> None:
             try:
-                asked = self._context.host(self._context.node(node.meta.id)).ReadTraffic(request, timeout=HOST_S_MAX)
-                told: http.ReadTrafficReply = await call(asked)  # type: ignore[arg-type]
+                asked = call.host(call.node(node.meta.id)).ReadTraffic(request, timeout=HOST_S_MAX)
+                told: http.ReadTrafficReply = await answered(asked)  # type: ignore[arg-type]
                 timed = [(str(json.loads(line)["time"]), line) for line in told.log]
             except (grpc.aio.AioRpcError, ConnectionError, Refused, ValueError, KeyError):
                 reply.silent.append(node.meta.name)
@@ -48,7 +47,7 @@ class ControlRoutes(ControlPart):
                     for bound, count in each.within_ms.items():
                         total.within_ms[bound] += count
 
-        await ask_each(list(self._context.store.table(objects.Node)), ask)
+        await ask_each(list(call.store.table(objects.Node)), ask)
         reply.routes.extend(sums[key] for key in sorted(sums))
         reply.log.extend(line for _, line in lines)
         return reply

@@ -2,27 +2,21 @@
 
 from __future__ import annotations
 
+from daemon.access.call import Call
 from daemon.commands.standalone import plan_create_part, plan_remove_part
-from daemon.context import VoterContext
 from daemon.leader.writer import swapped
-from daemon.rpc.caller import Caller
 from proto import control_pb2 as control
 
 
 class ControlStandalone:
     """Runs on the leader."""
 
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
-
-    async def create_part(self, request: control.CreatePartRequest, caller: Caller) -> control.CreatePartReply:
-        existed, _ = await self._context.leading().writer.commit(
-            lambda store, now, new_id: swapped(plan_create_part(store, request.part, now, new_id)), caller.actor
+    async def create_part(self, request: control.CreatePartRequest, call: Call) -> control.CreatePartReply:
+        existed, _ = await call.commit(
+            lambda store, now, new_id: swapped(plan_create_part(store, call.tenant, request.part, now, new_id))
         )
         return control.CreatePartReply(existed=existed)
 
-    async def remove_part(self, request: control.RemovePartRequest, caller: Caller) -> control.RemovePartReply:
-        await self._context.leading().writer.commit(
-            lambda store, _now, _id: (plan_remove_part(store, request.part), None), caller.actor
-        )
+    async def remove_part(self, request: control.RemovePartRequest, call: Call) -> control.RemovePartReply:
+        await call.commit(lambda store, _now, _id: (plan_remove_part(store, request.part), None))
         return control.RemovePartReply()

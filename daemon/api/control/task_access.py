@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from daemon import lookup
-from daemon.api.control.part import ControlPart
+from daemon.access.call import Call
 from daemon.api.inspecting import inspect
 from daemon.commands.restart import plan_restart
 from daemon.errors import Kind, Refused
 from daemon.leader.writer import swapped
 from daemon.rpc.asking import ask_each
-from daemon.rpc.caller import Caller
 from daemon.rpc.relay import begun
 from daemon.rpc.service import Receive, Send
 from daemon.state.services import is_job
@@ -26,20 +25,19 @@ TASKS_SIGNALLED_MAX = 1_000
 USAGE_S_MAX = 10.0
 
 
-class ControlTaskAccess(ControlPart):
-    """Runs on any voter whose store is up to date, but for `restart_tasks` and `inspect` (daemon/fairwayd.py)."""
+class ControlTaskAccess:
+    """Runs on any voter whose store is up to date, but for `restart_tasks` and `inspect`."""
 
-    async def restart_tasks(self, request: control.RestartRequest, caller: Caller) -> control.RestartReply:
-        reply, revision = await self._context.leading().writer.commit(
+    async def restart_tasks(self, request: control.RestartRequest, call: Call) -> control.RestartReply:
+        reply, revision = await call.commit(
             lambda store, now, _id: swapped(plan_restart(store, request.target, now)),
-            caller.actor,
             request.request_id,
         )
         reply.revision = revision
         return reply
 
-    async def stop_task(self, request: control.StopTaskRequest, _caller: Caller) -> control.StopTaskReply:
-        store = self._context.store
+    async def stop_task(self, request: control.StopTaskRequest, call: Call) -> control.StopTaskReply:
+        store = call.store
         running = [task for task in lookup.find_tasks(store, request.target) if _running(task)]
         task = lookup.running_task(store, request.target) if not running else running[0]
         if len(running) > 1:
@@ -49,15 +47,15 @@ class ControlTaskAccess(ControlPart):
                 f"with `fairway scale {task.app}/{task.service}=0`"
             )
         ask = control.StopTaskRequest(task_id=task.meta.id, grace_ms=request.grace_ms)
-        answer: control.StopTaskReply = await self._context.pass_on(task.node_id, "StopTask", ask)
+        answer: control.StopTaskReply = await call.pass_on(task.node_id, "StopTask", ask)
         ended = objects.Task()
         ended.CopyFrom(task)
         ended.status.CopyFrom(answer.task.status)
         service = store.get(objects.Service, task.service_id)
         return control.StopTaskReply(task=ended, message=what_follows(ended, service, clock.unix_ms()))
 
-    async def signal_tasks(self, request: control.SignalTasksRequest, _caller: Caller) -> control.SignalTasksReply:
-        store = self._context.store
+    async def signal_tasks(self, request: control.SignalTasksRequest, call: Call) -> control.SignalTasksReply:
+        store = call.store
         running = [task for task in lookup.find_tasks(store, request.target) if _running(task)]
         if not running:
             lookup.running_task(store, request.target)  # says why not
@@ -68,7 +66,7 @@ class ControlTaskAccess(ControlPart):
             name = f"{task.app}/{task.meta.name}"
             try:
                 ask = control.SignalTasksRequest(task_id=task.meta.id, signal=request.signal)
-                await self._context.pass_on(task.node_id, "SignalTask", ask)
+                await call.pass_on(task.node_id, "SignalTask", ask)
                 reply.tasks.append(name)
             except Exception as error:
                 failures.append(f"{name}: {_words(error)}")
@@ -80,11 +78,11 @@ class ControlTaskAccess(ControlPart):
         reply.tasks.sort()
         return reply
 
-    async def inspect(self, request: control.InspectRequest, _caller: Caller) -> control.InspectReply:
-        return inspect(await self._context.current_store(), request)
+    async def inspect(self, request: control.InspectRequest, call: Call) -> control.InspectReply:
+        return inspect(await call.current_store(), request)
 
-    async def read_usage(self, request: control.ReadUsageRequest, _caller: Caller) -> control.ReadUsageReply:
-        store = self._context.store
+    async def read_usage(self, request: control.ReadUsageRequest, call: Call) -> control.ReadUsageReply:
+        store = call.store
         found = [task for task in _tasks_of(store, request.targets) if _running(task)]
         by_node: dict[str, dict[str, objects.Task]] = {}
         for task in found:
@@ -97,9 +95,7 @@ class ControlTaskAccess(ControlPart):
             name = node.meta.name if node is not None else node_id
             try:
                 ask = control.ReadUsageRequest(task_ids=list(tasks))
-                answer: control.ReadUsageReply = await self._context.pass_on(
-                    node_id, "ReadUsage", ask, timeout=USAGE_S_MAX
-                )
+                answer: control.ReadUsageReply = await call.pass_on(node_id, "ReadUsage", ask, timeout=USAGE_S_MAX)
             except Exception as error:
                 reply.silent.append(f"{name}: {_words(error)}")
                 return
@@ -113,36 +109,32 @@ class ControlTaskAccess(ControlPart):
         reply.tasks.sort(key=lambda usage: order[usage.task_id])
         return reply
 
-    async def list_processes(
-        self, request: control.ListProcessesRequest, _caller: Caller
-    ) -> control.ListProcessesReply:
-        task = self._running_task(request.target)
+    async def list_processes(self, request: control.ListProcessesRequest, call: Call) -> control.ListProcessesReply:
+        task = _running_task(call.store, request.target)
         ask = control.ListProcessesRequest(task_id=task.meta.id)
-        reply: control.ListProcessesReply = await self._context.pass_on(
-            task.node_id, "ListProcesses", ask, timeout=USAGE_S_MAX
-        )
+        reply: control.ListProcessesReply = await call.pass_on(task.node_id, "ListProcesses", ask, timeout=USAGE_S_MAX)
         reply.name = f"{task.app}/{task.meta.name}"
         return reply
 
-    async def copy_from(self, request: control.CopyFromRequest, _caller: Caller, send: Send) -> None:
-        task = self._running_task(request.target)
+    async def copy_from(self, request: control.CopyFromRequest, call: Call, send: Send) -> None:
+        task = _running_task(call.store, request.target)
         request.task_id = task.meta.id
-        await self._context.pass_on(task.node_id, "CopyFrom", request, send)
+        await call.pass_on(task.node_id, "CopyFrom", request, send)
 
-    async def copy_to(self, receive: Receive, _caller: Caller) -> control.CopyToReply:
+    async def copy_to(self, receive: Receive, call: Call) -> control.CopyToReply:
         first: control.CopyToRequest | None = await receive()
         if first is None or not first.HasField("start"):
             raise Refused("the first message of a copy must contain its target")
-        task = self._running_task(first.start.target)
+        task = _running_task(call.store, first.start.target)
         first.start.task_id = task.meta.id
-        reply: control.CopyToReply = await self._context.pass_on(task.node_id, "CopyTo", begun(first, receive))
+        reply: control.CopyToReply = await call.pass_on(task.node_id, "CopyTo", begun(first, receive))
         return reply
 
-    async def forward(self, receive: Receive, _caller: Caller, send: Send) -> None:
+    async def forward(self, receive: Receive, call: Call, send: Send) -> None:
         first: control.ForwardInput | None = await receive()
         if first is None or not first.HasField("start"):
             raise Refused("the first message of a forwarded connection must contain its target")
-        task = self._running_task(first.start.target)
+        task = _running_task(call.store, first.start.target)
         first.start.task_id, first.start.address = task.meta.id, task.address
 
         async def named(output: control.ForwardOutput) -> None:
@@ -150,13 +142,13 @@ class ControlTaskAccess(ControlPart):
                 output.connected = f"{task.app}/{task.meta.name}"
             await send(output)
 
-        await self._context.pass_on(task.node_id, "Forward", begun(first, receive), named)
+        await call.pass_on(task.node_id, "Forward", begun(first, receive), named)
 
-    def _running_task(self, target: str) -> objects.Task:
-        """A service stands for its first ready task, or its first running one."""
-        store = self._context.store
-        ready = [task for task in lookup.find_tasks(store, target) if serving(task) and task.node_id]
-        return ready[0] if ready else lookup.running_task(store, target)
+
+def _running_task(store: Store, target: str) -> objects.Task:
+    """A service stands for its first ready task, or its first running one."""
+    ready = [task for task in lookup.find_tasks(store, target) if serving(task) and task.node_id]
+    return ready[0] if ready else lookup.running_task(store, target)
 
 
 def what_follows(task: objects.Task, service: objects.Service | None, now_unix_ms: int) -> str:

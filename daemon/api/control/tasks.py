@@ -5,13 +5,12 @@ from __future__ import annotations
 import trio
 
 from daemon import lookup
+from daemon.access.call import Call
 from daemon.api.control import views
-from daemon.api.control.part import ControlPart
 from daemon.api.log_relay import LogRelay
 from daemon.deploying.implied_permissions import check_debug
 from daemon.errors import Kind, Refused
 from daemon.pulling.image_plan import one_matching
-from daemon.rpc.caller import Caller
 from daemon.rpc.relay import begun
 from daemon.rpc.service import Receive, Send
 from daemon.state.tasks import ended
@@ -26,23 +25,23 @@ WATCH_INTERVAL_S_MIN = 0.1
 FOLLOW_LOOK_S = 1.0
 
 
-class ControlTasks(ControlPart):
-    """Logs and processes run on any voter, the others on the leader (daemon/fairwayd.py)."""
+class ControlTasks:
+    """Logs and processes run on any voter, the others on the leader."""
 
-    async def list_tasks(self, request: control.ListTasksRequest, _caller: Caller) -> control.ListTasksReply:
-        return views.list_tasks(await self._context.current_store(), request)
+    async def list_tasks(self, request: control.ListTasksRequest, call: Call) -> control.ListTasksReply:
+        return views.list_tasks(await call.current_store(), request)
 
-    async def why(self, request: why_pb2.WhyRequest, _caller: Caller) -> why_pb2.WhyReply:
+    async def why(self, request: why_pb2.WhyRequest, call: Call) -> why_pb2.WhyReply:
         from daemon.orchestration.placement.explain import why  # loads the scheduler, as being the leader does
 
-        return why(await self._context.current_store(), request, clock.unix_ms())
+        return why(await call.current_store(), request, clock.unix_ms())
 
-    async def watch_tasks(self, request: control.ListTasksRequest, _caller: Caller, send: Send) -> None:
-        store = await self._context.current_store()
+    async def watch_tasks(self, request: control.ListTasksRequest, call: Call, send: Send) -> None:
+        store = await call.current_store()
         before: control.ListTasksReply | None = None
         while True:
             revision = store.revision
-            self._context.leading()
+            call.leading()
             reply = views.list_tasks(store, request)
             reply.ClearField("revision")
             if reply != before:
@@ -54,20 +53,20 @@ class ControlTasks(ControlPart):
             with trio.move_on_after(FOLLOW_LOOK_S):
                 await store.changed(revision)
 
-    async def logs(self, request: control.LogsRequest, _caller: Caller, send: Send) -> None:
-        await LogRelay(self._context, self._context.store, request, send).run()
+    async def logs(self, request: control.LogsRequest, call: Call, send: Send) -> None:
+        await LogRelay(call, call.store, request, send).run()
 
-    async def exec(self, receive: Receive, _caller: Caller, send: Send) -> None:
+    async def exec(self, receive: Receive, call: Call, send: Send) -> None:
         first: host.ExecInput | None = await receive()
         if first is None or not first.HasField("start"):
             raise Refused("the first message of an exec must contain the command")
-        store, start = self._context.store, first.start
+        store, start = call.store, first.start
         task = (_attachable if start.attach else lookup.running_task)(store, start.task_id)
         start.task_id = task.meta.id
         if start.HasField("debug"):
             check_debug(store, task)
             start.debug.image_digest = one_matching(store, start.debug.image).manifest_digest
-        await self._context.pass_on(task.node_id, "Exec", begun(first, receive), send)
+        await call.pass_on(task.node_id, "Exec", begun(first, receive), send)
 
 
 def _attachable(store: Store, task_id: str) -> objects.Task:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
+from daemon.access.call import Call
 from daemon.commands.volume_import import plan_import
-from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.leader.writer import swapped
-from daemon.rpc.caller import Caller
 from daemon.rpc.relay import begun
 from daemon.rpc.service import Receive, Send
 from proto import storage_pb2 as storage
@@ -17,40 +16,33 @@ from proto.process import clock
 class ControlVolumes:
     """Runs on the leader."""
 
-    def __init__(self, context: VoterContext) -> None:
-        self._context = context
-
-    async def import_volume(self, receive: Receive, caller: Caller) -> messages.ImportVolumeReply:
+    async def import_volume(self, receive: Receive, call: Call) -> messages.ImportVolumeReply:
         first: messages.ImportVolumeRequest | None = await receive()
         if first is None or not first.HasField("start"):
             raise Refused("the first message of an import must contain the volume")
-        volume, _ = await self._context.leading().writer.commit(
-            lambda store, now, new_id: swapped(plan_import(store, first.start, now, new_id)), caller.actor
+        volume, _ = await call.commit(
+            lambda store, now, new_id: swapped(plan_import(store, first.start, now, new_id, call.tenant))
         )
         passed = messages.ImportVolumeRequest(start=first.start)
         passed.start.volume_id = volume.meta.id
-        reply: messages.ImportVolumeReply = await self._context.pass_on(
-            volume.node_id, "ImportVolume", begun(passed, receive)
-        )
-        reply.node = self._context.node_name(volume.node_id)
+        reply: messages.ImportVolumeReply = await call.pass_on(volume.node_id, "ImportVolume", begun(passed, receive))
+        reply.node = call.node_name(volume.node_id)
         return reply
 
-    async def export_volume(self, request: storage.ExportVolumeRequest, caller: Caller, send: Send) -> None:
+    async def export_volume(self, request: storage.ExportVolumeRequest, call: Call, send: Send) -> None:
         from daemon.commands.volumes import plan_export
 
-        node_id, asked = plan_export(await self._context.current_store(), request)
-        await self._context.pass_on(node_id, "ExportVolume", asked, send)
+        node_id, asked = plan_export(await call.current_store(), request)
+        await call.pass_on(node_id, "ExportVolume", asked, send)
 
-    async def change_volume(self, request: storage.ChangeVolumeRequest, caller: Caller) -> storage.ChangeVolumeReply:
+    async def change_volume(self, request: storage.ChangeVolumeRequest, call: Call) -> storage.ChangeVolumeReply:
         from daemon.commands.volumes import plan_change
 
-        volume_id, _ = await self._context.leading().writer.commit(
-            lambda store, now, new_id: plan_change(store, request, now, new_id), caller.actor
-        )
+        volume_id, _ = await call.commit(lambda store, now, new_id: plan_change(store, request, now, new_id))
         return storage.ChangeVolumeReply(volume_id=volume_id)
 
-    async def explain_volume(self, request: storage.ExplainVolumeRequest, caller: Caller) -> storage.ExplainVolumeReply:
+    async def explain_volume(self, request: storage.ExplainVolumeRequest, call: Call) -> storage.ExplainVolumeReply:
         from daemon.commands.volumes import explain
 
-        store = await self._context.current_store()
+        store = await call.current_store()
         return storage.ExplainVolumeReply(lines=explain(store, request.volume, clock.unix_ms()))

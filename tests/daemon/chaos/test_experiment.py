@@ -43,7 +43,7 @@ class World:
         asked, send = TaskFault(**{"kind": TaskFault.KIND_PARTITION, "duration_ms": 5_000} | fault), AsyncMock()
         request = RunChaosRequest(service=service, fault=asked, task_count=tasks, recovery_ms_max=2_000)
         clock = trio.testing.MockClock(autojump_threshold=0)
-        trio.run(ControlChaos(self.context).run_chaos, request, Mock(), send, clock=clock)
+        trio.run(ControlChaos().run_chaos, request, self.context, send, clock=clock)
         assert not self.context.under_experiment
         return send.call_args.args[0]
 

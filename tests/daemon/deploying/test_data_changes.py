@@ -35,7 +35,7 @@ def running(first):
     cluster.permissions.add(kind="KIND_MOUNT", value="/srv")
     cluster.permissions.add(kind="KIND_MOUNT", value="nfs://192.0.2.9/films")
     model.apply(TransactionBuilder().update(cluster))
-    model.apply(plan_create_part(model.store, StandalonePart(name="photos"), 0, model.new_id)[1])
+    model.apply(plan_create_part(model.store, "default", StandalonePart(name="photos"), 0, model.new_id)[1])
     model.deploy(first)
     model.settle()
     return model

@@ -18,7 +18,7 @@ from daemon.identity import keys
 from daemon.identity.certificates import PeerIdentity, PeerKind, certificate_pem, node_server_name
 from daemon.identity.identity import Identity, IdentityBroken, KnownNode, load_or_create_key
 from daemon.identity.tls import NodeTls
-from daemon.rpc.caller import LOCAL_ROOT, Caller, caller_of, require_node, require_operator
+from daemon.rpc.caller import LOCAL_ROOT, Caller, caller_of, require_node
 from proto.process.grpc_trio import call, run
 from tests.daemon.identity.handshakes import DEADLINE_S, serial_shown, within_deadline
 from tests.daemon.small_cluster import SmallCluster, now_unix_ms
@@ -235,13 +235,9 @@ def test_grpc_knows_its_callers_and_takes_renewed_certificates(tmp_path: Path) -
     run(bounded)
 
 
-def test_calls_are_for_operators_or_for_hosts() -> None:
+def test_only_a_node_passes_for_a_host() -> None:
     node, anna = Caller(PeerIdentity(PeerKind.NODE, "id")), Caller(PeerIdentity(PeerKind.OPERATOR, "anna"))
     assert require_node(node) == "id"
-    require_operator(anna)
-    require_operator(LOCAL_ROOT)
     for caller in (anna, LOCAL_ROOT):
         with pytest.raises(Refused, match="for the cluster's hosts"):
             require_node(caller)
-    with pytest.raises(Refused, match="for operators"):
-        require_operator(node)

@@ -153,10 +153,10 @@ def test_what_belongs_to_no_app_is_made_first_and_outlives_apps() -> None:
     with pytest.raises(Refused, match="\n  fairway network create proxy\n  fairway volume create photos\n"):
         model.deploy(guest("proxy", "photos"))
     for part in parts:
-        existed, builder = plan_create_part(model.store, part, model.now_unix_ms, model.new_id)
+        existed, builder = plan_create_part(model.store, "default", part, model.now_unix_ms, model.new_id)
         assert not existed
         model.apply(builder)
-        assert plan_create_part(model.store, part, model.now_unix_ms, model.new_id)[0], "a second time changes nothing"
+        assert plan_create_part(model.store, "default", part, model.now_unix_ms, model.new_id)[0], "it is there"
     model.deploy(guest("proxy", "photos"))
     model.settle()
     assert len(model.serving("api")) == 2

@@ -1,0 +1,88 @@
+"""One call of the control API: all that its handler has of the cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import TypeVar
+
+from daemon.access.admission import Access, admit
+from daemon.access.rights import rights_of
+from daemon.access.views import planning_view, reading_view
+from daemon.access.writes import check_writes
+from daemon.context import VoterContext
+from daemon.ids import new_id
+from daemon.leader.writer import Plan, swapped
+from daemon.rpc.caller import Caller
+from daemon.rpc.service import Method
+from proto.process import clock
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+R = TypeVar("R")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Call(VoterContext):
+    """This voter as one caller may use it: `store` holds only what the caller may see, and every write is checked."""
+
+    method: Method
+    caller: Caller
+    named_tenant: str = ""
+
+    @cached_property
+    def access(self) -> Access:
+        """As it was when the call began. Raises Refused where the caller may not call the method."""
+        return self.access_now()
+
+    def access_now(self) -> Access:
+        store = self.member.store
+        rights = rights_of(store, self.caller.peer, clock.unix_ms())
+        return admit(store, rights, self.method.rule, self.caller.tenant, self.named_tenant)
+
+    @property
+    def actor(self) -> str:
+        return self.access.rights.actor
+
+    @property
+    def tenant(self) -> str:
+        """In which the call creates objects."""
+        return self.access.tenant
+
+    def in_tenant(self, tenant: str) -> Call:
+        """For a request that may name a tenant itself; empty where it does not."""
+        return replace(self, named_tenant=tenant) if tenant else self
+
+    @cached_property
+    def store(self) -> Store:
+        return reading_view(self.member.store, self.access)
+
+    async def commit(self, plan: Plan[R], request_id: str = "") -> tuple[R, int]:
+        """As `Writer.commit`."""
+        return await self.leading().writer.commit(plan, self, request_id)
+
+    async def apply(self, plan: Callable[[Store, int, Callable[[], str]], tuple[R, TransactionBuilder]]) -> R:
+        """The same for a planner that gives its value first."""
+        return (await self.commit(lambda store, now, new_id: swapped(plan(store, now, new_id))))[0]
+
+    async def change(self, plan: Callable[[Store], TransactionBuilder]) -> None:
+        """The same for a plan that needs only the store and has no value."""
+        await self.commit(lambda store, _now, _id: (plan(store), None))
+
+    def has_committed(self, request_id: str) -> bool:
+        return self.leading().writer.has_committed(request_id)
+
+    async def dry_run(self, plan: Plan[R]) -> R:
+        """The value that `commit` would give, or its refusal."""
+        await self.current_store()
+        return self.planned(plan, self.member.store, clock.unix_ms(), new_id)[1]
+
+    def planned(
+        self, plan: Plan[R], store: Store, now_unix_ms: int, make_id: Callable[[], str]
+    ) -> tuple[TransactionBuilder, R]:
+        """For the writer: runs a plan with the rights that the caller has at this moment."""
+        access = self.access_now()
+        builder, value = plan(planning_view(store, access), now_unix_ms, make_id)
+        check_writes(store, access, builder.changes(store.get))
+        return builder, value

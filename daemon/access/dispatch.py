@@ -1,0 +1,51 @@
+"""The one place that every call of the control API passes, on the voter that does the work."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from daemon.access.call import Call
+from daemon.context import VoterContext
+from daemon.errors import Kind, Refused
+from daemon.rpc.caller import Caller
+from daemon.rpc.service import CONTROL, Method
+from proto.rules.roles import Verb
+
+# Encloses a call, also one that is about to be refused: `call.access` raises then. It is given the request as well,
+# or `receive` where requests are a stream.
+Around = Callable[[Call, Any], contextlib.AbstractAsyncContextManager[None]]
+
+
+def dispatched(
+    voter: VoterContext, handlers: Mapping[str, Callable[..., Any]], around: Sequence[Around]
+) -> dict[str, Callable[..., Any]]:
+    """Each method of Control by its Python name. Its handler gets a `Call` in place of the `Caller`."""
+    methods = (Method.of(descriptor) for descriptor in CONTROL.methods)
+    return {each.python_name: partial(_serve, voter, each, handlers[each.python_name], around) for each in methods}
+
+
+async def _serve(
+    voter: VoterContext,
+    method: Method,
+    handler: Callable[..., Any],
+    around: Sequence[Around],
+    request: Any,
+    caller: Caller,
+    *send: Any,
+) -> Any:
+    call = Call(**vars(voter), method=method, caller=caller)
+    async with contextlib.AsyncExitStack() as stack:
+        for enclose in around:
+            await stack.enter_async_context(enclose(call, request))
+        access = call.access
+        try:
+            return await handler(request, call, *send)
+        except Refused as refused:
+            rights, verb = access.rights, access.verb
+            if refused.kind is Kind.NOT_FOUND and verb is not Verb.VIEW and not rights.has(verb, access.tenant):
+                hint = rights.refusal(verb, access.tenant).message  # what was named may belong to another app
+                raise Refused(f"{refused.message}. {hint}", refused.kind, refused.code) from refused
+            raise

@@ -1,0 +1,85 @@
+"""Objects without the fields that some callers may not read. Pure."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from functools import cache
+from typing import Any
+
+from google.protobuf.descriptor import Descriptor, FieldDescriptor
+
+from daemon.access.rights import Rights
+from proto import objects_pb2 as objects
+from proto.rules.roles import Verb
+
+HIDDEN = "(hidden)"
+
+# Fields in which people put passwords and keys. A viewer sees the keys of a map, and that a text is set.
+VALUES = frozenset(
+    f"fairway.v1.{name}"
+    for name in (
+        "ContainerSpec.environment",
+        "Mount.options",
+        "TaskFile.content",
+        "Volume.driver_options",
+    )
+)
+
+
+def without_values(stored: Any) -> Any:
+    """For a caller who may view the object and not deploy it."""
+    if not _has_values(stored.DESCRIPTOR):
+        return stored
+    public = deepcopy(stored)
+    _hide(public)
+    return public
+
+
+def for_tenants(stored: Any, rights: Rights) -> Any:
+    """An object of the cluster, without what it says about other tenants."""
+    if isinstance(stored, objects.Cluster):
+        cluster = deepcopy(stored)
+        cluster.ClearField("rebalancing")
+        del cluster.permissions[:]
+        cluster.permissions.extend(
+            each for each in stored.permissions if not each.tenant or rights.has_within(Verb.VIEW, each.tenant)
+        )
+        return cluster
+    if isinstance(stored, objects.Node):
+        node = deepcopy(stored)
+        node.ClearField("conditions")
+        node.description.ClearField("listeners")
+        return node
+    return stored
+
+
+def _hide(message: Any) -> None:
+    for field, value in message.ListFields():
+        if field.full_name in VALUES:
+            _hide_field(message, field, value)
+        elif field.message_type is not None and _has_values(field.message_type):
+            for each in value.values() if _is_map(field) else value if field.is_repeated else [value]:
+                _hide(each)
+
+
+def _hide_field(message: Any, field: FieldDescriptor, value: Any) -> None:
+    if _is_map(field):
+        value.update(dict.fromkeys(value, HIDDEN))
+    elif field.type != FieldDescriptor.TYPE_STRING:
+        message.ClearField(field.name)
+    elif field.is_repeated:
+        value[:] = [HIDDEN]
+    else:
+        setattr(message, field.name, HIDDEN)
+
+
+@cache
+def _has_values(message: Descriptor) -> bool:
+    return any(
+        field.full_name in VALUES or (field.message_type is not None and _has_values(field.message_type))
+        for field in message.fields
+    )
+
+
+def _is_map(field: FieldDescriptor) -> bool:
+    return field.message_type is not None and bool(field.message_type.GetOptions().map_entry)

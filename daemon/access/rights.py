@@ -1,0 +1,69 @@
+"""What a caller may do, from its account. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from daemon.errors import Kind, Refused
+from daemon.identity.certificates import PeerIdentity, PeerKind
+from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant
+from proto.rules.roles import ROLES, Verb, least_role, role_name
+from raft.store import Store
+
+REVOKED, EXPIRED, MISSING_RIGHT = "revoked", "expired", "missing right"  # codes of refusals
+
+
+@dataclass(frozen=True)
+class Rights:
+    actor: str  # for people and for Transaction.actor: "user/anna", "token/ci", "operator/admin", "local/root"
+    grants: tuple[Grant, ...] = (Grant(role=ROLE_ADMIN),)
+
+    @property
+    def is_admin(self) -> bool:
+        """Of the whole cluster. Everybody else is a limited caller."""
+        return self.has(Verb.ADMIN)
+
+    def with_verb(self, verb: Verb) -> list[Grant]:
+        return [grant for grant in self.grants if verb in ROLES.get(role_name(grant.role), ())]
+
+    def has(self, verb: Verb, tenant: str = "", app: str = "") -> bool:
+        """In that app; without `app`, in the whole tenant; without `tenant`, in the whole cluster."""
+        return any(grant.tenant in ("", tenant) and grant.app in ("", app) for grant in self.with_verb(verb))
+
+    def has_within(self, verb: Verb, tenant: str) -> bool:
+        """In the tenant, or in at least one of its apps."""
+        return any(grant.tenant in ("", tenant) for grant in self.with_verb(verb))
+
+    def refusal(self, verb: Verb, tenant: str = "", app: str = "") -> Refused:
+        """Names the missing right and the command that grants it."""
+        where = f"app {app} of tenant {tenant}" if app else f"tenant {tenant}" if tenant else "the whole cluster"
+        options = f"--role {least_role(verb)}" + f" --tenant {tenant}" * bool(tenant) + f" --app {app}" * bool(app)
+        return Refused(
+            f"{self.actor} lacks the right '{verb.value}' in {where}; "
+            f"an admin grants it with `fairway auth grant {self.actor.partition('/')[2]} {options}`",
+            Kind.DENIED,
+            MISSING_RIGHT,
+        )
+
+
+def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Rights:
+    """`peer` None: root on a voter. Raises Refused (DENIED) where the account is unknown, revoked or has expired."""
+    if peer is None:
+        return Rights("local/root")
+    accounts = store.table(Account)
+    if peer.kind is PeerKind.OPERATOR:
+        account = accounts.unique("name", peer.name)
+        if account is None or account.kind != Account.KIND_OPERATOR:
+            return Rights(peer.actor)
+    elif peer.kind is not PeerKind.ACCOUNT or (account := accounts.get(peer.name)) is None:
+        raise Refused("this credential belongs to no account of the cluster; ask an admin", Kind.DENIED, REVOKED)
+    actor = actor_of(account)
+    if account.revoked_unix_ms:
+        raise Refused(f"{actor} was revoked; ask an admin for new credentials", Kind.DENIED, REVOKED)
+    if 0 < account.expires_unix_ms <= now_unix_ms:
+        raise Refused(f"{actor} has expired; ask an admin for new credentials", Kind.DENIED, EXPIRED)
+    return Rights(actor, tuple(account.grants))
+
+
+def actor_of(account: Account) -> str:
+    return f"{Account.Kind.Name(account.kind).removeprefix('KIND_').lower()}/{account.meta.name}"

@@ -1,0 +1,74 @@
+"""The store as a call sees it. Pure."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from daemon.access.admission import Access
+from daemon.access.redaction import for_tenants, without_values
+from daemon.state.tenants import app_of, tenant_of
+from proto import objects_pb2 as objects
+from proto.rules.roles import Verb
+from raft.schema import Owner, kind_of_message
+from raft.store import Store
+from raft.view import StoreView
+from spec.app import DEFAULT_TENANT
+
+_SHARED_WITH_DEFAULT = (objects.Image, objects.Registry)  # by the tenants that are not isolated
+_FOR_ALL_APPS = (objects.Tenant, *_SHARED_WITH_DEFAULT)  # of a tenant
+
+
+def reading_view(store: Store, access: Access) -> Store:
+    """The objects on which the caller has the call's verb, without the fields that it may not read."""
+    return store if access.is_unlimited else StoreView(store, partial(_readable, access))
+
+
+def planning_view(store: Store, access: Access) -> Store:
+    """The call's tenants in full, since a change to one app may affect the others. Lookups find only what the caller
+    may read, and writes.py refuses what it may not change."""
+    if access.is_unlimited:
+        return store
+    return StoreView(store, partial(_in_tenants, access), named=reading_view(store, access))
+
+
+def may_use(access: Access, stored: Any) -> bool:
+    """Whether the caller has the call's verb on an object of a tenant that the call reaches."""
+    rights, verb, tenant = access.rights, access.verb, tenant_of(stored)
+    if rights.has(verb, tenant, app_of(stored)):
+        return True
+    if isinstance(stored, _FOR_ALL_APPS):
+        return rights.has_within(verb, tenant)
+    granted = {name for grant in rights.with_verb(verb) if grant.tenant == tenant for name in grant.uses}
+    return verb in (Verb.VIEW, Verb.DEPLOY) and not granted.isdisjoint(_names(stored))
+
+
+def _in_tenants(access: Access, stored: Any) -> Any:
+    if kind_of_message(type(stored)).owner is not Owner.TENANT:
+        return stored
+    tenant = tenant_of(stored)
+    shared = tenant == DEFAULT_TENANT and not access.isolated and isinstance(stored, _SHARED_WITH_DEFAULT)
+    return stored if shared or access.reaches(tenant) else None
+
+
+def _readable(access: Access, stored: Any) -> Any:
+    rights, owner = access.rights, kind_of_message(type(stored)).owner
+    if owner is Owner.TENANT:
+        if _in_tenants(access, stored) is None or not may_use(access, stored):
+            return None
+        return stored if rights.has(Verb.DEPLOY, tenant_of(stored), app_of(stored)) else without_values(stored)
+    if rights.is_admin:
+        return stored
+    if rights.has(Verb.VIEW):
+        return None if owner is Owner.ADMINS else stored
+    return for_tenants(stored, rights) if owner is Owner.SHARED else None
+
+
+def _names(stored: Any) -> set[str]:
+    """As `Grant.uses` may name it."""
+    if isinstance(stored, objects.TaskFile):
+        return {f"{'secret' if stored.kind == objects.FILE_KIND_SECRET else 'config'}/{stored.meta.name}"}
+    if isinstance(stored, objects.Volume | objects.Network):
+        word = "volume" if isinstance(stored, objects.Volume) else "network"
+        return {f"{word}/{stored.shared_name or f'{stored.app}_{stored.meta.name}'}"}
+    return set()

@@ -1,0 +1,63 @@
+"""Refuses a change that goes beyond what its call may reach. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from daemon.access.admission import Access
+from daemon.access.views import planning_view
+from daemon.errors import Kind, Refused
+from daemon.state.tenants import app_of, tenant_of
+from proto import objects_pb2 as objects
+from proto.rules.roles import Verb
+from raft.schema import Owner, kind_of_message
+from raft.store import Change, Store
+from spec.app import DEFAULT_TENANT
+
+_HOLDERS = (objects.Node, objects.Service, objects.Task, objects.Network)  # of leases
+
+
+def check_writes(store: Store, access: Access, changes: Iterable[Change]) -> None:
+    """`store`: the whole one. Raises Refused (DENIED)."""
+    if access.is_unlimited:
+        return
+    view = planning_view(store, access)
+    for change in changes:
+        if isinstance(change.before, objects.Lease):
+            _check_holder(store, view, change.before.holder_id)
+        for stored in filter(None, (change.before, change.after)):
+            if not isinstance(stored, objects.Lease):
+                _check(access, stored, _verb_for(access, change))
+
+
+def _check(access: Access, stored: Any, verb: Verb) -> None:
+    rights = access.rights
+    if kind_of_message(type(stored)).owner is not Owner.TENANT or isinstance(stored, objects.Tenant):
+        if not rights.is_admin:
+            raise rights.refusal(Verb.ADMIN)
+        return
+    tenant, app = tenant_of(stored), app_of(stored)
+    if isinstance(stored, objects.Image | objects.Registry) and tenant == DEFAULT_TENANT and not access.isolated:
+        tenant = access.tenant
+    if not access.reaches(tenant):
+        raise _another_tenants()
+    if not (rights.has_within(verb, tenant) if isinstance(stored, objects.Image) else rights.has(verb, tenant, app)):
+        raise rights.refusal(verb, tenant, app)
+
+
+def _verb_for(access: Access, change: Change) -> Verb:
+    """Whoever may deploy may not delete data."""
+    before, after = change.before, change.after
+    if isinstance(before, objects.Volume) and not before.removing and getattr(after, "removing", True):
+        return Verb.MANAGE
+    return access.verb
+
+
+def _check_holder(store: Store, view: Store, holder_id: str) -> None:
+    if any(holder_id in store.table(kind) and holder_id not in view.table(kind) for kind in _HOLDERS):
+        raise _another_tenants()
+
+
+def _another_tenants() -> Refused:
+    return Refused("this would change an object of another tenant; choose the tenant with --tenant", Kind.DENIED)

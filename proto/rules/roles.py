@@ -1,0 +1,33 @@
+"""What each role may do. proto/rules/callers.py says which verb each method needs."""
+
+from __future__ import annotations
+
+import enum
+
+
+class Verb(enum.Enum):
+    """A right. Each role has its own and those before it."""
+
+    VIEW = "view"
+    DEPLOY = "deploy"
+    EXEC = "exec"
+    MANAGE = "manage"
+    ADMIN = "admin"
+
+
+# In the order of the enum Role in proto/accounts.proto.
+ROLES: dict[str, frozenset[Verb]] = {
+    "viewer": frozenset({Verb.VIEW}),
+    "deployer": frozenset({Verb.VIEW, Verb.DEPLOY}),
+    "developer": frozenset({Verb.VIEW, Verb.DEPLOY, Verb.EXEC, Verb.MANAGE}),
+    "admin": frozenset(Verb),
+}
+
+
+def role_name(number: int) -> str:
+    """Of a value of Role; empty for one that this build does not know, which may do nothing."""
+    return list(ROLES)[number - 1] if 0 < number <= len(ROLES) else ""
+
+
+def least_role(verb: Verb) -> str:
+    return next(name for name, verbs in ROLES.items() if verb in verbs)

@@ -1,0 +1,78 @@
+"""A store as one reader may see it: the same reading methods, over fewer objects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, TypeVar
+
+from google.protobuf.message import Message
+
+from raft.schema import Key
+from raft.store import Store, Table
+
+M = TypeVar("M", bound=Message)
+
+Show = Callable[[Any], Any]  # the object, a copy without some of its fields, or None where it is hidden
+
+
+class StoreView(Store):
+    """Follows its store. It has no state of its own, so every method that is not defined here fails."""
+
+    def __init__(self, store: Store, show: Show, named: Store | None = None) -> None:
+        self.whole = whole(store)
+        self.named = named or self
+        self._show = show
+
+    @property
+    def revision(self) -> int:  # type: ignore[override]
+        return self.whole.revision
+
+    def table(self, message: type[M]) -> Table[M]:
+        return _TableView(self.whole.table(message), self._show)
+
+    async def changed(self, since_revision: int) -> int:
+        return await self.whole.changed(since_revision)
+
+
+def whole(store: Store) -> Store:
+    """All objects, for checks across tenants. Whoever uses it must not name what `store` itself hides."""
+    return store.whole if isinstance(store, StoreView) else store
+
+
+def nameable(store: Store) -> Store:
+    """The objects that a request may name. A plan sees more: all that its change could affect."""
+    return store.named if isinstance(store, StoreView) else store
+
+
+class _TableView(Table[M]):
+    def __init__(self, table: Table[M], show: Show) -> None:
+        self.kind = table.kind
+        self._table = table
+        self._show = show
+
+    def __len__(self) -> int:
+        return len(self._shown(self._table))
+
+    def __iter__(self) -> Iterator[M]:
+        return iter(self._shown(self._table))
+
+    def __contains__(self, identifier: object) -> bool:
+        return isinstance(identifier, str) and self.get(identifier) is not None
+
+    def get(self, identifier: str) -> M | None:
+        return self._one(self._table.get(identifier))
+
+    def by(self, index: str, key: Key) -> list[M]:
+        return self._shown(self._table.by(index, key))
+
+    def index_keys(self, index: str) -> list[Key]:
+        return [key for key in self._table.index_keys(index) if self.by(index, key)]
+
+    def unique(self, name: str, key: Key) -> M | None:
+        return self._one(self._table.unique(name, key))
+
+    def _one(self, stored: M | None) -> M | None:
+        return None if stored is None else self._show(stored)
+
+    def _shown(self, stored: Iterable[M]) -> list[M]:
+        return [each for each in map(self._show, stored) if each is not None]

@@ -1,0 +1,76 @@
+"""Tenants and accounts that are put into a simulated cluster's store directly, and calls with their certificates."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from google.protobuf.message import Message
+
+from cli import connection, contexts
+from daemon.identity.authority import cluster_of, open_authority
+from daemon.identity.keys import new_private_key, private_key_pem
+from daemon.ids import new_id
+from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account, Grant, Role
+from proto.control_pb2_grpc import ControlStub
+from raft.transaction import TransactionBuilder
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.host import Host
+from tests.simulated.world.wires.channel import AsyncChannel
+from tests.simulated.world.wires.http2 import Credentials
+
+
+def grant(role: str, tenant: str = "", app: str = "", uses: tuple[str, ...] = ()) -> Grant:
+    return Grant(role=Role.Value(f"ROLE_{role.upper()}"), tenant=tenant, app=app, uses=uses)
+
+
+def put(cluster: Cluster, stored: Message) -> None:
+    """Commits an object as the leader itself."""
+    writer = cluster.wait_leader().daemon.parts.voter.leading().writer
+    cluster.call(writer.carry_out, lambda _store, _now: TransactionBuilder().put(stored))
+
+
+def add_tenant(cluster: Cluster, name: str, **fields: Any) -> None:
+    meta = objects.Meta(id=new_id(), name=name, tenant=name)
+    put(cluster, objects.Tenant(meta=meta, isolated=True, **fields))
+
+
+@dataclass(frozen=True)
+class Holder:
+    """Of an account. On every host, `cluster.fairway("--context", holder.name, ...)` runs as this holder."""
+
+    cluster: Cluster
+    name: str
+    account_id: str
+    credentials: Credentials
+
+    def control(self, host: Host | None = None) -> ControlStub:
+        """Over the API port; for trio tasks and `cluster.call`."""
+        host = host or self.cluster.wait_leader()
+        options = [*connection.OPTIONS, ("grpc.ssl_target_name_override", connection.API_NAME)]
+        place = f"{host.address}:{host.config.api.port}"
+        return ControlStub(AsyncChannel(host.wires.owner(None), place, self.credentials, options))
+
+    def fairway(self, *arguments: str, **options: Any) -> Any:
+        return self.cluster.fairway(*arguments, "--context", self.name, **options)
+
+    def json(self, *arguments: str) -> Any:
+        return self.cluster.json(*arguments, "--context", self.name)
+
+    def deploy(self, text: str, *arguments: str, **options: Any) -> Any:
+        return self.cluster.deploy(text, *arguments, "--context", self.name, **options)
+
+
+def add_account(cluster: Cluster, name: str, *grants: Grant, **fields: Any) -> Holder:
+    account = Account(meta=objects.Meta(id=new_id(), name=name), kind=Account.KIND_USER, grants=grants, **fields)
+    put(cluster, account)
+    leader, key = cluster.wait_leader(), new_private_key()
+    identity = leader.daemon.parts.identity
+    authority = open_authority(cluster_of(cluster.store), identity.cluster_key)
+    now_unix_ms = leader.clock.unix_ns() // 1_000_000
+    certificate = authority.sign_account(key.public_key(), identity.cluster_id, account.meta.id, now_unix_ms, 30)
+    pem = {"certificate": certificate, "key": private_key_pem(key), "ca": identity.ca_pem}
+    addresses = [f"{host.address}:{host.config.api.port}" for host in cluster.hosts]
+    contexts.add(contexts.read(leader.folder.parent / "config"), name, addresses, pem, identity.cluster_id)
+    return Holder(cluster, name, account.meta.id, Credentials(identity.ca_pem, certificate))
