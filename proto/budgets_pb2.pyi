@@ -69,11 +69,40 @@ class Quota(_message.Message):
     MEMORY_RESERVED_BYTES_FIELD_NUMBER: _builtins.int
     PUBLISHED_PORTS_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
+    CPU_LIMIT_MILLIS_FIELD_NUMBER: _builtins.int
+    MEMORY_LIMIT_BYTES_FIELD_NUMBER: _builtins.int
+    DEVICES_FIELD_NUMBER: _builtins.int
+    DISK_BYTES_FIELD_NUMBER: _builtins.int
+    NETWORKS_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    ROUTES_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    IMAGE_BYTES_FIELD_NUMBER: _builtins.int
+    CALLS_PER_SECOND_FIELD_NUMBER: _builtins.int
+    STREAMS_FIELD_NUMBER: _builtins.int
     tasks: _builtins.int
     cpu_reserved_millis: _builtins.int
     memory_reserved_bytes: _builtins.int
     published_ports: _builtins.int
     volumes: _builtins.int
+    cpu_limit_millis: _builtins.int
+    """240 and above need feature level 6."""
+    memory_limit_bytes: _builtins.int
+    devices: _builtins.int
+    """GPUs and other CDI devices that its tasks hold"""
+    disk_bytes: _builtins.int
+    """sizes of its volumes, with their copies"""
+    networks: _builtins.int
+    services: _builtins.int
+    routes: _builtins.int
+    files: _builtins.int
+    """versions of secrets and configs"""
+    image_bytes: _builtins.int
+    """images and project files"""
+    calls_per_second: _builtins.int
+    """of each limited identity, on each voter; absent: 100"""
+    streams: _builtins.int
+    """open at once, likewise; absent: 128"""
     def __init__(
         self,
         *,
@@ -82,27 +111,82 @@ class Quota(_message.Message):
         memory_reserved_bytes: _builtins.int | None = ...,
         published_ports: _builtins.int | None = ...,
         volumes: _builtins.int | None = ...,
+        cpu_limit_millis: _builtins.int | None = ...,
+        memory_limit_bytes: _builtins.int | None = ...,
+        devices: _builtins.int | None = ...,
+        disk_bytes: _builtins.int | None = ...,
+        networks: _builtins.int | None = ...,
+        services: _builtins.int | None = ...,
+        routes: _builtins.int | None = ...,
+        files: _builtins.int | None = ...,
+        image_bytes: _builtins.int | None = ...,
+        calls_per_second: _builtins.int | None = ...,
+        streams: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_cpu_reserved_millis", b"_cpu_reserved_millis", "_memory_reserved_bytes", b"_memory_reserved_bytes", "_published_ports", b"_published_ports", "_tasks", b"_tasks", "_volumes", b"_volumes", "cpu_reserved_millis", b"cpu_reserved_millis", "memory_reserved_bytes", b"memory_reserved_bytes", "published_ports", b"published_ports", "tasks", b"tasks", "volumes", b"volumes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_calls_per_second", b"_calls_per_second", "_cpu_limit_millis", b"_cpu_limit_millis", "_cpu_reserved_millis", b"_cpu_reserved_millis", "_devices", b"_devices", "_disk_bytes", b"_disk_bytes", "_files", b"_files", "_image_bytes", b"_image_bytes", "_memory_limit_bytes", b"_memory_limit_bytes", "_memory_reserved_bytes", b"_memory_reserved_bytes", "_networks", b"_networks", "_published_ports", b"_published_ports", "_routes", b"_routes", "_services", b"_services", "_streams", b"_streams", "_tasks", b"_tasks", "_volumes", b"_volumes", "calls_per_second", b"calls_per_second", "cpu_limit_millis", b"cpu_limit_millis", "cpu_reserved_millis", b"cpu_reserved_millis", "devices", b"devices", "disk_bytes", b"disk_bytes", "files", b"files", "image_bytes", b"image_bytes", "memory_limit_bytes", b"memory_limit_bytes", "memory_reserved_bytes", b"memory_reserved_bytes", "networks", b"networks", "published_ports", b"published_ports", "routes", b"routes", "services", b"services", "streams", b"streams", "tasks", b"tasks", "volumes", b"volumes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_cpu_reserved_millis", b"_cpu_reserved_millis", "_memory_reserved_bytes", b"_memory_reserved_bytes", "_published_ports", b"_published_ports", "_tasks", b"_tasks", "_volumes", b"_volumes", "cpu_reserved_millis", b"cpu_reserved_millis", "memory_reserved_bytes", b"memory_reserved_bytes", "published_ports", b"published_ports", "tasks", b"tasks", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_calls_per_second", b"_calls_per_second", "_cpu_limit_millis", b"_cpu_limit_millis", "_cpu_reserved_millis", b"_cpu_reserved_millis", "_devices", b"_devices", "_disk_bytes", b"_disk_bytes", "_files", b"_files", "_image_bytes", b"_image_bytes", "_memory_limit_bytes", b"_memory_limit_bytes", "_memory_reserved_bytes", b"_memory_reserved_bytes", "_networks", b"_networks", "_published_ports", b"_published_ports", "_routes", b"_routes", "_services", b"_services", "_streams", b"_streams", "_tasks", b"_tasks", "_volumes", b"_volumes", "calls_per_second", b"calls_per_second", "cpu_limit_millis", b"cpu_limit_millis", "cpu_reserved_millis", b"cpu_reserved_millis", "devices", b"devices", "disk_bytes", b"disk_bytes", "files", b"files", "image_bytes", b"image_bytes", "memory_limit_bytes", b"memory_limit_bytes", "memory_reserved_bytes", b"memory_reserved_bytes", "networks", b"networks", "published_ports", b"published_ports", "routes", b"routes", "services", b"services", "streams", b"streams", "tasks", b"tasks", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__calls_per_second: _TypeAlias = _typing.Literal["calls_per_second"]  # noqa: Y015
+    _WhichOneofArgType__calls_per_second: _TypeAlias = _typing.Literal["_calls_per_second", b"_calls_per_second"]  # noqa: Y015
+    _WhichOneofReturnType__cpu_limit_millis: _TypeAlias = _typing.Literal["cpu_limit_millis"]  # noqa: Y015
+    _WhichOneofArgType__cpu_limit_millis: _TypeAlias = _typing.Literal["_cpu_limit_millis", b"_cpu_limit_millis"]  # noqa: Y015
     _WhichOneofReturnType__cpu_reserved_millis: _TypeAlias = _typing.Literal["cpu_reserved_millis"]  # noqa: Y015
     _WhichOneofArgType__cpu_reserved_millis: _TypeAlias = _typing.Literal["_cpu_reserved_millis", b"_cpu_reserved_millis"]  # noqa: Y015
+    _WhichOneofReturnType__devices: _TypeAlias = _typing.Literal["devices"]  # noqa: Y015
+    _WhichOneofArgType__devices: _TypeAlias = _typing.Literal["_devices", b"_devices"]  # noqa: Y015
+    _WhichOneofReturnType__disk_bytes: _TypeAlias = _typing.Literal["disk_bytes"]  # noqa: Y015
+    _WhichOneofArgType__disk_bytes: _TypeAlias = _typing.Literal["_disk_bytes", b"_disk_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__files: _TypeAlias = _typing.Literal["files"]  # noqa: Y015
+    _WhichOneofArgType__files: _TypeAlias = _typing.Literal["_files", b"_files"]  # noqa: Y015
+    _WhichOneofReturnType__image_bytes: _TypeAlias = _typing.Literal["image_bytes"]  # noqa: Y015
+    _WhichOneofArgType__image_bytes: _TypeAlias = _typing.Literal["_image_bytes", b"_image_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__memory_limit_bytes: _TypeAlias = _typing.Literal["memory_limit_bytes"]  # noqa: Y015
+    _WhichOneofArgType__memory_limit_bytes: _TypeAlias = _typing.Literal["_memory_limit_bytes", b"_memory_limit_bytes"]  # noqa: Y015
     _WhichOneofReturnType__memory_reserved_bytes: _TypeAlias = _typing.Literal["memory_reserved_bytes"]  # noqa: Y015
     _WhichOneofArgType__memory_reserved_bytes: _TypeAlias = _typing.Literal["_memory_reserved_bytes", b"_memory_reserved_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__networks: _TypeAlias = _typing.Literal["networks"]  # noqa: Y015
+    _WhichOneofArgType__networks: _TypeAlias = _typing.Literal["_networks", b"_networks"]  # noqa: Y015
     _WhichOneofReturnType__published_ports: _TypeAlias = _typing.Literal["published_ports"]  # noqa: Y015
     _WhichOneofArgType__published_ports: _TypeAlias = _typing.Literal["_published_ports", b"_published_ports"]  # noqa: Y015
+    _WhichOneofReturnType__routes: _TypeAlias = _typing.Literal["routes"]  # noqa: Y015
+    _WhichOneofArgType__routes: _TypeAlias = _typing.Literal["_routes", b"_routes"]  # noqa: Y015
+    _WhichOneofReturnType__services: _TypeAlias = _typing.Literal["services"]  # noqa: Y015
+    _WhichOneofArgType__services: _TypeAlias = _typing.Literal["_services", b"_services"]  # noqa: Y015
+    _WhichOneofReturnType__streams: _TypeAlias = _typing.Literal["streams"]  # noqa: Y015
+    _WhichOneofArgType__streams: _TypeAlias = _typing.Literal["_streams", b"_streams"]  # noqa: Y015
     _WhichOneofReturnType__tasks: _TypeAlias = _typing.Literal["tasks"]  # noqa: Y015
     _WhichOneofArgType__tasks: _TypeAlias = _typing.Literal["_tasks", b"_tasks"]  # noqa: Y015
     _WhichOneofReturnType__volumes: _TypeAlias = _typing.Literal["volumes"]  # noqa: Y015
     _WhichOneofArgType__volumes: _TypeAlias = _typing.Literal["_volumes", b"_volumes"]  # noqa: Y015
     @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__calls_per_second) -> _WhichOneofReturnType__calls_per_second | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__cpu_limit_millis) -> _WhichOneofReturnType__cpu_limit_millis | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__cpu_reserved_millis) -> _WhichOneofReturnType__cpu_reserved_millis | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__devices) -> _WhichOneofReturnType__devices | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__disk_bytes) -> _WhichOneofReturnType__disk_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__files) -> _WhichOneofReturnType__files | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__image_bytes) -> _WhichOneofReturnType__image_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__memory_limit_bytes) -> _WhichOneofReturnType__memory_limit_bytes | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__memory_reserved_bytes) -> _WhichOneofReturnType__memory_reserved_bytes | None: ...
     @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__networks) -> _WhichOneofReturnType__networks | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__published_ports) -> _WhichOneofReturnType__published_ports | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__routes) -> _WhichOneofReturnType__routes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__services) -> _WhichOneofReturnType__services | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__streams) -> _WhichOneofReturnType__streams | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__tasks) -> _WhichOneofReturnType__tasks | None: ...
     @_typing.overload

@@ -406,16 +406,84 @@ class Tenant(_message.Message):
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     QUOTA_FIELD_NUMBER: _builtins.int
     ISOLATED_FIELD_NUMBER: _builtins.int
+    DOMAINS_FIELD_NUMBER: _builtins.int
+    PORT_RANGES_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    ISSUERS_FIELD_NUMBER: _builtins.int
+    REGISTRIES_FIELD_NUMBER: _builtins.int
+    POOLS_FIELD_NUMBER: _builtins.int
+    CSI_PLUGINS_FIELD_NUMBER: _builtins.int
+    CSI_PARAMETERS_FIELD_NUMBER: _builtins.int
+    SHARES_FIELD_NUMBER: _builtins.int
+    HOST_CONSTRAINTS_FIELD_NUMBER: _builtins.int
+    EXCLUSIVE_HOSTS_FIELD_NUMBER: _builtins.int
+    PRIORITY_MAX_FIELD_NUMBER: _builtins.int
+    CPU_LIMIT_DEFAULT_MILLIS_FIELD_NUMBER: _builtins.int
+    MEMORY_LIMIT_DEFAULT_BYTES_FIELD_NUMBER: _builtins.int
+    PROCESSES_MAX_FIELD_NUMBER: _builtins.int
+    REALTIME_PRIORITY_MAX_FIELD_NUMBER: _builtins.int
+    LOCKED_MEMORY_BYTES_MAX_FIELD_NUMBER: _builtins.int
     description: _builtins.str
     isolated: _builtins.bool
     """60 and above need feature level 6.
     made by `fairway tenant create`; false: "default", or one that a request made by naming it
     """
+    exclusive_hosts: _builtins.bool
+    """and no other tenant's tasks do"""
+    priority_max: _builtins.int
+    cpu_limit_default_millis: _builtins.int
+    """of tasks that set none"""
+    memory_limit_default_bytes: _builtins.int
+    processes_max: _builtins.int
+    """of one task; 0: 4096"""
+    realtime_priority_max: _builtins.int
+    locked_memory_bytes_max: _builtins.int
+    """of one process; 0: 64 MiB"""
     @_builtins.property
     def meta(self) -> Global___Meta: ...
     @_builtins.property
     def quota(self) -> _budgets_pb2.Quota:
         """absent: none; needs feature level 2"""
+
+    @_builtins.property
+    def domains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What an isolated tenant is granted; see spec/tenants.py. An empty list grants nothing unless its comment says otherwise.
+        for routes, each with its subdomains: "shop.example.com"
+        """
+
+    @_builtins.property
+    def port_ranges(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """that it may publish, in any protocol: "8080", "9000-9099" """
+
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """CIDRs for its floating addresses"""
+
+    @_builtins.property
+    def issuers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """names"""
+
+    @_builtins.property
+    def registries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """"HOST[:PORT]" or "HOST[:PORT]/PATH" that it may pull from; empty: all"""
+
+    @_builtins.property
+    def pools(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """for its volumes, block devices included; empty: the default pool"""
+
+    @_builtins.property
+    def csi_plugins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def csi_parameters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """"KEY" with any value, or "KEY=VALUE" """
+
+    @_builtins.property
+    def shares(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """NFS and CIFS: "SERVER:/PATH", with all below it"""
+
+    @_builtins.property
+    def host_constraints(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """its tasks run on the hosts that match all of them; empty: on any host"""
 
     def __init__(
         self,
@@ -424,10 +492,27 @@ class Tenant(_message.Message):
         description: _builtins.str = ...,
         quota: _budgets_pb2.Quota | None = ...,
         isolated: _builtins.bool = ...,
+        domains: _abc.Iterable[_builtins.str] | None = ...,
+        port_ranges: _abc.Iterable[_builtins.str] | None = ...,
+        addresses: _abc.Iterable[_builtins.str] | None = ...,
+        issuers: _abc.Iterable[_builtins.str] | None = ...,
+        registries: _abc.Iterable[_builtins.str] | None = ...,
+        pools: _abc.Iterable[_builtins.str] | None = ...,
+        csi_plugins: _abc.Iterable[_builtins.str] | None = ...,
+        csi_parameters: _abc.Iterable[_builtins.str] | None = ...,
+        shares: _abc.Iterable[_builtins.str] | None = ...,
+        host_constraints: _abc.Iterable[_builtins.str] | None = ...,
+        exclusive_hosts: _builtins.bool = ...,
+        priority_max: _builtins.int = ...,
+        cpu_limit_default_millis: _builtins.int = ...,
+        memory_limit_default_bytes: _builtins.int = ...,
+        processes_max: _builtins.int = ...,
+        realtime_priority_max: _builtins.int = ...,
+        locked_memory_bytes_max: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "isolated", b"isolated", "meta", b"meta", "quota", b"quota"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "cpu_limit_default_millis", b"cpu_limit_default_millis", "csi_parameters", b"csi_parameters", "csi_plugins", b"csi_plugins", "description", b"description", "domains", b"domains", "exclusive_hosts", b"exclusive_hosts", "host_constraints", b"host_constraints", "isolated", b"isolated", "issuers", b"issuers", "locked_memory_bytes_max", b"locked_memory_bytes_max", "memory_limit_default_bytes", b"memory_limit_default_bytes", "meta", b"meta", "pools", b"pools", "port_ranges", b"port_ranges", "priority_max", b"priority_max", "processes_max", b"processes_max", "quota", b"quota", "realtime_priority_max", b"realtime_priority_max", "registries", b"registries", "shares", b"shares"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -53,7 +53,7 @@ BUDGETS: tuple[Command, ...] = (
             _TENANT,
             OUTPUT,
         ),
-        form="spec.quotas:QUOTA",
+        form="spec.tenants:QUOTA",
     ),
     Command(
         "quota ls",

@@ -9,8 +9,8 @@ from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
-from spec.quotas import QUOTA
 from spec.table import Field
+from spec.tenants import QUOTA
 
 _SHOWN: dict[str, Callable[[int], str]] = {"cpu": words.cores, "memory": words.size}  # others are counts
 
@@ -18,7 +18,7 @@ _SHOWN: dict[str, Callable[[int], str]] = {"cpu": words.cores, "memory": words.s
 def change(options: argparse.Namespace) -> int:
     request = control_pb2.SetQuotaRequest(tenant=options.tenant)
     for field in QUOTA.fields:
-        text = getattr(options, field.key)
+        text = getattr(options, field.key.replace("-", "_"))
         if text == "none":
             request.unbound.append(field.target)
         elif text:
@@ -38,8 +38,8 @@ def ls(options: argparse.Namespace) -> int:
         options,
         views,
         lambda view: view.tenant,
-        ["TENANT", *(field.key.upper() for field in QUOTA.fields)],
-        lambda view: [view.tenant, *(_cell(view, field) for field in QUOTA.fields)],
+        ["TENANT", *(field.key.upper() for field in QUOTA.fields[:5])],
+        lambda view: [view.tenant, *(_cell(view, field) for field in QUOTA.fields[:5])],
     )
 
 
@@ -64,7 +64,7 @@ def _print_one(options: argparse.Namespace, view: control_pb2.QuotaView) -> int:
         output.print_json(output.plain(view))
         return EXIT_OK
     rows = []
-    for field in QUOTA.fields:
+    for field in (each for each in QUOTA.fields if _has(view.used, each) or _has(view.quota, each)):
         over = "more than allowed" if _over(view, field) else ""
         rows.append([field.key.upper(), _text(view.used, field), _bound(view.quota, field), over])
     print(f"Tenant {view.tenant}")

@@ -15,7 +15,7 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT, app_name_problem
 from spec.problems import At, Findings
-from spec.quotas import QUOTA
+from spec.tenants import QUOTA
 from spec.words import bytes_text, cpu_text
 
 FIELDS = tuple(field.name for field in objects.Quota.DESCRIPTOR.fields)

@@ -1,0 +1,145 @@
+"""What a tenant is granted and what its quota limits: the options of `fairway tenant` and `fairway quota`."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Callable
+from typing import Any
+
+from spec.forms import NAME
+from spec.kinds import Flag, Integer, Scaled, Size, Text, Texts, read_by, text_of
+from spec.placement import CONSTRAINT, PRIORITY_MAX
+from spec.registries import registry_name
+from spec.resources import MEMORY_BYTES_MIN, Cores
+from spec.table import Field, Table
+from spec.values import cpu_millis
+from spec.volumes.storage import POOL_NAME
+from spec.words import cpu_text
+
+PROCESSES_DEFAULT = 4096
+LOCKED_MEMORY_BYTES_DEFAULT = 64 << 20
+
+_LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
+
+
+def port_range(text: str) -> range:
+    """Of "8080" or "9000-9099". Raises ValueError."""
+    found = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
+    first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
+    if not 1 <= first <= last <= 65_535:
+        raise ValueError(f"{text!r} is not a port or a range of ports like 9000-9099")
+    return range(first, last + 1)
+
+
+def _ports(text: str) -> str:
+    ports = port_range(text)
+    return f"{ports[0]}-{ports[-1]}" if len(ports) > 1 else str(ports[0])
+
+
+def _domain(text: str) -> str:
+    name = text.lower().removeprefix("*.").removesuffix(".")
+    if len(name) > 253 or not re.fullmatch(rf"{_LABEL}(?:\.{_LABEL})*", name):
+        raise ValueError(f"{text!r} is not a domain like shop.example.com")
+    return name
+
+
+def _cidr(text: str) -> str:
+    try:
+        return str(ipaddress.ip_network(text))
+    except ValueError:
+        raise ValueError(f"{text!r} is not an address or a network like 192.0.2.16/28") from None
+
+
+def _registry(text: str) -> str:
+    host, _, path = text.removeprefix("https://").removeprefix("http://").rstrip("/").partition("/")
+    if path and not re.fullmatch(r"[a-z0-9._-]+(/[a-z0-9._-]+)*", path):
+        raise ValueError(f"{text!r} is not a registry like ghcr.io or ghcr.io/acme")
+    return registry_name(host).lower() + (f"/{path}" if path else "")
+
+
+def _share(text: str) -> str:
+    server, colon, path = text.partition(":/")
+    steps = [step for step in path.split("/") if step]
+    if not colon or not re.fullmatch(r"[\w.:\[\]-]+", server) or {".", ".."} & set(steps):
+        raise ValueError(f"{text!r} is not a share like nas.example.com:/exports/shop")
+    return f"{server.lower()}:/{'/'.join(steps)}"
+
+
+class _Normalized(Text):
+    """Stored in the one spelling that `normalize` gives, so that grants compare as texts."""
+
+    def __init__(self, normalize: Callable[[str], str]) -> None:
+        super().__init__(rule=read_by(normalize), characters_max=512)
+        self._normalize = normalize
+
+    def parse(self, value: Any) -> str:
+        return self._normalize(text_of(value).strip())
+
+
+_COUNT = Integer(0, (1 << 32) - 1)
+_CORES = Scaled(cpu_millis, cpu_text, (1 << 63) - 1)
+_STORAGE_NAMES = Texts(Text(POOL_NAME, what="a name (letters, digits, _, ., = and -)"))
+
+TENANT = Table(
+    Field("description", "description", Text(r"[^\x00-\x1f\x7f]*", what="one line", characters_max=256), "free text"),
+    Field("domain", "domains", Texts(_Normalized(_domain)), "domain for routes, with its subdomains"),
+    Field("port-range", "port_ranges", Texts(_Normalized(_ports)), "ports to publish, such as 9000-9099", "PORTS"),
+    Field("address", "addresses", Texts(_Normalized(_cidr)), "range of floating addresses", "CIDR"),
+    Field("issuer", "issuers", Texts(NAME), "ACME issuer that routes may use", "NAME"),
+    Field(
+        "registry",
+        "registries",
+        Texts(_Normalized(_registry)),
+        "registry to pull from, such as ghcr.io or ghcr.io/acme (default: all)",
+    ),
+    Field("pool", "pools", _STORAGE_NAMES, "disk pool or block device for volumes (default: the default pool)", "NAME"),
+    Field("csi-plugin", "csi_plugins", _STORAGE_NAMES, "CSI driver for volumes", "NAME"),
+    Field("csi-parameter", "csi_parameters", Texts(), "parameter that CSI volumes may set", "KEY[=VALUE]"),
+    Field("share", "shares", Texts(_Normalized(_share)), "NFS or CIFS share, with all below it", "SERVER:/PATH"),
+    Field(
+        "hosts",
+        "host_constraints",
+        Texts(CONSTRAINT, count_max=16),
+        "run tasks only on matching hosts, such as node.labels.pool==shop (default: all)",
+        "CONSTRAINT",
+    ),
+    Field("exclusive-hosts", "exclusive_hosts", Flag(), "keep other tenants off those hosts"),
+    Field("max-priority", "priority_max", Integer(-PRIORITY_MAX, PRIORITY_MAX), "highest priority (default 0)", "N"),
+    Field("default-cpu", "cpu_limit_default_millis", Cores(), "CPU limit of tasks that set none", "CORES"),
+    Field(
+        "default-memory",
+        "memory_limit_default_bytes",
+        Size(MEMORY_BYTES_MIN, zero=True),
+        "memory limit of tasks that set none",
+        "SIZE",
+    ),
+    Field(
+        "max-processes",
+        "processes_max",
+        Integer(1, 4_194_304),
+        f"highest process limit of a task (default {PROCESSES_DEFAULT})",
+        "N",
+    ),
+    Field("max-rtprio", "realtime_priority_max", Integer(0, 99), "highest real-time priority (default 0)", "N"),
+    Field("max-memlock", "locked_memory_bytes_max", Size(1), "most memory a process may lock (default 64m)", "SIZE"),
+)
+
+QUOTA = Table(
+    Field("tasks", "tasks", _COUNT, "maximum running tasks; a task and its replacement count once", "N"),
+    Field("cpu", "cpu_reserved_millis", _CORES, "maximum reserved CPU cores, such as 4 or 0.5", "CORES"),
+    Field("memory", "memory_reserved_bytes", Size(), "maximum reserved memory, such as 512m or 64g", "SIZE"),
+    Field("ports", "published_ports", _COUNT, "maximum published ports", "N"),
+    Field("volumes", "volumes", _COUNT, "maximum named volumes; stateful services use one per task", "N"),
+    Field("cpu-limit", "cpu_limit_millis", _CORES, "maximum sum of CPU limits; every task then needs one", "CORES"),
+    Field("memory-limit", "memory_limit_bytes", Size(), "maximum sum of memory limits; likewise", "SIZE"),
+    Field("gpus", "devices", _COUNT, "maximum GPUs and other CDI devices", "N"),
+    Field("disk", "disk_bytes", Size(), "maximum size of volumes with their copies; each then needs a size", "SIZE"),
+    Field("networks", "networks", _COUNT, "maximum networks", "N"),
+    Field("services", "services", _COUNT, "maximum services, each of which takes a virtual IP", "N"),
+    Field("routes", "routes", _COUNT, "maximum HTTP routes", "N"),
+    Field("secrets", "files", _COUNT, "maximum versions of secrets and configs", "N"),
+    Field("images", "image_bytes", Size(), "maximum size of images and project files", "SIZE"),
+    Field("calls", "calls_per_second", Integer(1, 1_000_000), "API calls a second per identity (default 100)", "N"),
+    Field("streams", "streams", Integer(1, 1_000_000), "open streams per identity (default 128)", "N"),
+)
