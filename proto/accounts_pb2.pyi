@@ -50,11 +50,14 @@ class Grant(_message.Message):
     TENANT_FIELD_NUMBER: _builtins.int
     APP_FIELD_NUMBER: _builtins.int
     USES_FIELD_NUMBER: _builtins.int
+    RULE_ID_FIELD_NUMBER: _builtins.int
     role: Global___Role.ValueType
     tenant: _builtins.str
     """empty: the whole cluster"""
     app: _builtins.str
     """of the tenant; empty: all of its apps"""
+    rule_id: _builtins.str
+    """the OidcRule that gives it; empty: an admin did"""
     @_builtins.property
     def uses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """with `app`: what it may use besides its own, as "secret/NAME", "volume/NAME", ..."""
@@ -66,10 +69,11 @@ class Grant(_message.Message):
         tenant: _builtins.str = ...,
         app: _builtins.str = ...,
         uses: _abc.Iterable[_builtins.str] | None = ...,
+        rule_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "role", b"role", "tenant", b"tenant", "uses", b"uses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "role", b"role", "rule_id", b"rule_id", "tenant", b"tenant", "uses", b"uses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -115,6 +119,7 @@ class Account(_message.Message):
     GRANTS_FIELD_NUMBER: _builtins.int
     EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
     REVOKED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    OIDC_FIELD_NUMBER: _builtins.int
     kind: Global___Account.Kind.ValueType
     expires_unix_ms: _builtins.int
     """0: never"""
@@ -124,6 +129,10 @@ class Account(_message.Message):
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
     def grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]: ...
+    @_builtins.property
+    def oidc(self) -> Global___OidcIdentity:
+        """of a login or a pipeline"""
+
     def __init__(
         self,
         *,
@@ -132,11 +141,38 @@ class Account(_message.Message):
         grants: _abc.Iterable[Global___Grant] | None = ...,
         expires_unix_ms: _builtins.int = ...,
         revoked_unix_ms: _builtins.int = ...,
+        oidc: Global___OidcIdentity | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "oidc", b"oidc"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "kind", b"kind", "meta", b"meta", "revoked_unix_ms", b"revoked_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "revoked_unix_ms", b"revoked_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Account: _TypeAlias = Account  # noqa: Y015
+
+@_typing.final
+class OidcIdentity(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ISSUER_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    PROVIDER_ID_FIELD_NUMBER: _builtins.int
+    issuer: _builtins.str
+    """without a trailing slash"""
+    subject: _builtins.str
+    provider_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        issuer: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        provider_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["issuer", b"issuer", "provider_id", b"provider_id", "subject", b"subject"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OidcIdentity: _TypeAlias = OidcIdentity  # noqa: Y015

@@ -19,7 +19,9 @@ from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account
 from proto.http_pb2 import Certificate, Fault, Issuer
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
+from proto.oidc_pb2 import OidcProvider, OidcRule
 from proto.packages_pb2 import Signer
+from proto.route_ca_pb2 import RouteAuthority
 from proto.webhooks_pb2 import Webhook
 from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, WORKLOADS_LEVEL
 
@@ -254,6 +256,23 @@ KINDS: tuple[Kind, ...] = (
         told=(CREATED, REMOVED),
     ),
     Kind(Account, "accounts", Owner.ADMINS, unique={"name": _name}, level=ACCESS_LEVEL),
+    Kind(
+        OidcProvider,
+        "oidc_providers",
+        Owner.ADMINS,
+        unique={"name": _name},
+        level=ACCESS_LEVEL,
+        secret=("sealed_client_secret", "sealed_session_key"),
+    ),
+    Kind(OidcRule, "oidc_rules", Owner.ADMINS, unique={"name": _name}, level=ACCESS_LEVEL),
+    Kind(
+        RouteAuthority,
+        "route_authorities",
+        Owner.SHARED,
+        unique={"name": _name},
+        level=ACCESS_LEVEL,
+        secret=("sealed_key", "sealed_next_key"),
+    ),
     Kind(
         objects.Lease,
         "leases",
