@@ -19,6 +19,7 @@ import trio
 from proto import containerd_pb2 as api
 from proto import objects_pb2
 from proto.process import clock
+from proto.process.fair_slots import FairSlots
 from runtime import cgroups as cgroup
 from runtime import features, signals
 from runtime.cdi import edits as cdi_edits
@@ -83,7 +84,7 @@ class Runtime:
         self._fan = EventFan()
         self._nursery: trio.Nursery | None = None
         self.logs: TaskLogs | None = None  # until it runs
-        self._starting = trio.CapacityLimiter(settings.parallel_starts_max)
+        self._starting = FairSlots(settings.parallel_starts_max)
         self._deleting = trio.CapacityLimiter(settings.parallel_starts_max)
         self._making: set[str] = set()
         self._out_of_memory: set[str] = set()
@@ -182,7 +183,8 @@ class Runtime:
             found = await trio.to_thread.run_sync(devices.resolve, spec.devices, allowed)
             request = dataclasses.replace(request, devices=found)
         held = joining.held(request, self._settings.run_folder / "staged", self.first_process)
-        async with held as joined, self._staging.staged(request) as (staged, stage), self._starting:
+        slot = self._starting.taken(request.tenant)
+        async with held as joined, self._staging.staged(request) as (staged, stage), slot:
             oci = joined.applied(oci_spec.build(staged, image, user, self._host))
             if request.cdi_devices:
                 cdi_edits.apply(oci, await trio.to_thread.run_sync(self._edits, request.cdi_devices))
@@ -206,7 +208,7 @@ class Runtime:
 
     async def start(self, container_id: str) -> int:
         """Lets the process run; returns its process id. Raises CannotStart where its program is missing."""
-        async with self._starting:
+        async with self._starting.taken(""):  # a queue of its own: what was created is not held up
             process_id = await self._containers.start(container_id)
         self._started_ms[container_id] = clock.unix_ms()
         if len(self._started_ms) > START_TIMES_MAX:

@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import TypeVar
 
 from daemon.access.admission import Access, admit
+from daemon.access.limits import Meter
 from daemon.access.rights import rights_of
 from daemon.access.views import planning_view, reading_view
 from daemon.access.writes import check_writes
@@ -29,6 +30,7 @@ class Call(VoterContext):
 
     method: Method
     caller: Caller
+    meter: Meter
     named_tenant: str = ""
 
     @cached_property

@@ -8,10 +8,11 @@ from functools import partial
 from typing import Any
 
 from daemon.access.call import Call
+from daemon.access.limits import Limits, Meter
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.rpc.caller import Caller
-from daemon.rpc.service import CONTROL, Method
+from daemon.rpc.service import CONTROL, Method, Receive, Send
 from proto.rules.roles import Verb
 
 # Encloses a call, also one that is about to be refused: `call.access` raises then. It is given the request as well,
@@ -23,29 +24,50 @@ def dispatched(
     voter: VoterContext, handlers: Mapping[str, Callable[..., Any]], around: Sequence[Around]
 ) -> dict[str, Callable[..., Any]]:
     """Each method of Control by its Python name. Its handler gets a `Call` in place of the `Caller`."""
-    methods = (Method.of(descriptor) for descriptor in CONTROL.methods)
-    return {each.python_name: partial(_serve, voter, each, handlers[each.python_name], around) for each in methods}
+    methods, limits = map(Method.of, CONTROL.methods), Limits()
+    return {
+        each.python_name: partial(_serve, voter, limits, each, handlers[each.python_name], around) for each in methods
+    }
 
 
 async def _serve(
     voter: VoterContext,
+    limits: Limits,
     method: Method,
     handler: Callable[..., Any],
     around: Sequence[Around],
     request: Any,
     caller: Caller,
-    *send: Any,
+    *send: Send,
 ) -> Any:
-    call = Call(**vars(voter), method=method, caller=caller)
     async with contextlib.AsyncExitStack() as stack:
+        meter = await stack.enter_async_context(limits.metered(voter.store, method, caller))
+        if method.descriptor.client_streaming:
+            request = partial(_receive, meter, request)
+        else:
+            await meter.pay_for(request)
+        call = Call(**vars(voter), method=method, caller=caller, meter=meter)
         for enclose in around:
             await stack.enter_async_context(enclose(call, request))
         access = call.access
         try:
-            return await handler(request, call, *send)
+            reply = await handler(request, call, *(partial(_send, meter, each) for each in send))
         except Refused as refused:
             rights, verb = access.rights, access.verb
             if refused.kind is Kind.NOT_FOUND and verb is not Verb.VIEW and not rights.has(verb, access.tenant):
                 hint = rights.refusal(verb, access.tenant).message  # what was named may belong to another app
                 raise Refused(f"{refused.message}. {hint}", refused.kind, refused.code) from refused
             raise
+        meter.charge_for(reply)
+        return reply
+
+
+async def _receive(meter: Meter, receive: Receive) -> Any:
+    message = await receive()
+    await meter.pay_for(message)
+    return message
+
+
+async def _send(meter: Meter, send: Send, message: Any) -> None:
+    await meter.pay_for(message)
+    await send(message)

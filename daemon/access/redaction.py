@@ -19,8 +19,22 @@ VALUES = frozenset(
     f"fairway.v1.{name}"
     for name in (
         "ContainerSpec.environment",
+        "CsiVolume.context",
+        "FixedResponse.text",
+        "HeaderChanges.add",
+        "HeaderChanges.set",
+        "Hook.environment",
+        "HttpHeader.value",
+        "InitTask.environment",
+        "Logging.options",
         "Mount.options",
+        "Revision.reason",  # quotes what changed
+        "Rollout.reason",
+        "Route.headers",
+        "Route.query",
+        "Storage.parameters",
         "TaskFile.content",
+        "TaskFile.fingerprint",
         "Volume.driver_options",
     )
 )

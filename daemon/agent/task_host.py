@@ -197,6 +197,7 @@ class ContainerHost:
             joined=joined_by(task),
             confined=self._guard.confined,
             own_log_receiver=self._guard.own_log_receiver(task),
+            tenant=task.meta.tenant,
         )
 
     def _volume_ids(self, task: objects.Task) -> dict[str, str]:

@@ -52,6 +52,7 @@ class ControlTasks:
             await trio.sleep(WATCH_INTERVAL_S_MIN)
             with trio.move_on_after(FOLLOW_LOOK_S):
                 await store.changed(revision)
+            await call.meter.pay()
 
     async def logs(self, request: control.LogsRequest, call: Call, send: Send) -> None:
         await LogRelay(call, call.store, request, send).run()

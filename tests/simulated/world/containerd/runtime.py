@@ -15,6 +15,7 @@ import trio
 
 from proto import containerd_pb2 as api
 from proto import objects_pb2 as objects
+from proto.process.fair_slots import FairSlots
 from runtime import signals
 from runtime.cdi.folders import CdiFolders
 from runtime.cgroups import NEEDED_CONTROLLERS, CgroupHost, Groups
@@ -328,7 +329,7 @@ class SimulatedRuntime(Runtime):
         self.spaces = ImageSpaces(self._connection, self.images, settings.snapshotter)
         self._fan = EventFan()
         self._nursery = self.logs = None
-        self._starting = trio.CapacityLimiter(settings.parallel_starts_max)
+        self._starting = FairSlots(settings.parallel_starts_max)
         self._deleting = trio.CapacityLimiter(settings.parallel_starts_max)
         self._making, self._out_of_memory, self._started_ms = set(), set(), OrderedDict()
         self._accounts = Accounts(self.images)
@@ -357,7 +358,7 @@ class SimulatedRuntime(Runtime):
         user = await self.user_of(request.image_digest, spec)
         if request.joined is not None:
             await self.first_process(request.joined.container_id)
-        async with self._starting:
+        async with self._starting.taken(request.tenant):
             oci = oci_spec.build(request, image, user, self._host)
             self._making.add(request.id)
             self._containerd.requests[request.id] = request

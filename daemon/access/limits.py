@@ -1,0 +1,151 @@
+"""Bounds the calls and streams of each limited caller and of each tenant, so that none of them starves the others.
+
+One thread serves all callers. Whoever is above the rate is slowed down rather than refused, since a client that is
+refused at once only calls again sooner.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import trio
+
+from daemon.access.rights import Rights, rights_of
+from daemon.errors import Kind, Refused
+from daemon.rpc.caller import Caller
+from daemon.rpc.service import Method
+from daemon.state.quota import quota_of
+from proto.process import clock
+from proto.rules.callers import Runs
+from raft.store import Store
+from spec.app import DEFAULT_TENANT
+
+CALLS_PER_SECOND_DEFAULT = 100
+STREAMS_DEFAULT = 128
+TENANT_FACTOR = 2  # all identities of a tenant together may do this many times what one may
+BURST_S = 5.0  # unused calls are saved up for so long
+WAIT_S_MAX = 10.0
+REFUSAL_PAUSE_S = 1.0
+BUDGETS_KEPT_MIN = 1_000  # idle ones are dropped from here on
+
+# What things cost, in calls.
+CHANGE_COST = 25  # a change is planned and committed, and then hosts act on it
+MESSAGE_COST = 0.1
+BYTES_PER_CALL = 10 << 10
+RAW_BYTES_PER_CALL = 1 << 20  # of files and terminals, which are passed on unread
+
+LIMITED = "rate limit"  # code of the refusals
+
+
+@dataclass
+class _Budget:
+    owner: str  # in words
+    calls_per_second: float = 0.0
+    streams_max: int = 0
+    streams: int = 0
+    users: int = 0
+    paid_until_s: float = -math.inf
+
+    def charge(self, cost: float) -> float:
+        """When it is paid for."""
+        self.paid_until_s = max(self.paid_until_s, trio.current_time() - BURST_S) + cost / self.calls_per_second
+        return self.paid_until_s
+
+    def problem(self, is_stream: bool) -> str:
+        if is_stream and self.streams >= self.streams_max:
+            return f"{self.owner} has {self.streams} streams open, which is its limit; close one"
+        if self.paid_until_s > trio.current_time() + WAIT_S_MAX:
+            return f"{self.owner} is far above its limit of {self.calls_per_second:g} calls a second; try again later"
+        return ""
+
+
+@dataclass(frozen=True)
+class Meter:
+    """Of one call. An admin's has no budgets, and never waits."""
+
+    budgets: Sequence[_Budget] = ()
+
+    async def pay(self, cost: float = 1.0) -> None:
+        for budget in self.budgets:  # in turn: a caller that waits for itself does not hold up its tenant
+            if (until_s := budget.charge(cost)) > trio.current_time():
+                await trio.sleep_until(until_s)
+
+    async def pay_for(self, message: Any) -> None:
+        if self.budgets:
+            await self.pay(_cost_of(message))
+
+    def charge_for(self, reply: Any) -> None:
+        """The work is done, so it is the caller's next call that waits."""
+        for budget in self.budgets:
+            budget.charge(_cost_of(reply))
+
+
+class Limits:
+    """Of one voter."""
+
+    def __init__(self) -> None:
+        self._budgets: dict[str, _Budget] = {}
+        self._sweep_at = BUDGETS_KEPT_MIN
+
+    @contextlib.asynccontextmanager
+    async def metered(self, store: Store, method: Method, caller: Caller) -> AsyncIterator[Meter]:
+        """Waits until a call may begin. Raises Refused (EXHAUSTED)."""
+        rights = _limited_rights(store, caller)
+        if rights is None:
+            yield Meter()
+            return
+        tenants = {grant.tenant for grant in rights.grants}
+        tenant = tenants.pop() if len(tenants) == 1 else ""
+        quota = quota_of(store, tenant or DEFAULT_TENANT)
+        rate = quota.calls_per_second or CALLS_PER_SECOND_DEFAULT
+        streams = quota.streams if quota.HasField("streams") else STREAMS_DEFAULT
+        self._sweep()
+        budgets = [self._budget(rights.actor, rate, streams)]
+        if tenant:
+            budgets.append(self._budget(f"tenant {tenant}", rate * TENANT_FACTOR, streams * TENANT_FACTOR))
+        is_stream = method.descriptor.client_streaming or method.descriptor.server_streaming
+        if problem := next(filter(None, (budget.problem(is_stream) for budget in budgets)), ""):
+            await trio.sleep(REFUSAL_PAUSE_S)
+            raise Refused(f"{problem}, or ask an admin to raise the quota", Kind.EXHAUSTED, LIMITED)
+        for budget in budgets:
+            budget.users, budget.streams = budget.users + 1, budget.streams + is_stream
+        try:
+            meter = Meter(budgets)
+            await meter.pay(CHANGE_COST if method.rule.changes and method.rule.runs is Runs.LEADER else 1)
+            yield meter
+        finally:
+            for budget in budgets:
+                budget.users, budget.streams = budget.users - 1, budget.streams - is_stream
+
+    def _budget(self, owner: str, calls_per_second: float, streams_max: int) -> _Budget:
+        budget = self._budgets.setdefault(owner, _Budget(owner))
+        budget.calls_per_second, budget.streams_max = calls_per_second, streams_max
+        return budget
+
+    def _sweep(self) -> None:
+        if len(self._budgets) >= self._sweep_at:
+            full_s = trio.current_time() - BURST_S
+            self._budgets = {
+                key: each for key, each in self._budgets.items() if each.users or each.paid_until_s > full_s
+            }
+            self._sweep_at = max(2 * len(self._budgets), BUDGETS_KEPT_MIN)
+
+
+def _limited_rights(store: Store, caller: Caller) -> Rights | None:
+    """None for an admin."""
+    try:
+        rights = rights_of(store, caller.peer, clock.unix_ms())
+    except Refused:  # it is told so once it has had its turn
+        return Rights(caller.actor, ())
+    return None if rights.is_admin else rights
+
+
+def _cost_of(message: Any) -> float:
+    if message is None:
+        return 0.0
+    raw_bytes = sum(len(value) for _, value in message.ListFields() if isinstance(value, bytes))
+    return MESSAGE_COST + float(message.ByteSize() - raw_bytes) / BYTES_PER_CALL + raw_bytes / RAW_BYTES_PER_CALL

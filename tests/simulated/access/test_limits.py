@@ -1,0 +1,87 @@
+"""Limits on the calls and streams of limited callers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import grpc
+import pytest
+import trio
+
+from daemon.access.limits import BURST_S, TENANT_FACTOR
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.control_pb2_grpc import ControlStub
+from tests.simulated.access.accounts import add_account, add_tenant, grant
+from tests.simulated.world.cluster import Cluster
+
+RATE, STREAMS, FLOOD_S = 4, 2, 10
+
+
+@pytest.fixture
+def cluster(make_cluster: Callable[..., Cluster]) -> Cluster:
+    made = make_cluster(hosts=1)
+    for name in ("red", "blue"):
+        add_tenant(made, name, quota=objects.Quota(calls_per_second=RATE, streams=STREAMS))
+    return made
+
+
+def viewer(cluster: Cluster, name: str, tenant: str) -> ControlStub:
+    return add_account(cluster, name, grant("viewer", tenant)).control()
+
+
+@pytest.mark.parametrize(("identities", "share"), [(1, 1), (5, TENANT_FACTOR)])
+def test_a_flood_is_slowed_down_and_holds_up_no_other_tenant(cluster: Cluster, identities: int, share: int) -> None:
+    floods = [viewer(cluster, f"flood-{number}", "red") for number in range(identities)]
+    calm, answered, waits_s = viewer(cluster, "calm", "blue"), [], []
+
+    async def flood(stub: ControlStub) -> None:
+        while True:
+            answered.append(await stub.ListApps(control.ListAppsRequest()))
+
+    async def both() -> None:
+        async with trio.open_nursery() as nursery:
+            for stub in floods * 4:
+                nursery.start_soon(flood, stub)
+            for _ in range(FLOOD_S):
+                await trio.sleep(1)
+                began_s = trio.current_time()
+                await calm.ListApps(control.ListAppsRequest())
+                waits_s.append(trio.current_time() - began_s)
+            nursery.cancel_scope.cancel()
+
+    cluster.simulation.call(both)
+    allowed = RATE * share * (FLOOD_S + BURST_S)
+    assert allowed / 2 < len(answered) <= allowed
+    assert max(waits_s) < 0.05
+
+
+def test_a_backlog_is_refused_and_costs_nothing(cluster: Cluster) -> None:
+    stub, refusals = viewer(cluster, "ci", "red"), []
+
+    async def ask() -> None:
+        try:
+            await stub.ListApps(control.ListAppsRequest())
+        except grpc.aio.AioRpcError as error:
+            refusals.append((error.code(), error.details()))
+
+    async def burst() -> None:
+        async with trio.open_nursery() as nursery:
+            for _ in range(200):
+                nursery.start_soon(ask)
+
+    cluster.simulation.call(burst)
+    ((code, details),) = set(refusals)
+    assert code is grpc.StatusCode.RESOURCE_EXHAUSTED
+    assert "user/ci is far above its limit of 4 calls a second" in details
+    cluster.call(stub.ListApps, control.ListAppsRequest())
+
+
+def test_streams_are_bounded_and_count_only_while_they_are_open(cluster: Cluster) -> None:
+    ci = add_account(cluster, "ci", grant("viewer", "red"))
+    followers = [cluster.start("events", "--follow", "--context", ci.name) for _ in range(STREAMS)]
+    cluster.sleep(1)
+    assert "user/ci has 2 streams open, which is its limit" in ci.fairway("events", ok=False).stderr
+    followers[0].interrupt()
+    cluster.sleep(1)
+    ci.fairway("events")
