@@ -13,10 +13,8 @@ from proto.rules.roles import Verb
 from raft.schema import Owner, kind_of_message
 from raft.store import Store
 from raft.view import StoreView
-from spec.app import DEFAULT_TENANT
 
-_SHARED_WITH_DEFAULT = (objects.Image, objects.Registry)  # by the tenants that are not isolated
-_FOR_ALL_APPS = (objects.Tenant, *_SHARED_WITH_DEFAULT)  # of a tenant
+_FOR_ALL_APPS = (objects.Tenant, objects.Image, objects.Registry)  # of a tenant, unless it names one app
 
 
 def reading_view(store: Store, access: Access) -> Store:
@@ -34,10 +32,10 @@ def planning_view(store: Store, access: Access) -> Store:
 
 def may_use(access: Access, stored: Any) -> bool:
     """Whether the caller has the call's verb on an object of a tenant that the call reaches."""
-    rights, verb, tenant = access.rights, access.verb, tenant_of(stored)
+    rights, verb, tenant = access.rights, access.verb, access.tenant_of(stored)
     if rights.has(verb, tenant, app_of(stored)):
         return True
-    if isinstance(stored, _FOR_ALL_APPS):
+    if isinstance(stored, _FOR_ALL_APPS) and not app_of(stored):
         return rights.has_within(verb, tenant)
     granted = {name for grant in rights.with_verb(verb) if grant.tenant == tenant for name in grant.uses}
     return verb in (Verb.VIEW, Verb.DEPLOY) and not granted.isdisjoint(_names(stored))
@@ -46,9 +44,7 @@ def may_use(access: Access, stored: Any) -> bool:
 def _in_tenants(access: Access, stored: Any) -> Any:
     if kind_of_message(type(stored)).owner is not Owner.TENANT:
         return stored
-    tenant = tenant_of(stored)
-    shared = tenant == DEFAULT_TENANT and not access.isolated and isinstance(stored, _SHARED_WITH_DEFAULT)
-    return stored if shared or access.reaches(tenant) else None
+    return stored if access.reaches(access.tenant_of(stored)) else None
 
 
 def _readable(access: Access, stored: Any) -> Any:

@@ -8,12 +8,11 @@ from typing import Any
 from daemon.access.admission import Access
 from daemon.access.views import planning_view
 from daemon.errors import Kind, Refused
-from daemon.state.tenants import app_of, tenant_of
+from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
 from proto.rules.roles import Verb
 from raft.schema import Owner, kind_of_message
 from raft.store import Change, Store
-from spec.app import DEFAULT_TENANT
 
 _HOLDERS = (objects.Node, objects.Service, objects.Task, objects.Network)  # of leases
 
@@ -37,12 +36,10 @@ def _check(access: Access, stored: Any, verb: Verb) -> None:
         if not rights.is_admin:
             raise rights.refusal(Verb.ADMIN)
         return
-    tenant, app = tenant_of(stored), app_of(stored)
-    if isinstance(stored, objects.Image | objects.Registry) and tenant == DEFAULT_TENANT and not access.isolated:
-        tenant = access.tenant
+    tenant, app = access.tenant_of(stored), app_of(stored)
     if not access.reaches(tenant):
         raise _another_tenants()
-    if not (rights.has_within(verb, tenant) if isinstance(stored, objects.Image) else rights.has(verb, tenant, app)):
+    if not rights.has(verb, tenant, app):
         raise rights.refusal(verb, tenant, app)
 
 

@@ -15,6 +15,8 @@ import trio
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.task_runner import TaskFailure
 from daemon.host.view import HostView
+from daemon.state.images import SHARED, ImageScope, scope_of
+from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.images.names import normalise_reference
@@ -94,9 +96,10 @@ class InitTasks:
         if init.image_digest:
             return init.image_digest
         wanted = normalise_reference(init.image)
-        for image in self._view.images:
-            if image.meta.name == wanted:
-                return image.manifest_digest
+        named = {scope_of(image): image for image in self._view.images if image.meta.name == wanted}
+        for scope in (ImageScope(tenant_of(task), task.app), ImageScope(tenant_of(task)), SHARED):
+            if scope in named:
+                return named[scope].manifest_digest
         raise TaskFailure(f"{name}: its image is not in the cluster: load it with `fairway image load FILE`")
 
 

@@ -13,7 +13,7 @@ import trio
 
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.task_runner import TaskFailure
-from daemon.state.images import digests_in_use
+from daemon.state.images import images_in_use
 from proto import objects_pb2 as objects
 from proto.formats.backup_file import read_files
 from proto.formats.shipped_files import archive_ends, is_project_files
@@ -28,7 +28,7 @@ PIECE_BYTES = 256 << 10
 
 def wanted_files(store: Store) -> dict[str, str]:
     """Digest -> name, of all files that services, their earlier revisions and tasks mount."""
-    used = digests_in_use(store)
+    used = {digest for _, digest in images_in_use(store)}
     images = (image for image in store.table(objects.Image) if is_project_files(image.meta.name))
     return {image.manifest_digest: image.meta.name for image in images if image.manifest_digest in used}
 

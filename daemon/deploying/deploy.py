@@ -38,7 +38,7 @@ from daemon.orchestration.services.revisions import start_rollout
 from daemon.state.data_changes import data_warnings, renamed_app, renamed_volumes
 from daemon.state.draft import Draft
 from daemon.state.host_listeners import check_listeners
-from daemon.state.images import find_image
+from daemon.state.images import app_scopes, find_image
 from daemon.state.leases import LeasePool
 from daemon.state.ports import PortLeases, settle_vip
 from daemon.state.quota import check_volumes
@@ -167,7 +167,7 @@ class _Deploy:
         for name in init:
             before = self.store.table(objects.Service).unique("name", (*self.key, name))
             known = before.spec.container if before is not None else None
-            settle_init_images(self.store, self.app.services[name].container, known)
+            settle_init_images(self.store, app_scopes(self.store, *self.key), self.app.services[name].container, known)
 
     def _settle_files(self) -> None:
         """The specs name secrets and configs; from here on their versions too, in a copy of the app."""
@@ -397,7 +397,7 @@ class _Deploy:
 
     def _digest(self, spec: objects.ServiceSpec, before: objects.Service | None) -> str:
         """The content that the image's name stands for now; what it stood for before where it is not known."""
-        image = find_image(self.store, spec.container.image)
+        image = find_image(self.store, app_scopes(self.store, *self.key), spec.container.image)
         if image is not None:
             return image.manifest_digest
         if before is not None and before.spec.container.image == spec.container.image:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from daemon.state.images import find_image
+from daemon.state.images import app_scopes, find_image
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
+from spec.app import DEFAULT_TENANT
 
 
 def note_images(
@@ -16,10 +17,11 @@ def note_images(
     """A plan lists what the deploy will build (`to_build`) and pull, and warns only of what nothing will bring.
     A deploy (`to_build` is None) comes after that, and warns of all that is still missing."""
     to_pull: set[str] = set()
+    scopes = app_scopes(store, app.tenant or DEFAULT_TENANT, app.name)
     for name, image, words, policy in _images(app):
         if image in (to_build or ()):
             continue
-        missing = find_image(store, image) is None
+        missing = find_image(store, scopes, image) is None
         if missing and policy == objects.PULL_POLICY_NEVER:
             reply.warnings.append(
                 f"service {name}: {words} is not in the cluster, and is never pulled: load it with "

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from google.protobuf.message import Message
 
 from daemon.errors import Kind, Refused
-from daemon.state.images import find_image
+from daemon.state.images import Scopes, find_image
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -87,13 +87,15 @@ def _linked_service(store: Store, tenant: str, name: str, container: str) -> str
     )
 
 
-def settle_init_images(store: Store, container: objects.ContainerSpec, before: objects.ContainerSpec | None) -> None:
+def settle_init_images(
+    store: Store, scopes: Scopes, container: objects.ContainerSpec, before: objects.ContainerSpec | None
+) -> None:
     """Notes in place what the images' names stand for now; where that is not known, what they stood for before."""
     known = {init.image: init.image_digest for init in before.init_tasks} if before is not None else {}
     for init in container.init_tasks:
         if not init.image:
             continue
-        image = find_image(store, init.image)
+        image = find_image(store, scopes, init.image)
         init.image_digest = image.manifest_digest if image is not None else known.get(init.image, "")
 
 

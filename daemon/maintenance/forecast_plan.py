@@ -17,7 +17,7 @@ from daemon.orchestration.services.drain import lasting_hindrances
 from daemon.state.budget import bounded, budget_text, missing_member, standing_of, stops_first
 from daemon.state.claims import outlives_host
 from daemon.state.cordons import cordons_of
-from daemon.state.images import image_of_digest, replaced_image
+from daemon.state.images import image_of_digest, replaced_image, scopes_for
 from daemon.state.permissions import permissions_of
 from daemon.state.services import follows_hosts, is_job, volume_of
 from daemon.state.tasks import alive, has_local_data, named_volumes, serving
@@ -125,7 +125,7 @@ class Forecaster:
         return self._place(task)
 
     def _place(self, task: objects.Task) -> tuple[Fate, str]:
-        image = image_of_digest(self._store, task.image_digest)
+        image = image_of_digest(self._store, scopes_for(self._store, task), task.image_digest)
         if image is None:
             return Fate.STUCK, replaced_image(task.spec.container.image)
         candidate, hosts, asked = Candidate(task, image), self._scheduler.hosts, task.spec.resources

@@ -7,18 +7,30 @@ from copy import deepcopy
 from dataclasses import dataclass
 
 from daemon.errors import Kind, Refused
-from daemon.state.images import digests_in_use, shipped_digests, unneeded
+from daemon.state.images import (
+    SHARED,
+    Scopes,
+    image_named,
+    images_in_use,
+    scope_of,
+    scopes_for,
+    shipped_digests,
+    unneeded,
+)
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
-from raft.features import COMPOSE_LEVEL
+from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from raft.view import nameable
 from runtime.errors import InvalidRequest
 from runtime.images.names import normalise_reference, with_digest
 from runtime.model import LoadedImage
 
 DIGEST_PREFIX_MIN = 4  # characters by which an image may be named
+
+NewId = Callable[[], str]
 
 
 @dataclass(frozen=True)
@@ -31,49 +43,69 @@ class Arrived:
 
 
 def plan_arrival(
-    store: Store, arrived: Iterable[Arrived], node_id: str, new_id: Callable[[], str]
+    store: Store, scopes: Scopes, arrived: Iterable[Arrived], node_id: str, new_id: NewId
 ) -> tuple[TransactionBuilder, list[objects.Image]]:
-    """The images as the cluster's. Where a name gets other content, the earlier content stays as NAME@DIGEST while a
-    service, one of its revisions or a task is made of it."""
+    """Stores the images in each of the scopes, and returns those of the first."""
     builder, stored = TransactionBuilder(), []
     for each in arrived:
         image = each.image
         if is_project_files(image.name):
             builder.needs(COMPOSE_LEVEL)  # an older host could not take it, and would try for ever
-        known = store.table(objects.Image).unique("name", image.name)
-        wanted = objects.Image()
-        if known is not None:
-            wanted.CopyFrom(known)
-            if known.manifest_digest != image.manifest_digest:
-                _keep_earlier(store, builder, known, new_id)
-        else:
-            wanted.meta.id, wanted.meta.name, wanted.meta.format = new_id(), image.name, 1
-        holders = list(wanted.node_ids) if wanted.manifest_digest == image.manifest_digest else []
-        if node_id not in holders:
-            holders.append(node_id)
-        wanted.manifest_digest, wanted.config_digest = image.manifest_digest, image.config_digest
-        wanted.architecture, wanted.operating_system = image.architecture, image.operating_system
-        wanted.size_bytes = image.size_bytes
-        wanted.node_ids[:] = holders
-        wanted.index_digest = each.index_digest if each.index_digest != image.manifest_digest else ""
-        wanted.pulled_unix_ms = each.pulled_unix_ms
-        if known is None:
-            builder.create(wanted)
-        elif wanted != known:
-            builder.update(wanted)
-        stored.append(wanted)
+        content = objects.Image(
+            manifest_digest=image.manifest_digest,
+            config_digest=image.config_digest,
+            architecture=image.architecture,
+            operating_system=image.operating_system,
+            size_bytes=image.size_bytes,
+            node_ids=[node_id],
+            index_digest=each.index_digest if each.index_digest != image.manifest_digest else "",
+            pulled_unix_ms=each.pulled_unix_ms,
+        )
+        stored.append(_give_name(store, builder, scopes, image.name, content, new_id))
     return builder, stored
 
 
-def _keep_earlier(store: Store, builder: TransactionBuilder, known: objects.Image, new_id: Callable[[], str]) -> None:
-    digest = known.manifest_digest
-    others = [image for image in store.table(objects.Image).by("manifest", digest) if image.meta.id != known.meta.id]
-    if others or digest not in digests_in_use(store):
+def _give_name(
+    store: Store, builder: TransactionBuilder, scopes: Scopes, name: str, content: objects.Image, new_id: NewId
+) -> objects.Image:
+    """The name stands for this content in each of the scopes from now on."""
+    named = []
+    for scope in scopes:
+        known = image_named(store, scope, name)
+        after = deepcopy(content)
+        after.app, after.unused_since_unix_ms = scope.app, 0
+        if scope != SHARED:
+            builder.needs(ACCESS_LEVEL)
+        if known is None:
+            after.meta.CopyFrom(objects.Meta(id=new_id(), name=name, tenant=scope.tenant, format=1))
+            builder.create(after)
+        else:
+            after.meta.CopyFrom(known.meta)
+            if known.manifest_digest == after.manifest_digest:
+                after.node_ids[:] = dict.fromkeys([*known.node_ids, *content.node_ids])
+                after.unused_since_unix_ms = known.unused_since_unix_ms
+            else:
+                _keep_earlier(store, builder, known, new_id)
+            if after != known:
+                builder.update(after)
+        named.append(after)
+    return named[0]
+
+
+def _keep_earlier(store: Store, builder: TransactionBuilder, known: objects.Image, new_id: NewId) -> None:
+    """Content that loses its name stays as NAME@DIGEST while a service, a revision or a task is made of it."""
+    digest, scope = known.manifest_digest, scope_of(known)
+    if _other_names(store, known) or (scope, digest) not in images_in_use(store):
         return
     kept = deepcopy(known)
-    kept.ClearField("meta")
-    kept.meta.id, kept.meta.name, kept.meta.format = new_id(), with_digest(known.meta.name, digest), 1
+    name = with_digest(known.meta.name, digest)
+    kept.meta.CopyFrom(objects.Meta(id=new_id(), name=name, tenant=scope.tenant, format=1))
     builder.create(kept)
+
+
+def _other_names(store: Store, image: objects.Image) -> list[objects.Image]:
+    same = store.table(objects.Image).by("manifest", image.manifest_digest)
+    return [other for other in same if scope_of(other) == scope_of(image) and other.meta.id != image.meta.id]
 
 
 def users_of(store: Store, image: objects.Image) -> list[str]:
@@ -84,6 +116,7 @@ def users_of(store: Store, image: objects.Image) -> list[str]:
             for service in store.table(objects.Service)
             if image.manifest_digest in (service.image_digest, *shipped_digests(service.spec.container))
             and not service.removing
+            and scope_of(image) in scopes_for(store, service)
         }
     )
 
@@ -117,29 +150,18 @@ def one_matching(store: Store, text: str) -> objects.Image:
 
 
 def plan_tag(
-    store: Store, request: control.TagImageRequest, new_id: Callable[[], str]
+    store: Store, scopes: Scopes, request: control.TagImageRequest, new_id: NewId
 ) -> tuple[TransactionBuilder, objects.Image]:
     """A further name for an image. Raises Refused."""
-    image = one_matching(store, request.image)
+    image = one_matching(nameable(store), request.image)
     try:
         name = normalise_reference(request.name)
     except InvalidRequest as error:
         raise Refused(str(error)) from error
     if "@" in name:
         raise Refused(f"{request.name!r} is no tag: a digest says what an image is, and cannot be chosen")
-    known = store.table(objects.Image).unique("name", name)
     builder = TransactionBuilder()
-    after = deepcopy(image)
-    if known is not None:
-        after.meta.CopyFrom(known.meta)
-        if known.manifest_digest != image.manifest_digest:
-            _keep_earlier(store, builder, known, new_id)
-        if after != known:
-            builder.update(after)
-        return builder, after
-    after.ClearField("meta")
-    after.meta.id, after.meta.name, after.meta.format = new_id(), name, 1
-    return builder.create(after), after
+    return builder, _give_name(store, builder, scopes, name, image, new_id)
 
 
 def plan_removal(store: Store, request: control.RemoveImageRequest) -> tuple[TransactionBuilder, list[str]]:
@@ -147,7 +169,7 @@ def plan_removal(store: Store, request: control.RemoveImageRequest) -> tuple[Tra
     builder, removed = TransactionBuilder(), matching(store, request.image)
     going = {image.meta.id for image in removed}
     for image in removed:
-        others = store.table(objects.Image).by("manifest", image.manifest_digest)
+        others = _other_names(store, image)
         users = users_of(store, image)
         if users and not request.force and all(other.meta.id in going for other in others):
             raise Refused(

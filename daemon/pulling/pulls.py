@@ -18,7 +18,7 @@ from daemon.pulling import registry_plan
 from daemon.pulling.image_plan import Arrived, plan_arrival
 from daemon.pulling.offers import Offers
 from daemon.runtime_failures import refused
-from daemon.state.images import find_image
+from daemon.state.images import Scopes, find_image, tenant_scope
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import clock
@@ -68,7 +68,9 @@ class ImagePulls:
         self._locks: dict[str, trio.Lock] = {}  # name -> held while it is pulled
         self._slots = trio.Semaphore(PULLS_AT_ONCE_MAX)
 
-    async def pull(self, text: str, refresh: bool, actor: str, progress: Progress) -> tuple[objects.Image, bool]:
+    async def pull(
+        self, scopes: Scopes, text: str, refresh: bool, actor: str, progress: Progress
+    ) -> tuple[objects.Image, bool]:
         """The image as the cluster has it now, and whether it was there already. Without `refresh` nobody is asked
         where the cluster has one of the name. Raises Refused."""
         try:
@@ -76,12 +78,13 @@ class ImagePulls:
         except InvalidRequest as error:
             raise Refused(str(error)) from error
         async with self._alone(name):
-            known = self._known(name)
+            store = self._context.store
+            known = find_image(store, [*scopes, tenant_scope(store, scopes[0].tenant)], name)
             if known is not None and not refresh:
                 return known, True
             try:
                 with trio.fail_after(PULL_S_MAX):
-                    return await self._pull(name, parts, known, actor, progress)
+                    return await self._pull(scopes, name, parts, known, actor, progress)
             except RuntimeFailure as error:
                 raise refused(error) from error
             except trio.TooSlowError:
@@ -98,7 +101,7 @@ class ImagePulls:
             raise refused(error) from error
 
     async def _pull(
-        self, name: str, parts: ImageName, known: objects.Image | None, actor: str, progress: Progress
+        self, scopes: Scopes, name: str, parts: ImageName, known: objects.Image | None, actor: str, progress: Progress
     ) -> tuple[objects.Image, bool]:
         # Some MiB of memory that only a host which pulls pays for.
         from runtime.registry.pull import Puller
@@ -125,7 +128,7 @@ class ImagePulls:
                 arrived = Arrived(pulled.image, pulled.digest, clock.unix_ms())
                 node_id = self._context.identity.node_id
                 images, _ = await self._context.leading().writer.commit(
-                    lambda store, _now, new_id: plan_arrival(store, [arrived], node_id, new_id), actor
+                    lambda store, _now, new_id: plan_arrival(store, scopes, [arrived], node_id, new_id), actor
                 )
         self._arrived()
         return self._context.store.get(objects.Image, images[0].meta.id) or images[0], False
@@ -141,9 +144,6 @@ class ImagePulls:
 
     def _password_of(self, registry: objects.Registry) -> str:
         return opened_password(self._context.identity, registry)
-
-    def _known(self, name: str) -> objects.Image | None:
-        return find_image(self._context.store, name)
 
     @contextlib.asynccontextmanager
     async def _alone(self, name: str) -> AsyncIterator[None]:

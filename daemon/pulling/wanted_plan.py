@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from daemon.state.images import find_image
+from daemon.state.images import SHARED, find_image, scopes_for
 from proto import objects_pb2 as objects
 from raft.store import Store
 
@@ -35,7 +35,7 @@ def wanted_images(store: Store) -> list[str]:
             for service in store.table(objects.Service)
             if not service.removing
             for name in unknown_images(service)
-            if find_image(store, name) is None
+            if find_image(store, scopes_for(store, service), name) is None and SHARED in scopes_for(store, service)
         }
     )
 

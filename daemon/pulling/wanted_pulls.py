@@ -9,6 +9,7 @@ import trio
 from daemon.errors import Refused
 from daemon.pulling.pulls import ImagePulls, Progress
 from daemon.pulling.wanted_plan import Try, next_due, wanted_images
+from daemon.state.images import SHARED
 from proto import objects_pb2 as objects
 from raft.store import Store
 
@@ -37,7 +38,7 @@ class WantedPulls:
             return wait_s
         before = self._tries.pop(name, None)
         try:
-            await self._pulls.pull(name, False, "leader", Progress())
+            await self._pulls.pull([SHARED], name, False, "leader", Progress())
         except Exception as error:
             self._tries[name] = Try.after(before, trio.current_time(), str(error))
             if not isinstance(error, Refused):

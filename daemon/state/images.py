@@ -2,34 +2,75 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
 
 from daemon.state.tasks import gone
+from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance
 from raft.store import Store
+from raft.view import whole
 from runtime.errors import InvalidRequest
 from runtime.images.names import normalise_reference
 from spec.maintenance import has_ended
 
 
-def find_image(store: Store, reference: str) -> objects.Image | None:
+class ImageScope(NamedTuple):
+    """A namespace of images: an isolated tenant's, one app's, or the one that all other tenants share."""
+
+    tenant: str = ""
+    app: str = ""
+
+
+SHARED = ImageScope()
+Scopes = Sequence[ImageScope]  # in the order of lookup
+
+
+def scope_of(image: objects.Image) -> ImageScope:
+    return ImageScope(image.meta.tenant, image.app)
+
+
+def tenant_scope(store: Store, tenant: str) -> ImageScope:
+    stored = whole(store).table(objects.Tenant).unique("name", tenant)
+    return ImageScope(tenant) if stored is not None and stored.isolated else SHARED
+
+
+def app_scopes(store: Store, tenant: str, app: str) -> Scopes:
+    """An app's own images come before its tenant's."""
+    return (ImageScope(tenant, app), tenant_scope(store, tenant))
+
+
+def scopes_for(store: Store, user: objects.Service | objects.Task) -> Scopes:
+    return app_scopes(store, tenant_of(user), user.app)
+
+
+def image_named(store: Store, scope: ImageScope, name: str) -> objects.Image | None:
+    """`name` is normalised."""
+    return store.table(objects.Image).unique("name", (*scope, name) if scope.tenant else name)
+
+
+def find_image(store: Store, scopes: Scopes, reference: str) -> objects.Image | None:
     """The image that a name (redis, redis:7, registry.example/team/app@sha256:...) stands for now; None
-    where the cluster has none such, or the name is no name of an image."""
+    where the scopes have none such, or the name is no name of an image."""
     try:
         name = normalise_reference(reference)
     except InvalidRequest:
         return None
     _, at, digest = name.partition("@")
-    images = store.table(objects.Image)
     if not at:
-        return images.unique("name", name)
+        return next(filter(None, (image_named(store, scope, name) for scope in scopes)), None)
     # A registry may have it by the digest of an index, of which the cluster holds one platform's manifest.
-    return image_of_digest(store, digest) or next((image for image in images if image.index_digest == digest), None)
+    by_index = (image for image in store.table(objects.Image) if image.index_digest == digest)
+    return image_of_digest(store, scopes, digest) or _first_in(scopes, by_index)
 
 
-def image_of_digest(store: Store, manifest_digest: str) -> objects.Image | None:
-    return next(iter(store.table(objects.Image).by("manifest", manifest_digest)), None)
+def image_of_digest(store: Store, scopes: Scopes, manifest_digest: str) -> objects.Image | None:
+    return _first_in(scopes, store.table(objects.Image).by("manifest", manifest_digest))
+
+
+def _first_in(scopes: Scopes, images: Iterable[objects.Image]) -> objects.Image | None:
+    return next((image for image in images if scope_of(image) in scopes), None)
 
 
 def further_digests(container: objects.ContainerSpec) -> Iterator[str]:
@@ -50,9 +91,7 @@ def shipped_digests(container: objects.ContainerSpec) -> Iterator[str]:
 def on_its_way(store: Store, service: objects.Service, node_id: str) -> bool:
     """A host does not hold yet the images that the service's next task there is made of, and others do, of whom it
     fetches them. Files of the project do not count: a worker gets them only once it has the task."""
-    container = service.spec.container
-    digests = {service.image_digest, *further_digests(container)} - {"", *shipped_digests(container)}
-    for digest in digests:
+    for digest in digests_of(service).difference(shipped_digests(service.spec.container)):
         images = store.table(objects.Image).by("manifest", digest)
         if any(image.node_ids for image in images) and not any(node_id in image.node_ids for image in images):
             return True
@@ -77,17 +116,22 @@ def replaced_image(reference: str) -> str:
 
 def unneeded(store: Store) -> list[objects.Image]:
     """What no service, revision or task is made of, and no service names."""
-    used = digests_in_use(store) | packages_in_use(store)
+    used, packages = images_in_use(store), packages_in_use(whole(store))
     named = {
-        name
-        for service in store.table(objects.Service)
+        (scopes_for(store, service), name)
+        for service in whole(store).table(objects.Service)
         if not service.removing
         for name in (service.spec.container.image, *(init.image for init in service.spec.container.init_tasks))
         if name
     }
-    wanted = {image.meta.id for image in (find_image(store, name) for name in named) if image is not None}
-    images = store.table(objects.Image)
-    return [image for image in images if image.manifest_digest not in used and image.meta.id not in wanted]
+    wanted = {image.meta.id for image in (find_image(store, *each) for each in named) if image is not None}
+    return [
+        image
+        for image in store.table(objects.Image)
+        if (scope_of(image), image.manifest_digest) not in used
+        and image.manifest_digest not in packages
+        and image.meta.id not in wanted
+    ]
 
 
 def packages_in_use(store: Store) -> set[str]:
@@ -95,14 +139,19 @@ def packages_in_use(store: Store) -> set[str]:
     return {run.spec.package.files_digest for run in store.table(Maintenance) if not has_ended(run)} - {""}
 
 
-def digests_in_use(store: Store) -> set[str]:
-    """Manifest digests that services, their earlier revisions and tasks are made of."""
-    found: set[str] = set()
+def images_in_use(store: Store) -> set[tuple[ImageScope, str]]:
+    """The manifest digests that services, their earlier revisions and tasks are made of, each with the scopes in which
+    its users look for it. Covers all tenants, since some share their images."""
+    store = whole(store)
+    by_app: dict[tuple[str, str], set[str]] = {}
     for task in store.table(objects.Task):
         if not gone(task) or task.status.state < objects.TASK_STATE_EXITED:
-            found |= {task.image_digest, *further_digests(task.spec.container)}
+            by_app.setdefault((tenant_of(task), task.app), set()).update(digests_of(task))
     for service in store.table(objects.Service):
-        found |= {service.image_digest, *further_digests(service.spec.container)}
-        for revision in service.revisions:
-            found |= {revision.image_digest, *further_digests(revision.spec.container)}
-    return found - {""}
+        found = by_app.setdefault((tenant_of(service), service.app), set())
+        found.update(digests_of(service), *map(digests_of, service.revisions))
+    return {(scope, digest) for app, found in by_app.items() for scope in app_scopes(store, *app) for digest in found}
+
+
+def digests_of(user: objects.Service | objects.Revision | objects.Task) -> set[str]:
+    return {user.image_digest, *further_digests(user.spec.container)} - {""}

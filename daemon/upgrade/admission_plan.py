@@ -9,7 +9,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from daemon.errors import Kind, Refused
-from daemon.state.images import image_of_digest
+from daemon.state.images import SHARED, image_of_digest
 from proto.formats.packages import signed_text
 from proto.formats.shipped_files import is_digest
 from proto.packages_pb2 import FairwayPackage, Signer
@@ -36,7 +36,7 @@ def admit_package(store: Store, package: FairwayPackage, *, dry_run: bool) -> No
             f"a signer of this cluster ({names}) must have signed the package, and {package.name}.sig {found}",
             Kind.NOT_POSSIBLE,
         )
-    if not dry_run and image_of_digest(store, package.files_digest) is None:
+    if not dry_run and image_of_digest(store, [SHARED], package.files_digest) is None:
         raise Refused(f"{package.name} has not been uploaded; try again", Kind.NOT_FOUND)
 
 

@@ -61,7 +61,9 @@ class ControlImages:
             raise Refused(f"the archive could not be stored: {error}", Kind.EXHAUSTED) from error
         arrived = [Arrived(image) for image in images]
         stored, _ = await call.commit(
-            lambda store, _now, new_id: plan_arrival(store, arrived, call.identity.node_id, new_id),
+            lambda store, _now, new_id: plan_arrival(
+                store, call.access.image_scopes, arrived, call.identity.node_id, new_id
+            ),
         )
         self._loaded()
         known = call.store.table(objects.Image)
@@ -95,7 +97,9 @@ class ControlImages:
         progress = Progress()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_tell, progress, send)
-            image, present = await self._pulls.pull(request.image, request.refresh, call.actor, progress)
+            image, present = await self._pulls.pull(
+                call.access.image_scopes, request.image, request.refresh, call.actor, progress
+            )
             nursery.cancel_scope.cancel()
         await send(
             control.PullImageReply(
@@ -116,7 +120,9 @@ class ControlImages:
         return reply
 
     async def tag_image(self, request: control.TagImageRequest, call: Call) -> control.TagImageReply:
-        image, _ = await call.commit(lambda store, _now, new_id: plan_tag(store, request, new_id))
+        image, _ = await call.commit(
+            lambda store, _now, new_id: plan_tag(store, call.access.image_scopes, request, new_id)
+        )
         return control.TagImageReply(image=image)
 
     async def prune_images(self, request: control.PruneImagesRequest, call: Call) -> control.PruneImagesReply:

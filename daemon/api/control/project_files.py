@@ -7,7 +7,7 @@ import grpc
 
 from daemon.access.call import Call
 from daemon.errors import Refused
-from daemon.state.images import image_of_digest
+from daemon.state.images import app_scopes, image_of_digest
 from proto import objects_pb2 as objects
 from proto import shipped_pb2 as shipped
 from proto.process.grpc_trio import call as answered
@@ -21,11 +21,12 @@ class ControlShipped:
     async def check_shipped(self, request: shipped.CheckShippedRequest, call: Call) -> shipped.CheckShippedReply:
         call = call.in_tenant(request.tenant)
         store = await call.current_store()
+        scopes = app_scopes(store, call.tenant, request.app)
         volumes = {
             volume.meta.name: volume for volume in store.table(objects.Volume).by("app", (call.tenant, request.app))
         }
         reply = shipped.CheckShippedReply(
-            missing=[digest for digest in request.digests if image_of_digest(store, digest) is None],
+            missing=[digest for digest in request.digests if image_of_digest(store, scopes, digest) is None],
             volumes=[shipped.AppVolume(name=name, seeded=volumes[name].seeded) for name in sorted(volumes)],
         )
         for update in request.updates:

@@ -11,7 +11,7 @@ from daemon.state.companions import shared_words, shares, to_join
 from daemon.state.cordons import comes_back
 from daemon.state.draft import Draft
 from daemon.state.handover import home_of, inherited, waits_for_holder, waits_to_inherit
-from daemon.state.images import find_image, image_of_digest, missing_image, replaced_image
+from daemon.state.images import find_image, image_of_digest, missing_image, replaced_image, scopes_for
 from daemon.state.services import follows_hosts, host_of_slot, is_ordered, network_of
 from daemon.state.tasks import assigned, gone, named_volumes, resumable, serving, wanted
 from daemon.state.volumes import bind, leave_host, off_lost_hosts, volume_of
@@ -23,7 +23,7 @@ def resolve_image(draft: Draft, service: objects.Service) -> objects.Service:
     """Notes the image's content once it is known; until then the service's tasks are pending."""
     if service.image_digest:
         return service
-    image = find_image(draft.store, service.spec.container.image)
+    image = find_image(draft.store, scopes_for(draft.store, service), service.spec.container.image)
     if image is None:
         return service
     edited = draft.edit(service)
@@ -37,9 +37,10 @@ def candidate_of(
     """What the scheduler is to find a host for; or why the task waits, whatever hosts there are."""
     reference = task.spec.container.image
     digest = task.image_digest or (service.image_digest if task.generation == service.generation else "")
-    image = image_of_digest(draft.store, digest) if digest else find_image(draft.store, reference)
+    scopes = scopes_for(draft.store, task)
+    image = image_of_digest(draft.store, scopes, digest) if digest else find_image(draft.store, scopes, reference)
     if image is None:
-        known = find_image(draft.store, reference) is not None
+        known = find_image(draft.store, scopes, reference) is not None
         return replaced_image(reference) if known else missing_image(reference)
     volumes = []
     for name in named_volumes(task.spec):

@@ -12,7 +12,7 @@ from daemon.state import claims
 from daemon.state.budget import may_disrupt
 from daemon.state.cordons import comes_back
 from daemon.state.draft import Draft
-from daemon.state.images import image_of_digest
+from daemon.state.images import image_of_digest, scopes_for
 from daemon.state.permissions import permissions_of
 from daemon.state.reasons import ZONE_LABEL
 from daemon.state.task_steps import stop_and_follow
@@ -79,7 +79,8 @@ class VolumePlacement:
 
     def _candidates(self, group: Group) -> Iterator[Candidate]:
         for task in filter(alive, group.tasks):
-            yield Candidate(task, image_of_digest(self._draft.store, task.image_digest) or objects.Image())
+            image = image_of_digest(self._draft.store, scopes_for(self._draft.store, task), task.image_digest)
+            yield Candidate(task, image or objects.Image())
 
     def _target(self, group: Group, failover: bool) -> Node | None:
         """Of those that can take it, the one with the newest data."""

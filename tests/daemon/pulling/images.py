@@ -6,6 +6,7 @@ import itertools
 
 from daemon.pulling import image_plan
 from daemon.pulling.image_plan import Arrived
+from daemon.state.images import SHARED
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -41,7 +42,7 @@ class Images:
     def arrive(self, name: str, character: str, index: str = "", pulled_unix_ms: int = 0) -> None:
         image = LoadedImage(name, digest(character), digest("f"), "amd64", "linux", 1000)
         arrived = Arrived(image, digest(index) if index else "", pulled_unix_ms)
-        self.commit(image_plan.plan_arrival(self.store, [arrived], "node-1", self.new_id)[0])
+        self.commit(image_plan.plan_arrival(self.store, [SHARED], [arrived], "node-1", self.new_id)[0])
 
     def serve(self, name: str, character: str = "", earlier: str = "") -> None:
         service = objects.Service(app="shop", image_digest=digest(character) if character else "")
