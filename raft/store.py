@@ -110,11 +110,11 @@ class Store:
         except _Refusal as refusal:
             result = refusal.result
         else:
-            now_unix_ms = transaction.proposed_unix_ms
+            now_unix_ms, actor = transaction.proposed_unix_ms, transaction.actor
             for (table, identifier), after in planned.items():
                 content = b"" if after is None else after.SerializeToString()
                 before = self._tables[table].replace(identifier, after, content)
-                changes.append(Change(table, identifier, before, after, now_unix_ms, content))
+                changes.append(Change(table, identifier, before, after, now_unix_ms, content, actor))
             if changes:
                 self.revision = revision
             result = TransactionResult()  # OK

@@ -21,6 +21,7 @@ class Change:
     after: Message | None
     unix_ms: int = field(default=0, compare=False)  # when it was proposed
     content: bytes = field(default=b"", compare=False, repr=False)  # `after` serialised, by `Store.apply`
+    actor: str = field(default="", compare=False)  # of its transaction
 
 
 @dataclass(slots=True)

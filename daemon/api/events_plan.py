@@ -171,7 +171,7 @@ def _runs(before: objects.Service, after: objects.Service) -> list[Words]:
 def _extent(spec: objects.ServiceSpec) -> str:
     if follows_hosts(spec):
         return "one task on each host"
-    return f"{spec.replicas} {'completions' if is_job(spec) else 'replicas'}"
+    return f"{spec.replicas} {'completion' if is_job(spec) else 'replica'}{'s' * (spec.replicas != 1)}"
 
 
 def _rollout(service: objects.Service) -> list[Words]:
@@ -223,7 +223,7 @@ def _event(revision: int, change: Change, action: str, message: str, warning: bo
         subject_id=change.id,
         subject=f"{app}/{name}" if app else name,
         message=message,
-        tenant=subject.meta.tenant,
+        tenant=name if change.table == "tenants" else subject.meta.tenant,
         app=app or (name if change.table == "apps" else ""),
         revision=revision,
         warning=warning,

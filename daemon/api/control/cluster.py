@@ -8,6 +8,7 @@ import trio
 
 from daemon import lookup
 from daemon.access.call import Call
+from daemon.access.history import may_see_event
 from daemon.api.control import views
 from daemon.api.event_log import EventLog
 from daemon.commands.nodes import plan_remove_node, plan_update_node
@@ -138,8 +139,9 @@ class ControlCluster:
         while True:
             changed = self._events.changed
             events, position = self._events.after(position)
+            access = call.access_now()
             for event in events:
-                if wanted(event):
+                if wanted(event) and may_see_event(call.store, access, event):
                     await send(event)
             if not request.follow:
                 return
