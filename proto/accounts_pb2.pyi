@@ -120,11 +120,16 @@ class Account(_message.Message):
     EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
     REVOKED_UNIX_MS_FIELD_NUMBER: _builtins.int
     OIDC_FIELD_NUMBER: _builtins.int
+    ISSUED_ON_FIELD_NUMBER: _builtins.int
+    ISSUED_UNIX_MS_FIELD_NUMBER: _builtins.int
     kind: Global___Account.Kind.ValueType
     expires_unix_ms: _builtins.int
     """0: never"""
     revoked_unix_ms: _builtins.int
     """0: it was not"""
+    issued_on: _builtins.str
+    """of an operator: the node whose root created it, where that is known"""
+    issued_unix_ms: _builtins.int
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
@@ -142,10 +147,12 @@ class Account(_message.Message):
         expires_unix_ms: _builtins.int = ...,
         revoked_unix_ms: _builtins.int = ...,
         oidc: Global___OidcIdentity | None = ...,
+        issued_on: _builtins.str = ...,
+        issued_unix_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "oidc", b"oidc"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "revoked_unix_ms", b"revoked_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "revoked_unix_ms", b"revoked_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,6 +5,7 @@ import warnings
 
 from proto import budgets_api_pb2 as proto_dot_budgets__api__pb2
 from proto import chaos_pb2 as proto_dot_chaos__pb2
+from proto import contexts_pb2 as proto_dot_contexts__pb2
 from proto import control_pb2 as proto_dot_control__pb2
 from proto import doctor_pb2 as proto_dot_doctor__pb2
 from proto import encryption_pb2 as proto_dot_encryption__pb2
@@ -110,6 +111,11 @@ class LocalStub:
                 request_serializer=proto_dot_garbage__pb2.CollectGarbageRequest.SerializeToString,
                 response_deserializer=proto_dot_garbage__pb2.CollectedGarbage.FromString,
                 _registered_method=True)
+        self.CreateContext = channel.unary_unary(
+                '/fairway.v1.Local/CreateContext',
+                request_serializer=proto_dot_contexts__pb2.CreateContextRequest.SerializeToString,
+                response_deserializer=proto_dot_contexts__pb2.CreateContextReply.FromString,
+                _registered_method=True)
 
 
 class LocalServicer:
@@ -188,6 +194,13 @@ class LocalServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CreateContext(self, request, context):
+        """On a voter: signs a certificate for a new admin. Needs no leader.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_LocalServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -245,6 +258,11 @@ def add_LocalServicer_to_server(servicer, server):
                     servicer.CollectOwnGarbage,
                     request_deserializer=proto_dot_garbage__pb2.CollectGarbageRequest.FromString,
                     response_serializer=proto_dot_garbage__pb2.CollectedGarbage.SerializeToString,
+            ),
+            'CreateContext': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateContext,
+                    request_deserializer=proto_dot_contexts__pb2.CreateContextRequest.FromString,
+                    response_serializer=proto_dot_contexts__pb2.CreateContextReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -555,6 +573,33 @@ class Local:
             metadata,
             _registered_method=True)
 
+    @staticmethod
+    def CreateContext(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Local/CreateContext',
+            proto_dot_contexts__pb2.CreateContextRequest.SerializeToString,
+            proto_dot_contexts__pb2.CreateContextReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
 
 class ControlStub:
     """Missing associated documentation comment in .proto file."""
@@ -569,6 +614,21 @@ class ControlStub:
                 '/fairway.v1.Control/GetCluster',
                 request_serializer=proto_dot_control__pb2.GetClusterRequest.SerializeToString,
                 response_deserializer=proto_dot_control__pb2.GetClusterReply.FromString,
+                _registered_method=True)
+        self.GetContext = channel.unary_unary(
+                '/fairway.v1.Control/GetContext',
+                request_serializer=proto_dot_contexts__pb2.GetContextRequest.SerializeToString,
+                response_deserializer=proto_dot_contexts__pb2.GetContextReply.FromString,
+                _registered_method=True)
+        self.RenewContext = channel.unary_unary(
+                '/fairway.v1.Control/RenewContext',
+                request_serializer=proto_dot_contexts__pb2.RenewContextRequest.SerializeToString,
+                response_deserializer=proto_dot_contexts__pb2.RenewContextReply.FromString,
+                _registered_method=True)
+        self.RecordAdmin = channel.unary_unary(
+                '/fairway.v1.Control/RecordAdmin',
+                request_serializer=proto_dot_contexts__pb2.RecordAdminRequest.SerializeToString,
+                response_deserializer=proto_dot_contexts__pb2.RecordAdminReply.FromString,
                 _registered_method=True)
         self.ListNodes = channel.unary_unary(
                 '/fairway.v1.Control/ListNodes',
@@ -987,6 +1047,27 @@ class ControlServicer:
 
     def GetCluster(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetContext(self, request, context):
+        """the command line's first call on a connection
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RenewContext(self, request, context):
+        """for operators and invited users
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RecordAdmin(self, request, context):
+        """by the voter that served Local.CreateContext
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -1520,6 +1601,21 @@ def add_ControlServicer_to_server(servicer, server):
                     request_deserializer=proto_dot_control__pb2.GetClusterRequest.FromString,
                     response_serializer=proto_dot_control__pb2.GetClusterReply.SerializeToString,
             ),
+            'GetContext': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetContext,
+                    request_deserializer=proto_dot_contexts__pb2.GetContextRequest.FromString,
+                    response_serializer=proto_dot_contexts__pb2.GetContextReply.SerializeToString,
+            ),
+            'RenewContext': grpc.unary_unary_rpc_method_handler(
+                    servicer.RenewContext,
+                    request_deserializer=proto_dot_contexts__pb2.RenewContextRequest.FromString,
+                    response_serializer=proto_dot_contexts__pb2.RenewContextReply.SerializeToString,
+            ),
+            'RecordAdmin': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordAdmin,
+                    request_deserializer=proto_dot_contexts__pb2.RecordAdminRequest.FromString,
+                    response_serializer=proto_dot_contexts__pb2.RecordAdminReply.SerializeToString,
+            ),
             'ListNodes': grpc.unary_unary_rpc_method_handler(
                     servicer.ListNodes,
                     request_deserializer=proto_dot_control__pb2.ListNodesRequest.FromString,
@@ -1958,6 +2054,87 @@ class Control:
             '/fairway.v1.Control/GetCluster',
             proto_dot_control__pb2.GetClusterRequest.SerializeToString,
             proto_dot_control__pb2.GetClusterReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetContext(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/GetContext',
+            proto_dot_contexts__pb2.GetContextRequest.SerializeToString,
+            proto_dot_contexts__pb2.GetContextReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RenewContext(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RenewContext',
+            proto_dot_contexts__pb2.RenewContextRequest.SerializeToString,
+            proto_dot_contexts__pb2.RenewContextReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RecordAdmin(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RecordAdmin',
+            proto_dot_contexts__pb2.RecordAdminRequest.SerializeToString,
+            proto_dot_contexts__pb2.RecordAdminReply.FromString,
             options,
             channel_credentials,
             insecure,

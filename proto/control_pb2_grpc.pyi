@@ -9,6 +9,7 @@ from collections import abc as _abc
 from grpc import aio as _aio
 from proto import budgets_api_pb2 as _budgets_api_pb2
 from proto import chaos_pb2 as _chaos_pb2
+from proto import contexts_pb2 as _contexts_pb2
 from proto import control_pb2 as _control_pb2
 from proto import doctor_pb2 as _doctor_pb2
 from proto import encryption_pb2 as _encryption_pb2
@@ -196,6 +197,8 @@ class LocalStub:
     """As the methods of Control, of this host alone: they need no leader, so that a full disk can be emptied."""
     ReadOwnSpace: _grpc.UnaryUnaryMultiCallable[_garbage_pb2.ReadSpaceRequest, _garbage_pb2.HostSpace]
     CollectOwnGarbage: _grpc.UnaryUnaryMultiCallable[_garbage_pb2.CollectGarbageRequest, _garbage_pb2.CollectedGarbage]
+    CreateContext: _grpc.UnaryUnaryMultiCallable[_contexts_pb2.CreateContextRequest, _contexts_pb2.CreateContextReply]
+    """On a voter: signs a certificate for a new admin. Needs no leader."""
 
 @_typing.type_check_only
 class LocalAsyncStub(LocalStub):
@@ -219,6 +222,8 @@ class LocalAsyncStub(LocalStub):
     """As the methods of Control, of this host alone: they need no leader, so that a full disk can be emptied."""
     ReadOwnSpace: _aio.UnaryUnaryMultiCallable[_garbage_pb2.ReadSpaceRequest, _garbage_pb2.HostSpace]  # type: ignore[assignment]
     CollectOwnGarbage: _aio.UnaryUnaryMultiCallable[_garbage_pb2.CollectGarbageRequest, _garbage_pb2.CollectedGarbage]  # type: ignore[assignment]
+    CreateContext: _aio.UnaryUnaryMultiCallable[_contexts_pb2.CreateContextRequest, _contexts_pb2.CreateContextReply]  # type: ignore[assignment]
+    """On a voter: signs a certificate for a new admin. Needs no leader."""
 
 class LocalServicer(metaclass=_abc_1.ABCMeta):
     """Only on the Unix socket of a host: what concerns this host itself."""
@@ -306,6 +311,14 @@ class LocalServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_garbage_pb2.CollectedGarbage, _abc.Awaitable[_garbage_pb2.CollectedGarbage]]: ...
 
+    @_abc_1.abstractmethod
+    def CreateContext(
+        self,
+        request: _contexts_pb2.CreateContextRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_contexts_pb2.CreateContextReply, _abc.Awaitable[_contexts_pb2.CreateContextReply]]:
+        """On a voter: signs a certificate for a new admin. Needs no leader."""
+
 def add_LocalServicer_to_server(servicer: LocalServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class ControlStub:
@@ -314,6 +327,12 @@ class ControlStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ControlAsyncStub: ...
     GetCluster: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetClusterRequest, _control_pb2.GetClusterReply]
+    GetContext: _grpc.UnaryUnaryMultiCallable[_contexts_pb2.GetContextRequest, _contexts_pb2.GetContextReply]
+    """the command line's first call on a connection"""
+    RenewContext: _grpc.UnaryUnaryMultiCallable[_contexts_pb2.RenewContextRequest, _contexts_pb2.RenewContextReply]
+    """for operators and invited users"""
+    RecordAdmin: _grpc.UnaryUnaryMultiCallable[_contexts_pb2.RecordAdminRequest, _contexts_pb2.RecordAdminReply]
+    """by the voter that served Local.CreateContext"""
     ListNodes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListNodesRequest, _control_pb2.ListNodesReply]
     UpdateNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeReply]
     RemoveNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeReply]
@@ -431,6 +450,12 @@ class ControlStub:
 class ControlAsyncStub(ControlStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetCluster: _aio.UnaryUnaryMultiCallable[_control_pb2.GetClusterRequest, _control_pb2.GetClusterReply]  # type: ignore[assignment]
+    GetContext: _aio.UnaryUnaryMultiCallable[_contexts_pb2.GetContextRequest, _contexts_pb2.GetContextReply]  # type: ignore[assignment]
+    """the command line's first call on a connection"""
+    RenewContext: _aio.UnaryUnaryMultiCallable[_contexts_pb2.RenewContextRequest, _contexts_pb2.RenewContextReply]  # type: ignore[assignment]
+    """for operators and invited users"""
+    RecordAdmin: _aio.UnaryUnaryMultiCallable[_contexts_pb2.RecordAdminRequest, _contexts_pb2.RecordAdminReply]  # type: ignore[assignment]
+    """by the voter that served Local.CreateContext"""
     ListNodes: _aio.UnaryUnaryMultiCallable[_control_pb2.ListNodesRequest, _control_pb2.ListNodesReply]  # type: ignore[assignment]
     UpdateNode: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeReply]  # type: ignore[assignment]
     RemoveNode: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeReply]  # type: ignore[assignment]
@@ -551,6 +576,30 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.GetClusterRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.GetClusterReply, _abc.Awaitable[_control_pb2.GetClusterReply]]: ...
+
+    @_abc_1.abstractmethod
+    def GetContext(
+        self,
+        request: _contexts_pb2.GetContextRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_contexts_pb2.GetContextReply, _abc.Awaitable[_contexts_pb2.GetContextReply]]:
+        """the command line's first call on a connection"""
+
+    @_abc_1.abstractmethod
+    def RenewContext(
+        self,
+        request: _contexts_pb2.RenewContextRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_contexts_pb2.RenewContextReply, _abc.Awaitable[_contexts_pb2.RenewContextReply]]:
+        """for operators and invited users"""
+
+    @_abc_1.abstractmethod
+    def RecordAdmin(
+        self,
+        request: _contexts_pb2.RecordAdminRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_contexts_pb2.RecordAdminReply, _abc.Awaitable[_contexts_pb2.RecordAdminReply]]:
+        """by the voter that served Local.CreateContext"""
 
     @_abc_1.abstractmethod
     def ListNodes(

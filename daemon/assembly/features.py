@@ -14,10 +14,12 @@ from daemon.agent.debug_containers import DebugContainers
 from daemon.agent.description_agent import DescriptionAgent
 from daemon.agent.device_agent import DeviceAgent
 from daemon.agent.unchanged_volumes import watch_unchanged
+from daemon.api.admin_contexts import keep_recording
 from daemon.api.control.apps import ControlApps
 from daemon.api.control.backup import ControlBackup
 from daemon.api.control.budgets import ControlBudgets
 from daemon.api.control.cluster import ControlCluster
+from daemon.api.control.contexts import ControlContexts
 from daemon.api.control.doctor import ControlDoctor
 from daemon.api.control.encryption import ControlEncryption
 from daemon.api.control.garbage import ControlGarbage
@@ -97,6 +99,11 @@ def membership(parts: Parts) -> Iterator[Feature]:
             vital_loops=[partial(keep_peers_known, voter.member)],
             control_handlers=[ControlCluster(parts.events), ControlRaft()],
         )
+
+
+def contexts(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None:
+        yield Feature(side_loops={"new admins": partial(keep_recording, voter)}, control_handlers=[ControlContexts()])
 
 
 def joining(parts: Parts) -> Iterator[Feature]:
@@ -278,5 +285,6 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     chaos,
     events,
     backups,
+    contexts,
     joining,
 )

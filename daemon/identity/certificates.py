@@ -100,16 +100,18 @@ class CertificateAuthority:
         usages = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
         return self.sign_leaf(node_id, key, names, usages, now_unix_ms, NODE_LIFETIME_DAYS)
 
-    def sign_operator(self, key: PublicKey, cluster_id: str, name: str, now_unix_ms: int) -> bytes:
+    def sign_operator(
+        self, key: PublicKey, cluster_id: str, name: str, now_unix_ms: int, days: float = OPERATOR_LIFETIME_DAYS
+    ) -> bytes:
         """PEM of a certificate for a person or program that uses the API; client only, one year.
 
         Raises ValueError where `name` is not 1 to 63 of a-z, 0-9, '.', '_', '-'.
         """
-        if _OPERATOR_NAME.fullmatch(name) is None:
+        if not is_operator_name(name):
             raise ValueError(f"{name!r} cannot be an operator's name: use a-z, 0-9, '.', '_' and '-', at most 63")
         names = (x509.UniformResourceIdentifier(f"fairway://{cluster_id}/operator/{name}"),)
         usages = (ExtendedKeyUsageOID.CLIENT_AUTH,)
-        return self.sign_leaf(name, key, names, usages, now_unix_ms, OPERATOR_LIFETIME_DAYS)
+        return self.sign_leaf(name, key, names, usages, now_unix_ms, days)
 
     def sign_account(self, key: PublicKey, cluster_id: str, account_id: str, now_unix_ms: int, days: float) -> bytes:
         """PEM of a certificate for the holder of an account; client only."""
@@ -143,6 +145,10 @@ class CertificateAuthority:
             .sign(self.key, hashes.SHA256())
         )
         return certificate_pem(certificate)
+
+
+def is_operator_name(name: str) -> bool:
+    return _OPERATOR_NAME.fullmatch(name) is not None
 
 
 def parse_peer(certificate_der: bytes, cluster_id: str) -> PeerIdentity:

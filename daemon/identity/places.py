@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 
 from daemon.errors import Refused
+from proto.objects_pb2 import NODE_ROLE_VOTER, Node
+from raft.store import Store
 
 _HOST_NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9.-]{0,252})")
 
@@ -30,3 +32,9 @@ def parse_place(text: str, default_port: int) -> tuple[str, int]:
 def place_text(host: str, port: int) -> str:
     """host:port, an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def voter_addresses(store: Store) -> list[str]:
+    """host:port of the API of each voter."""
+    voters = (node for node in store.table(Node) if node.role == NODE_ROLE_VOTER)
+    return [place_text(node.address, node.api_port) for node in sorted(voters, key=lambda node: node.meta.name)]

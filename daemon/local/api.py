@@ -8,6 +8,7 @@ from typing import Protocol
 
 import trio
 
+from daemon.api.admin_contexts import create_context
 from daemon.assembly.parts import Parts
 from daemon.config.sections import Config
 from daemon.doctor.consultation import Consultation, alone
@@ -30,6 +31,7 @@ from daemon.rpc.caller import Caller
 from daemon.rpc.service import Receive
 from net.addresses import tunnel_mac
 from net.errors import KernelRefused
+from proto import contexts_pb2 as contexts
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from proto import garbage_pb2 as garbage
@@ -135,6 +137,15 @@ class LocalApi:
         async with self._changing:
             await self._require_settled("recover")
             return await self._disaster.recover(request)
+
+    async def create_context(
+        self, request: contexts.CreateContextRequest, _caller: Caller
+    ) -> contexts.CreateContextReply:
+        await self._require_settled("create a context")
+        voter = self._member("create a context").voter
+        if voter is None:
+            raise Refused("this host is a worker and cannot sign certificates; run the command on a voter", Kind.DENIED)
+        return await create_context(voter, request)
 
     async def examine_host(self, _request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
         parts = self._membership.parts

@@ -73,10 +73,13 @@ METHODS: dict[str, dict[str, Rule]] = {
     "fairway.v1.Local": _each(
         LOCAL_ROOT,
         "Initialise Join Leave Status Restore Recover ExamineHost CheckHost "
-        "ListOwnImages ReadOwnSpace CollectOwnGarbage",
+        "ListOwnImages ReadOwnSpace CollectOwnGarbage CreateContext",
     ),
     "fairway.v1.Control": {
         **_reads(Verb.VIEW, Scope.OWN, "GetCluster ListNodes ListQuotas ListPermissions"),
+        **_reads(Verb.VIEW, Scope.OWN, "GetContext", Runs.ANY_VOTER),
+        **_changes(Verb.VIEW, Scope.OWN, "RenewContext"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "RecordAdmin"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks WatchTasks Why Inspect ListEvents"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListImages InspectImage ListRegistries ListFiles ExplainVolume"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes ReadTraffic"),

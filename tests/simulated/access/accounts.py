@@ -69,7 +69,7 @@ def add_account(cluster: Cluster, name: str, *grants: Grant, **fields: Any) -> H
     identity = leader.daemon.parts.identity
     authority = open_authority(cluster_of(cluster.store), identity.cluster_key)
     now_unix_ms = leader.clock.unix_ns() // 1_000_000
-    certificate = authority.sign_account(key.public_key(), identity.cluster_id, account.meta.id, now_unix_ms, 30)
+    certificate = authority.sign_account(key.public_key(), identity.cluster_id, account.meta.id, now_unix_ms, 365)
     pem = {"certificate": certificate, "key": private_key_pem(key), "ca": identity.ca_pem}
     addresses = [f"{host.address}:{host.config.api.port}" for host in cluster.hosts]
     contexts.add(contexts.read(leader.folder.parent / "config"), name, addresses, pem, identity.cluster_id)

@@ -1,0 +1,76 @@
+"""Root's way back in: a voter signs an admin's certificate on its own, and has the leader record it when it can."""
+
+from __future__ import annotations
+
+import contextlib
+
+import grpc
+import trio
+
+from daemon.context import VoterContext
+from daemon.errors import Kind, Refused
+from daemon.identity import new_admins
+from daemon.identity.authority import cluster_of, open_authority
+from daemon.identity.keys import requested_key
+from daemon.identity.places import voter_addresses
+from daemon.rpc.caller import CALLER_KEY, LOCAL_ROOT
+from daemon.rpc.errors import refusal
+from daemon.rpc.relay import relay
+from daemon.rpc.service import CONTROL, Method
+from proto.contexts_pb2 import CreateContextReply, CreateContextRequest, RecordAdminRequest
+from proto.process import beat, clock
+from raft.cluster_level import level_of
+from raft.features import ACCESS_LEVEL
+
+RECORD_S_MAX = 3.0
+LOOK_S = 10.0
+_RECORD_ADMIN = Method.of(CONTROL.methods_by_name["RecordAdmin"])
+
+
+async def create_context(voter: VoterContext, request: CreateContextRequest) -> CreateContextReply:
+    """Needs no leader. Raises Refused."""
+    try:
+        key = requested_key(request.request_pem)
+    except ValueError as error:
+        raise Refused(f"cannot create a context: {error}") from error
+    identity, cluster, now_unix_ms = voter.identity, cluster_of(voter.store), clock.unix_ms()
+    authority = open_authority(cluster, identity.cluster_key)
+    node_name = identity.membership.node_name
+    name = new_admins.admin_name(request.label or node_name)
+    reply = CreateContextReply(
+        admin=name,
+        certificate_pem=authority.sign_operator(key, cluster.meta.id, name, now_unix_ms),
+        ca_pem=identity.ca_pem,
+        cluster_id=cluster.meta.id,
+        cluster_name=cluster.meta.name,
+        voter_addresses=voter_addresses(voter.store),
+    )
+    admin = RecordAdminRequest(name=name, issued_on=node_name, issued_unix_ms=now_unix_ms)
+    await trio.to_thread.run_sync(new_admins.remember, identity, admin)
+    try:
+        await _record(voter, admin)
+    except Refused as refused:
+        reply.not_recorded = refused.message
+    return reply
+
+
+async def keep_recording(voter: VoterContext) -> None:
+    while True:
+        await beat.sleep(LOOK_S)
+        with contextlib.suppress(Refused):
+            for admin in new_admins.unrecorded(voter.identity):
+                await _record(voter, admin)
+
+
+async def _record(voter: VoterContext, admin: RecordAdminRequest) -> None:
+    """As a call of root through the control API, so that it is audited like any other. Raises Refused."""
+    if level_of(voter.store) < ACCESS_LEVEL:
+        raise Refused("some hosts run an older build", Kind.NOT_POSSIBLE)
+    if (leader := voter.leader()) is None:
+        raise Refused("the cluster has no leader", Kind.UNAVAILABLE)
+    channel = voter.peers.channel(leader.node_id, leader.address, leader.api_port)
+    try:
+        await relay(channel, _RECORD_ADMIN, admin, metadata=((CALLER_KEY, LOCAL_ROOT.actor),), timeout=RECORD_S_MAX)
+    except grpc.aio.AioRpcError as error:
+        raise refusal(error, "the leader does not answer") from error
+    await trio.to_thread.run_sync(new_admins.forget, voter.identity, admin.name)
