@@ -423,6 +423,7 @@ class Tenant(_message.Message):
     PROCESSES_MAX_FIELD_NUMBER: _builtins.int
     REALTIME_PRIORITY_MAX_FIELD_NUMBER: _builtins.int
     LOCKED_MEMORY_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    APP_DOMAINS_FIELD_NUMBER: _builtins.int
     description: _builtins.str
     isolated: _builtins.bool
     """60 and above need feature level 6.
@@ -485,6 +486,10 @@ class Tenant(_message.Message):
     def host_constraints(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """its tasks run on the hosts that match all of them; empty: on any host"""
 
+    @_builtins.property
+    def app_domains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """"APP=DOMAIN": a part of `domains` that only this app may serve"""
+
     def __init__(
         self,
         *,
@@ -509,10 +514,11 @@ class Tenant(_message.Message):
         processes_max: _builtins.int = ...,
         realtime_priority_max: _builtins.int = ...,
         locked_memory_bytes_max: _builtins.int = ...,
+        app_domains: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "cpu_limit_default_millis", b"cpu_limit_default_millis", "csi_parameters", b"csi_parameters", "csi_plugins", b"csi_plugins", "description", b"description", "domains", b"domains", "exclusive_hosts", b"exclusive_hosts", "host_constraints", b"host_constraints", "isolated", b"isolated", "issuers", b"issuers", "locked_memory_bytes_max", b"locked_memory_bytes_max", "memory_limit_default_bytes", b"memory_limit_default_bytes", "meta", b"meta", "pools", b"pools", "port_ranges", b"port_ranges", "priority_max", b"priority_max", "processes_max", b"processes_max", "quota", b"quota", "realtime_priority_max", b"realtime_priority_max", "registries", b"registries", "shares", b"shares"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "app_domains", b"app_domains", "cpu_limit_default_millis", b"cpu_limit_default_millis", "csi_parameters", b"csi_parameters", "csi_plugins", b"csi_plugins", "description", b"description", "domains", b"domains", "exclusive_hosts", b"exclusive_hosts", "host_constraints", b"host_constraints", "isolated", b"isolated", "issuers", b"issuers", "locked_memory_bytes_max", b"locked_memory_bytes_max", "memory_limit_default_bytes", b"memory_limit_default_bytes", "meta", b"meta", "pools", b"pools", "port_ranges", b"port_ranges", "priority_max", b"priority_max", "processes_max", b"processes_max", "quota", b"quota", "realtime_priority_max", b"realtime_priority_max", "registries", b"registries", "shares", b"shares"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

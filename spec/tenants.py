@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
+from spec.app import app_name_problem
 from spec.forms import NAME
 from spec.kinds import Flag, Integer, Scaled, Size, Text, Texts, read_by, text_of
 from spec.placement import CONSTRAINT, PRIORITY_MAX
@@ -42,6 +43,18 @@ def _domain(text: str) -> str:
     if len(name) > 253 or not re.fullmatch(rf"{_LABEL}(?:\.{_LABEL})*", name):
         raise ValueError(f"{text!r} is not a domain like shop.example.com")
     return name
+
+
+def _app_domain(text: str) -> str:
+    app, equals, domain = text.partition("=")
+    if not equals or app_name_problem(app):
+        raise ValueError(f"{text!r} is not an app and its domain, like blog=blog.example.com")
+    return f"{app}={_domain(domain)}"
+
+
+def app_domains(tenant: Any) -> dict[str, str]:
+    """Domain -> the app that it is reserved for."""
+    return {domain: app for app, _, domain in (each.partition("=") for each in tenant.app_domains)}
 
 
 def _cidr(text: str) -> str:
@@ -84,6 +97,7 @@ _STORAGE_NAMES = Texts(Text(POOL_NAME, what="a name (letters, digits, _, ., = an
 TENANT = Table(
     Field("description", "description", Text(r"[^\x00-\x1f\x7f]*", what="one line", characters_max=256), "free text"),
     Field("domain", "domains", Texts(_Normalized(_domain)), "domain for routes, with its subdomains"),
+    Field("app-domain", "app_domains", Texts(_Normalized(_app_domain)), "reserve a domain for one app", "APP=DOMAIN"),
     Field("port-range", "port_ranges", Texts(_Normalized(_ports)), "ports to publish, such as 9000-9099", "PORTS"),
     Field("address", "addresses", Texts(_Normalized(_cidr)), "range of floating addresses", "CIDR"),
     Field("issuer", "issuers", Texts(NAME), "ACME issuer that routes may use", "NAME"),

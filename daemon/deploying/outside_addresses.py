@@ -6,7 +6,9 @@ import ipaddress
 from collections.abc import Iterator
 
 from daemon.errors import Kind, Refused
+from daemon.state.network_grants import check_address_grants
 from daemon.state.permissions import ADDRESS, Ask, Asker, applies, is_strict, permissions_of, refused
+from daemon.state.tenants import isolated_tenant
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -32,13 +34,7 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
                 raise Refused(f"service {name}: the floating address {text} is in {pool}, the cluster's own")
         if text in hosts:
             raise Refused(f"service {name}: {text} is the address of host {hosts[text]} and cannot float")
-    for service in store.table(objects.Service):
-        for text in wanted.keys() & set(service.spec.floating_addresses):
-            if service.meta.tenant != tenant:
-                raise Refused(
-                    f"service {wanted[text]} cannot have the floating address {text}: it belongs to another tenant",
-                    Kind.CONFLICT,
-                )
+    check_address_grants(store, tenant, app.services)
     _check_allowed(store, app, tenant)
 
 
@@ -71,8 +67,11 @@ def floating_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator
 
 
 def _not_allowed(store: Store, asker: Asker, spec: objects.ServiceSpec) -> list[Ask]:
+    """An isolated tenant's grant is its permission."""
     asked = [Ask(ADDRESS, address) for address in spec.floating_addresses]
-    return refused(asked, asker, "", None, permissions_of(store)) if asked else []
+    if not asked or isolated_tenant(store, asker.tenant) is not None:
+        return []
+    return refused(asked, asker, "", None, permissions_of(store))
 
 
 def check_fixed_addresses(store: Store, app: control.AppSpec) -> None:

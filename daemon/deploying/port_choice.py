@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from daemon.errors import Kind, Refused
 from daemon.state.host_listeners import listener_at
 from daemon.state.leases import HostPort, clash, host_port, port_of_lease
+from daemon.state.network_grants import PortGrants
+from daemon.state.tenants import isolated_tenant
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
-
-PORT_MAX = 65_535
 
 
 def settle_port_choices(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
@@ -23,7 +23,7 @@ def settle_port_choices(store: Store, app: control.AppSpec, tenant: str) -> cont
     known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
     own = {service.meta.id for service in known.values()}
     taken: dict[tuple[str, int], list[HostPort]] = {}
-    nodes = list(store.table(objects.Node))
+    nodes, grants = list(store.table(objects.Node)), PortGrants(store, tenant)
     for held in (*_said(settled), *_taken(store, own)):
         taken.setdefault(held[:2], []).append(held)
     # What services have already comes first, so that no other one is given it.
@@ -32,16 +32,23 @@ def settle_port_choices(store: Store, app: control.AppSpec, tenant: str) -> cont
             before = known[name].spec.ports if again and name in known else ()
             for port in settled.services[name].ports:
                 if port.published_last:
-                    _settle(port, [each.published for each in before if _is_like(each, port)], taken, nodes, again)
+                    choices = grants.choices(port)
+                    had = [each.published for each in before if _is_like(each, port, choices)]
+                    _settle(port, grants.allowed(port.protocol, [had] if again else choices), taken, nodes, again)
     for name in sorted(settled.services):
         for port in settled.services[name].ports:
             if port.published_last:
                 raise Refused(
                     f"service {name}: none of the ports {port.published} to {port.published_last} is free for port "
-                    f"{port.target}/{port.protocol}; choose others",
+                    f"{port.target}/{port.protocol}; choose others{_of_tenant(store, tenant)}",
                     Kind.EXHAUSTED,
                 )
     return settled
+
+
+def _of_tenant(store: Store, name: str) -> str:
+    tenant = isolated_tenant(store, name)
+    return "" if tenant is None else f" (ports of tenant {name}: {', '.join(tenant.port_ranges) or 'none'})"
 
 
 def chosen_ports(asked: control.AppSpec, settled: control.AppSpec) -> Iterator[str]:
@@ -55,13 +62,13 @@ def chosen_ports(asked: control.AppSpec, settled: control.AppSpec) -> Iterator[s
 
 def _settle(
     port: objects.PortSpec,
-    before: list[int],
+    numbers: Iterable[int],
     taken: dict[tuple[str, int], list[HostPort]],
     nodes: list[objects.Node],
     again: bool,
 ) -> None:
-    """`again`: only a port that it has already."""
-    for number in before if again else range(port.published, min(port.published_last, PORT_MAX) + 1):
+    """`again`: `numbers` are ports that it has already."""
+    for number in numbers:
         wanted = (port.protocol, number, port.host_ip)
         if any(clash(wanted, other) for other in taken.get(wanted[:2], ())):
             continue
@@ -72,9 +79,9 @@ def _settle(
             return
 
 
-def _is_like(before: objects.PortSpec, port: objects.PortSpec) -> bool:
+def _is_like(before: objects.PortSpec, port: objects.PortSpec, choices: list[range]) -> bool:
     same = (before.protocol, before.target, before.host_ip) == (port.protocol, port.target, port.host_ip)
-    return same and port.published <= before.published <= port.published_last
+    return same and any(before.published in each for each in choices)
 
 
 def _said(app: control.AppSpec) -> Iterator[HostPort]:

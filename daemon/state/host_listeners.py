@@ -11,6 +11,7 @@ from daemon.state.leases import HostPort, host_port, port_text
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
+from raft.view import nameable, whole
 from spec.http.service import PROXY_PROGRAM
 from spec.words import names_text
 
@@ -48,7 +49,7 @@ def check_listeners(store: Store, app: control.AppSpec, own_services: Iterable[s
             found = [(node, each) for node, each in found if _service_of(store, each) not in own]
             found = [(node, each) for node, each in found if each.program != PROXY_PROGRAM]  # routes.py decides
             if found and (port.mode != objects.PortSpec.MODE_HOST or len(found) == len(nodes)):
-                raise _refused(name, asked, found)
+                raise _refused(store, name, asked, found)
 
 
 def listens(node: objects.Node, port: HostPort) -> bool:
@@ -57,8 +58,21 @@ def listens(node: objects.Node, port: HostPort) -> bool:
     return found is not None and not found.container_id
 
 
-def _refused(name: str, port: HostPort, found: list[tuple[objects.Node, objects.HostListener]]) -> Refused:
-    programs = sorted({each.program or THE_KERNEL for _, each in found})
+def program_of(store: Store, node: objects.Node, listener: objects.HostListener) -> str:
+    """For messages. Only those who see the host's listeners, and the task if it is one, learn its name."""
+    named = nameable(store)
+    shown = named.get(objects.Node, node.meta.id) or objects.Node()
+    task_id = listener.container_id
+    hidden_task = task_id in whole(store).table(objects.Task) and task_id not in named.table(objects.Task)
+    if hidden_task or listener not in shown.description.listeners:
+        return "another program"
+    return listener.program or THE_KERNEL
+
+
+def _refused(
+    store: Store, name: str, port: HostPort, found: list[tuple[objects.Node, objects.HostListener]]
+) -> Refused:
+    programs = sorted({program_of(store, node, each) for node, each in found})
     hosts = names_text(sorted(node.meta.name for node, _ in found), "hosts", NAMES_SHOWN_MAX)
     verb = "listens" if len(programs) == 1 else "listen"
     return Refused(

@@ -22,9 +22,11 @@ from daemon.state.leases import (
     port_of_lease,
     port_text,
 )
+from daemon.state.network_grants import PortGrants
 from daemon.state.quota import check_ports, ports_of_tenant, quota_of
 from proto import objects_pb2 as objects
 from raft.store import Store
+from raft.view import nameable, whole
 
 
 class Changes(Protocol):
@@ -61,6 +63,7 @@ class PortLeases:
         deployed = {service.meta.id for service in self._services}
         table = self._store.table(objects.Lease)
         held = self._held_by_others(deployed, leaving) if self._wanted else {}
+        self._check_grants(deployed)
         for name, (service, wanted) in sorted(self._wanted.items()):
             for holder_id, other in held.get(wanted.port[:2], ()):
                 both_host = wanted.service_id and other.service_id
@@ -87,6 +90,18 @@ class PortLeases:
             published = ports_of_tenant(self._store, tenant)
             check_ports(self._store, tenant, len(published), len((published | self._wanted.keys()) - released))
 
+    def _check_grants(self, deployed: Set[str]) -> None:
+        """An app keeps the ports that it has: a later grant to others must not block its next deploy."""
+        if not self._wanted:
+            return
+        grants = PortGrants(self._store, self._services[0].meta.tenant)
+        for name, (service, wanted) in sorted(self._wanted.items()):
+            before = self._store.table(objects.Lease).unique("name", name)
+            if (before is None or before.holder_id not in deployed) and (problem := grants.problem(*wanted.port[:2])):
+                raise Refused(
+                    f"service {service.meta.name} cannot publish port {port_text(wanted.port)}: {problem}", Kind.DENIED
+                )
+
     def _held_by_others(
         self, deployed: Set[str], leaving: Set[str]
     ) -> dict[tuple[str, int], list[tuple[str, PortLease]]]:
@@ -102,14 +117,16 @@ class PortLeases:
 
     def _lets_go(self, holder_id: str, leaving: Set[str]) -> bool:
         holder = self._store.get(objects.Service, holder_id)
-        return holder is None or holder.removing or holder_id in leaving
+        if holder is None:  # another tenant's service keeps its lease until it is gone
+            return holder_id not in whole(self._store).table(objects.Service)
+        return holder.removing or holder_id in leaving
 
     def _taken(self, service: objects.Service, port: HostPort, holder_id: str) -> Refused:
-        holder = self._store.get(objects.Service, holder_id)
-        name = f"{holder.app}/{holder.meta.name}" if holder is not None else "another service"
+        holder = nameable(self._store).get(objects.Service, holder_id)
+        name = f"service {holder.app}/{holder.meta.name}" if holder is not None else "another service"
         return Refused(
             f"service {service.meta.name} cannot publish port {port_text(port)}: it is published by "
-            f"service {name} already; choose another port, or remove that service first",
+            f"{name} already; choose another port, or remove that service first",
             Kind.CONFLICT,
         )
 

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from daemon.errors import Kind, Refused
-from daemon.state.host_listeners import listener_at
+from daemon.state.domains import Domains
+from daemon.state.host_listeners import listener_at, program_of
+from daemon.state.tenants import grant_hint, isolated_tenant, isolated_tenants
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Issuer, Route
 from raft.store import Store
+from raft.view import nameable, whole
 from spec.http.matching import names_covering
 from spec.http.routes import CLUSTER_ISSUER, LETS_ENCRYPT, match_of
 from spec.http.service import ANY_HOST, INGRESS_LABEL, INGRESS_PORTS, PROXY_PROGRAM, hosts_of, route_name, tls_source
@@ -27,25 +30,37 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
     publishing = next(_publishing(specs), "")
     if not routes and not publishing:
         return
+    everybody = whole(store).table(objects.Service)
     others = [
         each
-        for each in store.table(objects.Service)
+        for each in everybody
         if not each.removing
         and not ((each.meta.tenant, each.app) == (tenant, app) and (whole_app or each.meta.name in specs))
     ]
     routed = [each for each in others if each.spec.http.routes]
     if publishing and routed:
+        whose = next((f"app {each.app}" for each in routed if _is_named(store, each)), "another app")
         raise Refused(
-            f"{publishing}, which the routes of app {routed[0].app} need; give it a route instead (x-fairway.http)",
+            f"{publishing}, which the routes of {whose} need; give it a route instead (x-fairway.http)",
             Kind.CONFLICT,
         )
     if not routes:
         return
-    for taken in _publishing({f"{each.app}/{each.meta.name}": each.spec for each in others}):
+    for taken in (
+        words for each in others if each.spec.ports for words in _publishing({_name(store, each): each.spec})
+    ):
         raise Refused(f"routes need ports 80 and 443, but {taken}; give it a route or another port", Kind.CONFLICT)
-    if not any(each.spec.http.routes for each in store.table(objects.Service)):
+    if not any(each.spec.http.routes for each in everybody):
         _check_hosts(store)
-    _check_names(store, tenant, specs, routed)
+    _check_names(store, tenant, app, specs, routed)
+
+
+def _is_named(store: Store, service: objects.Service) -> bool:
+    return service.meta.id in nameable(store).table(objects.Service)
+
+
+def _name(store: Store, service: objects.Service) -> str:
+    return f"{service.app}/{service.meta.name}" if _is_named(store, service) else "(hidden)"
 
 
 def _publishing(specs: Specs) -> Iterator[str]:
@@ -61,28 +76,33 @@ def _check_hosts(store: Store) -> None:
             found = listener_at(node, (protocol, port, "")) or listener_at(node, (protocol, port, "127.0.0.1"))
             if found is not None and found.program not in (PROXY_PROGRAM, ""):  # "": it ended when the host looked
                 raise Refused(
-                    f"routes need port {port}, but {found.program} listens on it on {node.meta.name}; stop it, or "
-                    f"leave that host out: `fairway node label {node.meta.name} {INGRESS_LABEL}=false`",
+                    f"routes need port {port}, but {program_of(store, node, found)} listens on it on {node.meta.name}; "
+                    f"stop it, or leave that host out: `fairway node label {node.meta.name} {INGRESS_LABEL}=false`",
                     Kind.CONFLICT,
                 )
 
 
-def _check_names(store: Store, tenant: str, specs: Specs, others: Sequence[objects.Service]) -> None:
+def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequence[objects.Service]) -> None:
     matches: dict[tuple[object, ...], str] = {}
     sources: dict[str, tuple[str, ...]] = {}
     foreign: set[str] = set()
+    granted: set[str] = set()  # names of other tenants, where a grant decides and not who came first
+    domains, isolated = Domains(store, tenant, app), isolated_tenants(store)
     for other in others:
+        name = _name(store, other)
         for route in other.spec.http.routes:
-            matches.update({(host, *match_of(route)): f"{other.app}/{other.meta.name}" for host in hosts_of(route)})
+            matches.update({(host, *match_of(route)): name for host in hosts_of(route)})
             sources.update(dict.fromkeys(route.hosts if route.HasField("tls") else (), tls_source(route)))
-            foreign.update(hosts_of(route) if other.meta.tenant != tenant else ())
+            if other.meta.tenant != tenant:
+                (foreign if isolated.isdisjoint((tenant, other.meta.tenant)) else granted).update(hosts_of(route))
     above_foreign = {name for host in foreign for name in names_covering(host)[:-1]}
     for service in sorted(specs):
         for index, route in enumerate(specs[service].http.routes):
             where = f"route {service}/{route_name(route, index)}"
-            _check_issuer(store, route, where)
+            _check_issuer(store, tenant, route, where)
             for host in hosts_of(route):
-                if host in above_foreign or foreign.intersection(names_covering(host)) - {ANY_HOST}:
+                domains.check(route, host, where)
+                if host in granted or host in above_foreign or foreign.intersection(names_covering(host)) - {ANY_HOST}:
                     raise Refused(f"{where}: another tenant has routes for {host}", Kind.CONFLICT)
                 if (owner := matches.setdefault((host, *match_of(route)), service)) != service:
                     raise Refused(f"{where} takes the same requests for {host} as a route of {owner}", Kind.CONFLICT)
@@ -92,10 +112,13 @@ def _check_names(store: Store, tenant: str, specs: Specs, others: Sequence[objec
         raise Refused(f"the cluster would have {len(matches)} routes; the limit is {ROUTES_MAX}", Kind.EXHAUSTED)
 
 
-def _check_issuer(store: Store, route: Route, where: str) -> None:
+def _check_issuer(store: Store, tenant: str, route: Route, where: str) -> None:
     name = route.tls.issuer
     if name in ("", CLUSTER_ISSUER):
         return
+    if (own := isolated_tenant(store, tenant)) is not None and name not in own.issuers:
+        hint = grant_hint(tenant, "issuer", name)
+        raise Refused(f"{where}: tenant {tenant} may not use issuer {name}; {hint}", Kind.DENIED)
     issuer = store.table(Issuer).unique("name", name)
     if issuer is None and name != LETS_ENCRYPT:
         raise Refused(f"{where}: there is no issuer {name}; `fairway issuer create {name}` makes it", Kind.NOT_FOUND)

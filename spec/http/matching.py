@@ -29,6 +29,11 @@ def names_covering(host: str) -> list[str]:
     return [host, *(".".join(["*", *labels[cut:]]) for cut in range(1, len(labels))), ANY_HOST]
 
 
+def is_within(host: str, domain: str) -> bool:
+    """Whether every name that `host` matches is the domain or one of its subdomains."""
+    return f".{host}".endswith(f".{domain}")
+
+
 def refuses_ambiguous_paths(routes: Sequence[Route]) -> bool:
     """Of all routes of a host name: whether one of several keeps requests from its path."""
     return len(routes) > 1 and any(

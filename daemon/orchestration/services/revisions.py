@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 from daemon.errors import Kind, Refused
 from daemon.orchestration.services.secrets import missing_files
 from daemon.state.leases import LeasePool
+from daemon.state.network_grants import check_address_grants
 from daemon.state.ports import Changes, PortLeases, settle_vip
 from daemon.state.routes import check_routes
 from daemon.state.services import as_tasks_see, network_of, volume_of
@@ -145,6 +146,7 @@ def plan_revert(
         after.spec.autoscale.CopyFrom(service.spec.autoscale)
     _keep_routes(service.spec, after.spec)
     check_routes(store, service.meta.tenant, service.app, {service.meta.name: after.spec}, whole_app=False)
+    check_address_grants(store, service.meta.tenant, {service.meta.name: after.spec})
     after.image_digest = revision.image_digest
     start_rollout(service, after, [f"back to revision {revision.generation}"], now_unix_ms, revision.generation)
     after.rollout.message = why[:REASON_CHARACTERS_MAX]

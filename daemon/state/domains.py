@@ -1,0 +1,123 @@
+"""Which host names an app may serve: by granted domains, and beside apps that its deployer cannot change. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from daemon.errors import Kind, Refused
+from daemon.state.tenants import grant_hint, isolated_tenant, other_isolated_tenants
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Route
+from raft.store import Store
+from raft.view import nameable, whole
+from spec.http.matching import is_within, names_covering
+from spec.http.routes import match_of
+from spec.http.service import ANY_HOST, hosts_of, tls_source
+from spec.tenants import app_domains
+
+ByHost = dict[str, list[Route]]
+
+
+class Domains:
+    """For the routes of one app."""
+
+    def __init__(self, store: Store, tenant: str, app: str) -> None:
+        self._app = app
+        self._tenant = isolated_tenant(store, tenant)
+        self._reserved = app_domains(self._tenant) if self._tenant is not None else {}
+        self._foreign = [domain for each in other_isolated_tenants(store, tenant) for domain in each.domains]
+        services, named = _routed(store, tenant), nameable(store).table(objects.Service)
+        self._own = _by_host(each for each in services if each.app == app)
+        self._protected = _by_host(each for each in services if each.app != app and each.meta.id not in named)
+
+    def check(self, route: Route, host: str, where: str) -> None:
+        """Raises Refused (DENIED)."""
+        if problem := self._problem(route, host):
+            raise Refused(f"{where}: {problem}", Kind.DENIED)
+
+    def _problem(self, route: Route, host: str) -> str:
+        tenant = self._tenant
+        if tenant is None:
+            if any(is_within(host, domain) for domain in self._foreign):
+                return f"{host} belongs to another tenant"
+        elif host == ANY_HOST:
+            return f"needs hosts, since tenant {tenant.meta.name} serves only its own domains"
+        elif not any(is_within(host, domain) for domain in tenant.domains):
+            name = tenant.meta.name
+            return f"{host} is not in a domain of tenant {name}; {grant_hint(name, 'domain', host.removeprefix('*.'))}"
+        if owner := _reserved_for(self._reserved, host):
+            return "" if owner == self._app else f"{host} is reserved for another app"
+        if self._takes_requests(route, host) or self._changes_tls(route, host):
+            return (
+                f"another app serves {host}, and this route would affect its requests; "
+                "somebody who may deploy both apps must deploy it first"
+            )
+        return ""
+
+    def _takes_requests(self, route: Route, host: str) -> bool:
+        served_as = next((name for name in names_covering(host) if name in self._own or name in self._protected), "")
+        theirs, own = self._protected.get(served_as, []), self._own.get(host, [])
+        if not theirs or any(match_of(each) == match_of(route) for each in own):
+            return False
+        path = route.exact_path or route.path
+        prefixes = [each.path.rstrip("/") for each in own if _is_plain_prefix(each) and _is_below(path, each.path)]
+        if route.path_pattern or not prefixes:
+            return True
+        # Below its own prefix it may add routes, unless the other app has a more specific one there.
+        longest = max(prefixes, key=len)
+        return any(
+            bool(route.exact_path)
+            if each.path_pattern
+            else _is_below(path, other := each.exact_path or each.path) and _is_below(other, longest)
+            for each in theirs
+        )
+
+    def _changes_tls(self, route: Route, host: str) -> bool:
+        """A certificate applies to all routes of its names, and redirects them to HTTPS."""
+        if not route.HasField("tls") or not any(host in names_covering(name)[:2] for name in self._protected):
+            return False
+        known = (*self._own.get(host, ()), *self._protected.get(host, ()))
+        return all(tls_source(each) != tls_source(route) for each in known)
+
+
+def check_app_domains(store: Store, tenant: objects.Tenant) -> None:
+    """Of a tenant as it is to be stored. Raises Refused."""
+    reserved = app_domains(tenant)
+    if len(reserved) < len(set(tenant.app_domains)):
+        raise Refused("a domain can be reserved for one app only")
+    for domain in reserved:
+        if not any(is_within(domain, granted) for granted in tenant.domains):
+            raise Refused(f"{domain} is not in a domain of tenant {tenant.meta.name}; add `--domain {domain}`")
+    for service in _routed(store, tenant.meta.name) if reserved else ():
+        for host, _ in _routes(service):
+            if (owner := _reserved_for(reserved, host)) not in ("", service.app):
+                raise Refused(f"{host} cannot be reserved for app {owner}: app {service.app} serves it", Kind.CONFLICT)
+
+
+def _reserved_for(reserved: Mapping[str, str], host: str) -> str:
+    """The most specific domain decides. Empty: any app of the tenant."""
+    return reserved.get(max((domain for domain in reserved if is_within(host, domain)), key=len, default=""), "")
+
+
+def _routed(store: Store, tenant: str) -> list[objects.Service]:
+    services = whole(store).table(objects.Service)
+    return [each for each in services if each.meta.tenant == tenant and each.spec.http.routes and not each.removing]
+
+
+def _routes(service: objects.Service) -> Iterator[tuple[str, Route]]:
+    return ((host, route) for route in service.spec.http.routes for host in hosts_of(route))
+
+
+def _by_host(services: Iterable[objects.Service]) -> ByHost:
+    found: ByHost = {}
+    for host, route in (pair for service in services for pair in _routes(service)):
+        found.setdefault(host, []).append(route)
+    return found
+
+
+def _is_plain_prefix(route: Route) -> bool:
+    return not (route.exact_path or route.path_pattern or route.methods or route.headers or route.query)
+
+
+def _is_below(path: str, prefix: str) -> bool:
+    return f"{path}/".startswith(f"{prefix.rstrip('/')}/")

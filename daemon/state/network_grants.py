@@ -1,0 +1,76 @@
+"""The ports and floating addresses that a tenant may use. Pure."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable, Mapping
+from itertools import chain
+
+from daemon.errors import Kind, Refused
+from daemon.state.tenants import grant_hint, isolated_tenant, other_isolated_tenants
+from net.model import COUNTER_PORT, MESH_IN_PORT, MESH_OUT_PORT, PROBE_PORT, Encryption
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.view import whole
+from spec.http.service import INGRESS_PORTS
+from spec.network import ANY_PORT
+from spec.tenants import port_range
+
+
+class PortGrants:
+    def __init__(self, store: Store, tenant: str) -> None:
+        own, others = isolated_tenant(store, tenant), other_isolated_tenants(store, tenant)
+        self._tenant = tenant
+        self._granted = None if own is None else [port_range(each) for each in own.port_ranges]
+        self._foreign = [port_range(each) for other in others for each in other.port_ranges]
+        self._of_cluster = _cluster_ports(store) if own is not None else set()
+        self._of_routes = INGRESS_PORTS if own is not None or any(other.domains for other in others) else ()
+
+    def problem(self, protocol: str, number: int) -> str:
+        """Why the tenant may not publish the port; empty where it may."""
+        if (protocol, number) in self._of_routes:
+            return "it is reserved for routes; give the service a route instead (x-fairway.http)"
+        if (protocol, number) in self._of_cluster:
+            return "the cluster itself uses it"
+        if any(number in each for each in self._foreign):
+            return "it belongs to another tenant"
+        if self._granted is not None and not any(number in each for each in self._granted):
+            return f"it is not a port of tenant {self._tenant}; {grant_hint(self._tenant, 'port-range', number)}"
+        return ""
+
+    def choices(self, port: objects.PortSpec) -> list[range]:
+        """For a port of which any of a range will do. Where the file names no range, that is all the tenant has."""
+        if self._granted and (port.published, port.published_last) == ANY_PORT:
+            return self._granted
+        return [range(port.published, min(port.published_last, 65_535) + 1)]
+
+    def allowed(self, protocol: str, numbers: Iterable[Iterable[int]]) -> Iterable[int]:
+        return (number for number in chain.from_iterable(numbers) if not self.problem(protocol, number))
+
+
+def _cluster_ports(store: Store) -> set[tuple[str, int]]:
+    tcp, udp = {MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT}, {PROBE_PORT}
+    for node in store.table(objects.Node):
+        tcp |= {node.api_port, node.raft_port, node.join_port}
+    for cluster in store.table(objects.Cluster):
+        wireguard = cluster.network.wireguard_port or Encryption().port
+        udp |= {cluster.network.vxlan_port, wireguard, wireguard + 1}
+    return {("tcp", number) for number in tcp} | {("udp", number) for number in udp}
+
+
+def check_address_grants(store: Store, tenant: str, specs: Mapping[str, objects.ServiceSpec]) -> None:
+    """Of the floating addresses of services, by name. Raises Refused."""
+    wanted = [(name, ipaddress.ip_address(text)) for name in sorted(specs) for text in specs[name].floating_addresses]
+    if not wanted:
+        return
+    own = isolated_tenant(store, tenant)
+    foreign = [cidr for other in other_isolated_tenants(store, tenant) for cidr in other.addresses]
+    others = (each for each in whole(store).table(objects.Service) if each.meta.tenant != tenant)
+    foreign += [text for each in others for text in each.spec.floating_addresses]
+    for name, address in wanted:
+        refusal = f"service {name} cannot have the floating address {address}"
+        if any(address in ipaddress.ip_network(each) for each in foreign):
+            raise Refused(f"{refusal}: it belongs to another tenant", Kind.CONFLICT)
+        if own is not None and not any(address in ipaddress.ip_network(each) for each in own.addresses):
+            hint = grant_hint(tenant, "address", address)
+            raise Refused(f"{refusal}: it is not an address of tenant {tenant}; {hint}", Kind.DENIED)
