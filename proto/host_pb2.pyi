@@ -14,6 +14,7 @@ from proto import http_pb2 as _http_pb2
 from proto import nodes_pb2 as _nodes_pb2
 from proto import objects_pb2 as _objects_pb2
 from proto import policies_pb2 as _policies_pb2
+from proto import rotation_pb2 as _rotation_pb2
 from proto import storage_pb2 as _storage_pb2
 from proto.garbage_pb2 import CollectGarbageReply as CollectGarbageReply
 from proto.garbage_pb2 import CollectGarbageRequest as CollectGarbageRequest
@@ -1279,15 +1280,22 @@ class JoinGreeting(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CA_CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
+    AUTHORITIES_FIELD_NUMBER: _builtins.int
     ca_certificate_pem: _builtins.bytes
+    """of the CA that signed the server's certificate"""
+    @_builtins.property
+    def authorities(self) -> _containers.RepeatedCompositeFieldContainer[_rotation_pb2.Authority]:
+        """as in Cluster"""
+
     def __init__(
         self,
         *,
         ca_certificate_pem: _builtins.bytes = ...,
+        authorities: _abc.Iterable[_rotation_pb2.Authority] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_certificate_pem", b"ca_certificate_pem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

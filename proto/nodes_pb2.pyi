@@ -11,6 +11,7 @@ from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from proto import budgets_pb2 as _budgets_pb2
 from proto import devices_pb2 as _devices_pb2
 from proto import permissions_pb2 as _permissions_pb2
+from proto import rotation_pb2 as _rotation_pb2
 from proto import storage_pb2 as _storage_pb2
 from proto.budgets_pb2 import DisruptionBudget as DisruptionBudget
 from proto.budgets_pb2 import GivenUpMove as GivenUpMove
@@ -217,7 +218,11 @@ class Cluster(_message.Message):
     STRICT_FIELD_NUMBER: _builtins.int
     CONFINED_FIELD_NUMBER: _builtins.int
     ROUTE_KEY_EPOCH_FIELD_NUMBER: _builtins.int
+    AUTHORITIES_FIELD_NUMBER: _builtins.int
+    NEXT_CA_PRIVATE_KEY_SEALED_FIELD_NUMBER: _builtins.int
+    ROTATION_FIELD_NUMBER: _builtins.int
     ca_certificate_pem: _builtins.bytes
+    """of the CA that signs"""
     ca_private_key_sealed: _builtins.bytes
     """AES-256-GCM under the cluster key, which only voters hold"""
     feature_level: _builtins.int
@@ -228,6 +233,8 @@ class Cluster(_message.Message):
     """tasks have Fairway's AppArmor profile unless they name one; clusters of 0.1.0: false"""
     route_key_epoch: _builtins.int
     """counts the times that a host with the keys of routes stopped serving them"""
+    next_ca_private_key_sealed: _builtins.bytes
+    """of the newest of them, until it signs"""
     @_builtins.property
     def meta(self) -> Global___Meta: ...
     @_builtins.property
@@ -242,6 +249,12 @@ class Cluster(_message.Message):
     def permissions(self) -> _containers.RepeatedCompositeFieldContainer[_permissions_pb2.Permission]:
         """at most 1,000; needs feature level 3"""
 
+    @_builtins.property
+    def authorities(self) -> _containers.RepeatedCompositeFieldContainer[_rotation_pb2.Authority]:
+        """oldest first; empty: the CA was never replaced"""
+
+    @_builtins.property
+    def rotation(self) -> _rotation_pb2.Rotation: ...
     def __init__(
         self,
         *,
@@ -257,10 +270,13 @@ class Cluster(_message.Message):
         strict: _builtins.bool = ...,
         confined: _builtins.bool = ...,
         route_key_epoch: _builtins.int = ...,
+        authorities: _abc.Iterable[_rotation_pb2.Authority] | None = ...,
+        next_ca_private_key_sealed: _builtins.bytes = ...,
+        rotation: _rotation_pb2.Rotation | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "meta", b"meta", "network", b"network", "rebalance", b"rebalance", "rebalancing", b"rebalancing"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "meta", b"meta", "network", b"network", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "rotation", b"rotation"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "route_key_epoch", b"route_key_epoch", "strict", b"strict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "strict", b"strict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -548,6 +564,8 @@ class Node(_message.Message):
     AWAITED_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     MISSED_FIELD_NUMBER: _builtins.int
     CORDONS_FIELD_NUMBER: _builtins.int
+    PUBLIC_KEY_FIELD_NUMBER: _builtins.int
+    WRAPPED_CLUSTER_KEY_FIELD_NUMBER: _builtins.int
     role: Global___NodeRole.ValueType
     availability: Global___Availability.ValueType
     address: _builtins.str
@@ -571,6 +589,10 @@ class Node(_message.Message):
     """not back since the whole cluster stopped: its tasks wait for it until then; 0: no"""
     missed: _builtins.bool
     """they waited in vain: it gets a share of the tasks again when it is back"""
+    public_key: _builtins.bytes
+    """of a voter: DER SubjectPublicKeyInfo"""
+    wrapped_cluster_key: _builtins.bytes
+    """encrypted to that key; empty until the cluster key is first replaced"""
     @_builtins.property
     def meta(self) -> Global___Meta:
         """name: host name; labels: what constraints match as node.labels.X"""
@@ -614,10 +636,12 @@ class Node(_message.Message):
         awaited_until_unix_ms: _builtins.int = ...,
         missed: _builtins.bool = ...,
         cordons: _abc.Iterable[Global___Cordon] | None = ...,
+        public_key: _builtins.bytes = ...,
+        wrapped_cluster_key: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_key_sha256", b"public_key_sha256", "raft_port", b"raft_port", "role", b"role", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "raft_port", b"raft_port", "role", b"role", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -122,7 +122,13 @@ def _name_in_tenant(stored: Any) -> Key | None:
 CREATED, UPDATED, REMOVED = "created", "updated", "removed"
 
 KINDS: tuple[Kind, ...] = (
-    Kind(objects.Cluster, "clusters", Owner.SHARED, secret=("ca_private_key_sealed",), for_hosts="cluster"),
+    Kind(
+        objects.Cluster,
+        "clusters",
+        Owner.SHARED,
+        secret=("ca_private_key_sealed", "next_ca_private_key_sealed"),
+        for_hosts="cluster",
+    ),
     Kind(objects.Tenant, "tenants", Owner.TENANT, unique={"name": _name}),
     Kind(objects.Node, "nodes", Owner.SHARED, unique={"name": _name}),
     Kind(objects.JoinToken, "join_tokens", Owner.ADMINS),

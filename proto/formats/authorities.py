@@ -1,0 +1,75 @@
+"""The CAs that a cluster has had, each signed by the one before, so that whoever knows one can verify the later ones.
+
+They are no X.509 chain: a CA's path length is 0.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from proto.host_pb2 import JoinGreeting
+from proto.nodes_pb2 import Cluster
+from proto.rotation_pb2 import Authority
+
+AUTHORITIES_MAX = 16  # the oldest are forgotten
+_SIGNATURE = ec.ECDSA(hashes.SHA256())
+
+
+def authorities_of(source: Cluster | JoinGreeting) -> list[Authority]:
+    """Oldest first. A cluster that has never replaced its CA lists none."""
+    return list(source.authorities) or [Authority(certificate_pem=source.ca_certificate_pem, trusted=True)]
+
+
+def bundle_of(source: Cluster | JoinGreeting) -> bytes:
+    """The CAs that are trusted now, oldest first: two during a rotation, else one."""
+    return b"".join(each.certificate_pem for each in authorities_of(source) if each.trusted)
+
+
+def ca_fingerprint(ca: x509.Certificate) -> bytes:
+    """SHA-256 of the certificate's DER: what a token carries."""
+    return hashlib.sha256(ca.public_bytes(serialization.Encoding.DER)).digest()
+
+
+def fingerprints(bundle_pem: bytes) -> list[bytes]:
+    """Raises ValueError."""
+    return [ca_fingerprint(each) for each in x509.load_pem_x509_certificates(bundle_pem)]
+
+
+def endorse(key: ec.EllipticCurvePrivateKey, successor: x509.Certificate) -> bytes:
+    return key.sign(_statement(successor), _SIGNATURE)
+
+
+def verified(source: Cluster | JoinGreeting, known: Collection[bytes]) -> list[x509.Certificate]:
+    """Those of the trusted CAs that have a `known` fingerprint or descend from one that has. Raises ValueError."""
+    listed = authorities_of(source)
+    if len(listed) > AUTHORITIES_MAX:
+        raise ValueError(f"more than {AUTHORITIES_MAX} CAs are listed")
+    found: list[x509.Certificate] = []
+    previous: x509.Certificate | None = None
+    for each in listed:
+        certificate = x509.load_pem_x509_certificate(each.certificate_pem)
+        believed = ca_fingerprint(certificate) in known or _endorses(previous, certificate, each.endorsement)
+        previous = certificate if believed else None
+        if believed and each.trusted:
+            found.append(certificate)
+    return found
+
+
+def _endorses(ca: x509.Certificate | None, successor: x509.Certificate, endorsement: bytes) -> bool:
+    if ca is None or not isinstance(key := ca.public_key(), ec.EllipticCurvePublicKey):
+        return False
+    try:
+        key.verify(endorsement, _statement(successor), _SIGNATURE)
+    except InvalidSignature:
+        return False
+    return True
+
+
+def _statement(successor: x509.Certificate) -> bytes:
+    return b"fairway/ca-successor\0" + ca_fingerprint(successor)
