@@ -101,7 +101,9 @@ class DesiredIndex:
             self._advance_tasks(desired.tasks)
             change.tasks = True
             change.taken = [task.address for task in desired.tasks if task.task_id not in known]
-        change.policies = old is None or not _same(old.policies, desired.policies)
+        change.policies = old is None or not (
+            _same(old.policies, desired.policies) and _same(old.isolated_tenants, desired.isolated_tenants)
+        )
         change.mesh = desired.mesh != (old.mesh if old is not None else None)
         self.desired = desired
         return change

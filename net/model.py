@@ -164,6 +164,7 @@ class DesiredNetwork:
     policies: tuple[Policy, ...] = ()
     mesh: Mesh | None = None  # None: the proxy of this host does not listen on the overlay
     floating_addresses: tuple[str, ...] = ()  # any host may hold them
+    isolated_tenants: tuple[str, ...] = ()  # names
 
 
 @dataclass(slots=True)

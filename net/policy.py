@@ -6,7 +6,7 @@ policy allows, as in Kubernetes. Policies that only count (`dry_run`) close and 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 PROTOCOLS = {"tcp": 6, "udp": 17, "sctp": 132}
 
@@ -19,6 +19,8 @@ class Selector:
     app: str = ""
     service: str = ""
     labels: tuple[tuple[str, str], ...] = ()
+    # Only services with an egress rule that names this tenant. Not in `repr`, from which names of kernel sets are made.
+    agrees_with: str = field(default="", repr=False)
 
     def __str__(self) -> str:
         parts = [f"{name} {value}" for name, value in (("app", self.app), ("service", self.service)) if value]

@@ -418,6 +418,7 @@ class HostItem(_message.Message):
     FLOATING_FIELD_NUMBER: _builtins.int
     CERTIFICATE_FIELD_NUMBER: _builtins.int
     FAULT_FIELD_NUMBER: _builtins.int
+    TENANT_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     @_builtins.property
     def cluster(self) -> _nodes_pb2.Cluster:
@@ -453,6 +454,10 @@ class HostItem(_message.Message):
 
     @_builtins.property
     def fault(self) -> _http_pb2.Fault: ...
+    @_builtins.property
+    def tenant(self) -> _nodes_pb2.Tenant:
+        """only isolated ones: the name and the domains"""
+
     def __init__(
         self,
         *,
@@ -469,12 +474,13 @@ class HostItem(_message.Message):
         floating: _objects_pb2.Lease | None = ...,
         certificate: _http_pb2.Certificate | None = ...,
         fault: _http_pb2.Fault | None = ...,
+        tenant: _nodes_pb2.Tenant | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "network", b"network", "node", b"node", "policy", b"policy", "task", b"task", "volume", b"volume"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "network", b"network", "node", b"node", "policy", b"policy", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "key", b"key", "network", b"network", "node", b"node", "policy", b"policy", "task", b"task", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "key", b"key", "network", b"network", "node", b"node", "policy", b"policy", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_item: _TypeAlias = _typing.Literal["cluster", "node", "frontend", "endpoint", "network", "task", "volume", "image", "policy", "floating", "certificate", "fault"]  # noqa: Y015
+    _WhichOneofReturnType_item: _TypeAlias = _typing.Literal["cluster", "node", "frontend", "endpoint", "network", "task", "volume", "image", "policy", "floating", "certificate", "fault", "tenant"]  # noqa: Y015
     _WhichOneofArgType_item: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_item) -> _WhichOneofReturnType_item | None: ...
 

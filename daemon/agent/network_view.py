@@ -52,6 +52,7 @@ class NetworkView:
             networks=self._all(view, "network", lambda item: _network(item.network)),
             tasks=self._all(view, "task", lambda item: _local_task(item.task)),
             policies=self._all(view, "policy", lambda item: policy_value(item.policy)),
+            isolated_tenants=self._all(view, "tenant", lambda item: item.tenant.meta.name),
             mesh=self._http.mesh(view),
             floating_addresses=self._all(view, "floating", lambda item: _readable(item.key.partition("/")[2]) or None),
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from daemon.agent.http_services import HttpServices, endpoints_of
 from daemon.host.network_values import frontend_value, network_value
@@ -15,7 +15,8 @@ from net import ipv6_support
 from net.firewall.policy import TASK, Connection, Party, Policies, World
 from net.proxy.model import DesiredProxy, SecretName, mesh_port
 from proto.http_pb2 import CHALLENGE_KIND_TLS_ALPN
-from proto.objects_pb2 import Frontend
+from proto.objects_pb2 import Frontend, Tenant
+from spec.tenants import app_domains
 
 COUNTERS_MAX = 3  # hosts that stand in for each other
 
@@ -60,15 +61,19 @@ class ProxyView:
             counters=[each.tunnel_address for each in hosts[:COUNTERS_MAX]],
             members=http.members,
             allowed_calls=self._allowed_calls(),
+            domains=_domains(item.tenant for _, item in view.items_of("tenant")),
         )
 
     def _allowed_calls(self) -> frozenset[tuple[str, str]]:
         """As the kernel would decide without the mesh."""
         view, local = self._view, set(self._http.members)
-        state = (local, *map(view.version, ("frontend", "policy", "network")))
+        state = (local, *map(view.version, ("frontend", "policy", "network", "tenant")))
         if local and state != self._reach[0]:
             world = World(
-                Policies(policy_value(item.policy) for _, item in view.items_of("policy")),
+                Policies(
+                    (policy_value(item.policy) for _, item in view.items_of("policy")),
+                    (item.tenant.meta.name for _, item in view.items_of("tenant")),
+                ),
                 {item.network.meta.id: network_value(item.network) for _, item in view.items_of("network")},
             )
             members = {each.service_id: each for each in self._http.services if each.http.HasField("mesh")}
@@ -83,6 +88,14 @@ class ProxyView:
             )
             self._reach = (state, allowed)
         return self._reach[1]
+
+
+def _domains(tenants: Iterable[Tenant]) -> dict[str, tuple[str, str]]:
+    found: dict[str, tuple[str, str]] = {}
+    for tenant in tenants:
+        apps = dict.fromkeys(tenant.domains, "") | app_domains(tenant)
+        found.update((domain, (tenant.meta.name, app)) for domain, app in apps.items())
+    return found
 
 
 def _party(service: Frontend, address: str) -> Party:

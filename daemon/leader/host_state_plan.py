@@ -111,6 +111,8 @@ class HostStates:
                 return self._common_of_node(change)
             case "volumes":
                 return {f"sought/{identifier}": _sought_item(store.get(objects.Volume, identifier))}
+            case "tenants":
+                return {f"tenant/{identifier}": _tenant_item(store.get(objects.Tenant, identifier))}
             case "leases":
                 lease = store.get(objects.Lease, identifier)
                 return _floating_items(identifier, lease)
@@ -181,6 +183,7 @@ def _all_common(store: Store) -> Iterator[tuple[str, HostItem]]:
         _plain_item(kind, each) for kind in KINDS if kind.for_hosts for each in store.table(kind.message)
     ]
     items += [_node_item(node) for node in store.table(objects.Node)]
+    items += [_tenant_item(tenant) for tenant in store.table(objects.Tenant)]
     items += [_frontend_item(store, service) for service in store.table(objects.Service)]
     items += [_endpoint_item(store, task.meta.id) for task in store.table(objects.Task)]
     items += [_sought_item(volume) for volume in store.table(objects.Volume)]
@@ -226,6 +229,14 @@ def _node_item(node: objects.Node | None) -> HostItem | None:
             description=objects.NodeDescription(addresses=node.description.addresses),
         ),
     )
+
+
+def _tenant_item(tenant: objects.Tenant | None) -> HostItem | None:
+    if tenant is None or not tenant.isolated:
+        return None
+    meta = objects.Meta(id=tenant.meta.id, name=tenant.meta.name)
+    known = objects.Tenant(meta=meta, isolated=True, domains=tenant.domains, app_domains=tenant.app_domains)
+    return HostItem(key=f"tenant/{tenant.meta.id}", tenant=known)
 
 
 def _as_endpoints_see(node: objects.Node) -> tuple[object, ...]:

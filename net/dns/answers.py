@@ -40,6 +40,7 @@ class Passed:
     servers: tuple[str, ...]  # empty: the host's
     ours_if_unanswered: bool
     if_missing: bytes = b""  # the answer in place of theirs, if they say that the name does not exist
+    isolated_tenant: str = ""  # of the asker: its tasks share the limits of one
 
 
 # All of an answer but its identifier, in one or several orders of its addresses.
@@ -101,11 +102,11 @@ class Answers:
                 resolution = Resolution(Outcome.MISSING)
             bytes_max = message.MESSAGE_BYTES_MAX if tcp else query.udp_bytes_max
             if resolution.outcome is Outcome.FOREIGN:
-                servers = asker.servers if isinstance(asker, Asker) else ()
+                servers, tenant = (asker.servers, asker.isolated_tenant) if isinstance(asker, Asker) else ((), "")
                 ours = (
                     data[:2] + self._packets(query, resolution.otherwise, bytes_max)[0] if resolution.otherwise else b""
                 )
-                return Passed(query, servers, resolution.ours_if_unanswered, ours)
+                return Passed(query, servers, resolution.ours_if_unanswered, ours, tenant)
             if message.TYPE_META_FIRST <= query.kind < message.TYPE_ANY:
                 return (message.write_response(query, message.REFUSED)[2:],)
             packets = self._packets(query, resolution, bytes_max)

@@ -3,7 +3,8 @@
 Names of an asker's own app: SERVICE, an alias, SLOT.SERVICE and SERVICE.SLOT (one task), tasks.SERVICE (all
 ready tasks), and _PORT._PROTOCOL before each of them (SRV); of another app the same with .APP behind them, of
 another tenant with .APP.TENANT; all of them also below the cluster's domain. An asker sees what shares a network
-with it, aliases only in their network, and what policies let its service reach on some port; hosts see everything.
+with it, aliases only in their network, and what policies let its service reach on some port; hosts see everything,
+isolated tenants only below the cluster's domain.
 The names of docker_names.py come last.
 
 What exists without having data, such as an app's name, is FOUND without places: nothing below it may be
@@ -23,6 +24,7 @@ from net.dns import zones
 from net.dns.docker_names import DockerNames
 from net.dns.messages import TYPE_A, TYPE_AAAA, TYPE_ANY, TYPE_SRV
 from net.dns.resolution import Asker, Outcome, Place, Resolution
+from net.dns.visibility import is_called, linked_name, reaches, shares
 from net.firewall.policy_reach import PolicyReach
 from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask
 
@@ -53,6 +55,7 @@ class NameIndex:
         self._reach = PolicyReach()
         self._docker = DockerNames()
         self._strict = False
+        self._isolated: frozenset[str] = frozenset()  # tenants
 
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> None:
         """`index` is already at `desired`; `change` is what that changed."""
@@ -66,6 +69,8 @@ class NameIndex:
             self._hosts = {GATEWAY_ADDRESS}
             self._hosts.update(host.tunnel_address for host in hosts)
             self._hosts.update(host.address for host in hosts)
+        if change.policies:
+            self._isolated = frozenset(desired.isolated_tenants)
         if change.tasks:
             self._local = {task.address: task for task in index.tasks.values()}
         self._reach.advance(desired, index, change)
@@ -77,7 +82,7 @@ class NameIndex:
     def asker(self, address: str) -> Asker | Outcome:
         """Who asks from an IPv4 address; UNKNOWN_ASKER or REFUSED where that cannot be said or is nobody of ours."""
         if address in self._hosts or address.startswith("127."):
-            return Asker(None)
+            return Asker(None, apart=self._isolated)
         endpoint, task = self._by_address.get(address), self._local.get(address)
         networks = (task.networks if task else ()) or (endpoint.networks if endpoint else ())
         if not networks:
@@ -86,16 +91,39 @@ class NameIndex:
         known = [found for each in networks if (found := self._index.networks.get(each)) is not None]
         apps = {each.app.lower() for each in known}
         closed = bool(known) and all(each.internal for each in known)
-        servers = tuple(self._reached(each, networks) for each in task.dns_servers) if task else ()
-        links = task.links if task else ()
         service_id = (task.service_id if task else "") or (endpoint.service_id if endpoint else "")
+        isolated = next((each.tenant for each in known if each.tenant in self._isolated), "")
+        reach = self._reach.of(service_id)
+        named = (self._reached(each, networks) for each in task.dns_servers) if task else ()
+        servers = tuple(each for each in named if self._may_forward(each, isolated, reach))
+        links = task.links if task else ()
         frontend = self._index.frontends.get(service_id)
         if frontend is None:
-            return Asker(frozenset(networks), tuple(sorted(apps)), servers, closed, links=links)
-        reach = self._reach.of(service_id)
+            return Asker(
+                frozenset(networks), tuple(sorted(apps)), servers, closed, links=links, isolated_tenant=isolated
+            )
         tenant = frontend.tenant.lower() if reach else ""
         unasked = self._reach.unasked(service_id)
-        return Asker(frozenset(networks), (frontend.app.lower(),), servers, closed, reach, tenant, links, unasked)
+        own_app = (frontend.app.lower(),)
+        return Asker(frozenset(networks), own_app, servers, closed, reach, tenant, links, unasked, isolated)
+
+    def _may_forward(self, server: str, isolated_tenant: str, reach: frozenset[str]) -> bool:
+        """This host asks in the task's place, and hosts reach every task and know every name."""
+        if not self._isolated:
+            return True
+        address = ipaddress.ip_address(server)
+        address = getattr(address, "ipv4_mapped", None) or address
+        if address.is_loopback or address.is_unspecified:
+            return not isolated_tenant
+        if not any(address in pool for pool in self._pools):
+            return str(address) != GATEWAY_ADDRESS
+        ours = str(ipaddress.IPv4Address(int(address) & 0xFFFFFFFF))
+        endpoint = self._by_address.get(ours)
+        service_id = endpoint.service_id if endpoint else self._by_vip.get(ours, "")
+        if service_id not in self._tenant_of:
+            return not (isolated_tenant or endpoint or ours in self._hosts)
+        tenant = self._tenant_of[service_id]
+        return service_id in reach or isolated_tenant == (tenant if tenant in self._isolated else "")
 
     def _reached(self, server: str, networks: Iterable[str]) -> str:
         """Where this host reaches a name server of a task: one that is a service by an address that it was given."""
@@ -124,7 +152,7 @@ class NameIndex:
             return Resolution(Outcome.UNKNOWN_ASKER if unclear else Outcome.FOREIGN)
         if own and not relative:
             return Resolution(Outcome.FOUND, zone=zone)
-        linked = _linked(relative, asker)
+        linked = linked_name(relative, asker)
         found = self._find(linked, asker, zone)
         if found is not None and asker.unasked and not (own or single or asker.closed or linked != relative):
             # Else app `com` with service `example` and an ingress rule could answer for example.com in any other app.
@@ -158,7 +186,7 @@ class NameIndex:
         elif (service_id := self._by_vip.get(address)) is not None:
             frontend = self._index.frontends[service_id]
             networks, first = frontend.networks, frontend.service
-        if frontend is None or not _reaches(frontend, networks, asker):
+        if frontend is None or not reaches(frontend, networks, asker):
             return Resolution(Outcome.MISSING, zone=zone)
         if asked.first.version == 6 and not self._ipv6(address, networks, frontend, asker):
             return Resolution(Outcome.MISSING, zone=zone)
@@ -179,7 +207,8 @@ class NameIndex:
         if head and (found := self._find_in_app(head, last, asker, zone)) is not None:
             return found
         head, _, app = head.rpartition(".")
-        if head and (found := self._find_in_app(head, f"{app}.{last}", asker, zone)) is not None:
+        hidden = last in asker.apart and not zone  # or tenant `shop` could answer hosts for www.example.shop
+        if head and not hidden and (found := self._find_in_app(head, f"{app}.{last}", asker, zone)) is not None:
             return found
         if (places := self._as_in_docker(name, asker)) is not None:
             return Resolution(Outcome.FOUND, tuple(places), zone=zone)
@@ -273,9 +302,9 @@ class NameIndex:
         found = []
         for service_id in sorted(named):
             frontend, within = self._index.frontends.get(service_id), named[service_id]
-            if frontend is None or not _is_called(frontend, tenant, asker):
+            if frontend is None or not is_called(frontend, tenant, asker):
                 continue
-            if _reaches(frontend, frontend.networks, asker) if within is None else _shares(within, asker):
+            if reaches(frontend, frontend.networks, asker) if within is None else shares(within, asker):
                 found.append(frontend)
         return found
 
@@ -285,15 +314,15 @@ class NameIndex:
             frontend = self._index.frontends.get(service_id)
             yield (
                 frontend is not None
-                and _is_called(frontend, tenant, asker)
-                and _reaches(frontend, frontend.networks, asker)
+                and is_called(frontend, tenant, asker)
+                and reaches(frontend, frontend.networks, asker)
             )
 
     def _something_below(self, name: str, asker: Asker) -> bool:
         """Of an APP, APP.TENANT or TENANT."""
         if any(self._visible_of_app(name, asker)):
             return True
-        return any(_reaches(each, each.networks, asker) for each in self._tenants.get(name, {}).values())
+        return any(reaches(each, each.networks, asker) for each in self._tenants.get(name, {}).values())
 
     def _of_service(self, frontend: Frontend, asker: Asker) -> list[Place]:
         if not frontend.vip:
@@ -303,7 +332,7 @@ class NameIndex:
 
     def _ready(self, frontend: Frontend, asker: Asker) -> list[Place]:
         endpoints = self._index.endpoints_of(frontend.service_id)
-        found = [each for each in endpoints if each.ready and _reaches(frontend, each.networks, asker)]
+        found = [each for each in endpoints if each.ready and reaches(frontend, each.networks, asker)]
         return [self._of_endpoint(each, frontend, asker) for each in sorted(found, key=lambda each: each.address)]
 
     def _of_task(self, frontend: Frontend, slot: str, asker: Asker) -> list[Place]:
@@ -312,7 +341,7 @@ class NameIndex:
         found = [
             each
             for each in self._index.endpoints_of(frontend.service_id)
-            if each.task_name.lower() == name and _reaches(frontend, each.networks, asker)
+            if each.task_name.lower() == name and reaches(frontend, each.networks, asker)
         ]
         ready = [each for each in found if each.ready]
         return [self._of_endpoint(each, frontend, asker) for each in ready or found]
@@ -331,13 +360,14 @@ class NameIndex:
             return ""
         for each in networks:
             network = self._index.networks.get(each)
-            if network is not None and not network.ipv6_disabled and _reaches(frontend, (each,), asker):
+            if network is not None and not network.ipv6_disabled and reaches(frontend, (each,), asker):
                 return ipv6_of(self._ipv6_prefix, address)
         return ""
 
     def _complete(self, name: str, frontend: Frontend, asker: Asker) -> str:
         """A name by which the asker finds the same again."""
-        tenant = f".{frontend.tenant}" if asker.tenant not in ("", frontend.tenant.lower()) else ""
+        foreign = asker.tenant not in ("", frontend.tenant.lower()) or frontend.tenant in asker.apart
+        tenant = f".{frontend.tenant}" if foreign else ""
         return f"{name}.{frontend.app}{tenant}.{self._domain}".rstrip(".").lower()
 
     def _forget(self, service_id: str) -> None:
@@ -383,27 +413,3 @@ class NameIndex:
             self._vips[service_id], self._by_vip[frontend.vip] = frontend.vip, service_id
         for name, within in names.items():
             self._names[app, name][service_id] = within
-
-
-def _linked(name: str, asker: Asker) -> str:
-    """What a name of the asker's own stands for, also where its search domains have put its app behind it."""
-    for link, service in asker.links:
-        if name == link or any(name == f"{link}.{app}" for app in asker.apps):
-            return service
-    return name
-
-
-def _shares(networks: Iterable[str], asker: Asker) -> bool:
-    return asker.networks is None or not asker.networks.isdisjoint(networks)
-
-
-def _reaches(frontend: Frontend, networks: Iterable[str], asker: Asker) -> bool:
-    """Whether a service, of which something is in these networks, is there for an asker."""
-    return _shares(networks, asker) or frontend.service_id in asker.reach
-
-
-def _is_called(frontend: Frontend, tenant: str, asker: Asker) -> bool:
-    """Whether the asker calls a service by APP.`tenant`, or where that is empty by its app alone."""
-    if tenant:
-        return frontend.tenant.lower() == tenant
-    return _shares(frontend.networks, asker) or frontend.tenant.lower() == asker.tenant

@@ -28,6 +28,8 @@ class Asker:
     tenant: str = ""  # its own, in lower case, where it reaches any of those
     links: tuple[tuple[str, str], ...] = ()  # (a name of its own, what that stands for)
     unasked: frozenset[str] = frozenset()  # those of `reach` whose app its own egress rules do not name
+    isolated_tenant: str = ""  # its own, if that is isolated
+    apart: frozenset[str] = frozenset()  # of a host: isolated tenants, whose services it knows only by complete names
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,6 +33,7 @@ log = logging.getLogger(__name__)
 QUESTIONS_MAX = 256  # under way at a time
 QUESTIONS_PER_ASKER_MAX = 64
 WAITING_MAX = 1024  # askers
+WAITING_PER_TENANT_MAX = 256  # of an isolated one
 ATTEMPTS_MAX = 3
 NEXT_ATTEMPT_SECONDS = 0.5
 QUESTION_SECONDS_MAX = 3.5
@@ -71,7 +72,7 @@ class Upstream:
         self._health = ServerHealth()
         self._questions: dict[Key, _Question] = {}
         self._asked_by: Counter[str] = Counter()
-        self._waiting = 0
+        self._waiting: Counter[str] = Counter()  # by isolated tenant; "": all others
         self._nursery: trio.Nursery | None = None
 
     @property
@@ -107,12 +108,14 @@ class Upstream:
         if (kept := self.kept(passed)) is not None:
             return kept
         key, self._in_use = self._key(passed), True
-        question = self._questions.get(key) or self._begin(key, asker)
-        if question is None or self._waiting >= WAITING_MAX:
+        tenant = passed.isolated_tenant
+        question = self._questions.get(key) or self._begin(key, tenant or asker)
+        crowded = self._waiting.total() >= WAITING_MAX or (tenant and self._waiting[tenant] >= WAITING_PER_TENANT_MAX)
+        if question is None or crowded:
             self._counters.dns_refused_count += 1
             stale = self._cache.stale(key, self._clock())
             return self._failure(passed) if stale is None else self._stale_answer(passed, stale)
-        self._waiting += 1
+        self._waiting[tenant] += 1
         try:
             with trio.move_on_after(STALE_AFTER_SECONDS):
                 await question.done.wait()
@@ -121,7 +124,7 @@ class Upstream:
                     return self._stale_answer(passed, stale)
                 await question.done.wait()
         finally:
-            self._waiting -= 1
+            self._waiting -= Counter([tenant])
         if question.response is None or not _is_useful(question.response):
             return self._failure(passed)
         return _ours(passed, question.response) or responses.write_answer(passed.query, question.response)

@@ -8,6 +8,7 @@ same name with `_ipv6`, which the same functions make.
 
 from __future__ import annotations
 
+import ipaddress
 import struct
 from collections.abc import Callable
 
@@ -193,11 +194,17 @@ def at_suffix(family: Family) -> str:
     return f"_at{family.suffix}"
 
 
+def _from_trusted(family: Family, cidr: str) -> bytes:
+    """A range such as 10.0.0.0/8 includes the tasks, which are never trusted."""
+    overlaps = ipaddress.ip_network(cidr).overlaps(ipaddress.ip_network(family.host_pool))
+    return family.from_pool(cidr) + (family.from_pool(family.host_pool, outside=True) if overlaps else b"")
+
+
 def _stranger(family: Family) -> tuple[Rule, ...]:
     accept = nft.verdict(nft.ACCEPT)
     return (
         rule("hosts themselves", family.source_in("tunnels"), accept),
-        *(rule(f"trusted {cidr}", family.from_pool(cidr), accept) for cidr in family.trusted),
+        *(rule(f"trusted {cidr}", _from_trusted(family, cidr), accept) for cidr in family.trusted),
         rule("anyone else", nft.verdict(nft.GOTO, "not_allowed")),
     )
 
@@ -460,7 +467,7 @@ def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
         rule("to other hosts: theirs to check", nft.to_interface(tunnel), from_tasks, accept),
         rule("to other hosts, from outside", nft.to_interface(tunnel), stranger),
         rule("from outside, by another host, which let it in", nft.from_interface(tunnel), from_outside, admit),
-        *(rule(f"trusted {cidr}", family.from_pool(cidr), to_tasks, admit) for cidr in family.trusted),
+        *(rule(f"trusted {cidr}", _from_trusted(family, cidr), to_tasks, admit) for cidr in family.trusted),
         rule("from outside", from_outside, to_tasks, not_allowed),
         rule("tasks of this host that policies guard", _guarded(family)),
         rule("tasks of this host", family.only(), family.destination(), tasks),

@@ -5,8 +5,9 @@ and in which order rules count - and a test compares both over random worlds.
 
 Egress of the source and ingress of the target decide each for itself. Within the default, tasks reach each other by a
 common network that is not closed, and from outside by what is published. Rules that name services open more than that:
-also between apps, and between tenants, where the target's policy names the other tenant. Rules with CIDRs, and rules
-without peers, only let in what the default exposes.
+also between apps, and between tenants, where the target's policy names the other tenant. If either tenant is isolated,
+an egress rule of the source must name the target's tenant too. Rules with CIDRs, and rules without peers, only let in
+what the default exposes.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from __future__ import annotations
 import ipaddress
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 
 from net.model import Frontend, NetworkInfo
@@ -77,10 +78,11 @@ class Verdict:
 class Policies:
     """All of a cluster, by tenant."""
 
-    def __init__(self, policies: Iterable[Policy]) -> None:
+    def __init__(self, policies: Iterable[Policy], isolated_tenants: Iterable[str] = ()) -> None:
+        self._isolated = frozenset(isolated_tenants)
         self._by_tenant: dict[str, list[Policy]] = defaultdict(list)
         for policy in sorted(policies, key=lambda each: (each.name, each.policy_id)):
-            self._by_tenant[policy.selects.tenant].append(policy)
+            self._by_tenant[policy.selects.tenant].append(self.with_consent(policy))
 
     def deciding(self, service: Frontend | None, direction: str) -> Deciding | None:
         """None where no policy has rules for this direction of a service."""
@@ -88,12 +90,42 @@ class Policies:
             return None
         found = [each for each in self._by_tenant.get(service.tenant, ()) if matches(each.selects, service)]
         if service.policy is not None:
-            found.append(service.policy)
+            found.append(self.with_consent(service.policy))
         found = [each for each in found if each.rules(direction) is not None]
         enforcing = tuple(each for each in found if not each.dry_run)
         if not found:
             return None
         return Deciding(enforcing or tuple(found), counting=not enforcing)
+
+    def with_consent(self, policy: Policy) -> Policy:
+        """The policy as it is enforced: across the boundary of an isolated tenant it admits only those who agree."""
+        own = policy.selects.tenant
+
+        def enforced(peer: Peer) -> Peer:
+            if peer.services is None or not self.separates(own, peer.services.tenant):
+                return peer
+            return Peer(replace(peer.services, agrees_with=own))
+
+        if not self._isolated or not policy.ingress:
+            return policy
+        return replace(
+            policy, ingress=tuple(replace(rule, peers=tuple(map(enforced, rule.peers))) for rule in policy.ingress)
+        )
+
+    def separates(self, one: str, other: str) -> bool:
+        """Whether connections between two tenants need the consent of both."""
+        return one != other and (one in self._isolated or other in self._isolated)
+
+    def finds(self, selector: Selector, service: Frontend) -> bool:
+        """As `matches`, for the peers of rules."""
+        return matches(selector, service) and (not selector.agrees_with or self.agrees(service, selector.agrees_with))
+
+    def agrees(self, service: Frontend, tenant: str) -> bool:
+        """Whether an enforced egress rule of the service names the tenant."""
+        egress = self.deciding(service, EGRESS)
+        policies = egress.policies if egress is not None and not egress.counting else ()
+        peers = (peer for policy in policies for rule in policy.egress or () for peer in rule.peers)
+        return any(peer.services is not None and peer.services.tenant == tenant for peer in peers)
 
 
 def matches(selector: Selector, service: Frontend) -> bool:
@@ -133,7 +165,8 @@ class World:
         deciding = self._policies.deciding(source.service, EGRESS)
         if deciding is None:
             return Step(EGRESS, True, f"no policy limits what {source.label} may reach")
-        return _judged(EGRESS, deciding, allowing(deciding, EGRESS, connection), f"{source.label} to {target.label}")
+        found = self._allowing(deciding, EGRESS, connection)
+        return _judged(EGRESS, deciding, found, f"{source.label} to {target.label}")
 
     def _ingress(self, connection: Connection) -> Step:
         source, target = connection.source, connection.target
@@ -147,14 +180,39 @@ class World:
             return default
         if source.kind == OUTSIDE and not default.allowed:
             return default  # what is not exposed is not opened by policies
-        found = allowing(deciding, INGRESS, connection)
+        found = self._allowing(deciding, INGRESS, connection)
         if found is not None and not found[1].peers and not default.allowed and not self._in_common(connection):
             return default
         words = f"{source.label} to {target.label}"
         if deciding.counting:
             step = _judged(INGRESS, deciding, found, words)
             return Step(INGRESS, True, default.rule, step.would)
+        if found is None and (silent := self._without_consent(connection)):
+            return Step(INGRESS, False, f"no egress rule of {source.label} names tenant {silent}: both must agree")
         return _judged(INGRESS, deciding, found, words)
+
+    def _without_consent(self, connection: Connection) -> str:
+        """The target's tenant, where the source would have to name it and does not."""
+        source, target = connection.source.service, connection.target.service
+        if source is None or target is None or not self._policies.separates(source.tenant, target.tenant):
+            return ""
+        return "" if self._policies.agrees(source, target.tenant) else target.tenant
+
+    def _allowing(
+        self, deciding: Deciding, direction: str, connection: Connection
+    ) -> tuple[Policy, PolicyRule, int] | None:
+        """The first rule that allows a connection, by policy, and its number from 1. One with peers comes first."""
+        other = connection.source if direction == INGRESS else connection.target
+        plain = None
+        for policy in deciding.policies:
+            for number, rule in enumerate(policy.rules(direction) or (), start=1):
+                if rule.ports and not any(_port_matches(each, connection) for each in rule.ports):
+                    continue
+                if any(_peer_matches(each, other, self._policies) for each in rule.peers):
+                    return policy, rule, number
+                if not rule.peers and plain is None:
+                    plain = (policy, rule, number)
+        return plain
 
     def _default(self, connection: Connection) -> Step:
         """Without policies."""
@@ -186,30 +244,15 @@ def itself(connection: Connection) -> bool:
     )
 
 
-def allowing(deciding: Deciding, direction: str, connection: Connection) -> tuple[Policy, PolicyRule, int] | None:
-    """The first rule that allows a connection, by policy, and its number from 1. One that names peers comes first."""
-    other = connection.source if direction == INGRESS else connection.target
-    plain = None
-    for policy in deciding.policies:
-        for number, rule in enumerate(policy.rules(direction) or (), start=1):
-            if rule.ports and not any(_port_matches(each, connection) for each in rule.ports):
-                continue
-            if any(_peer_matches(each, other) for each in rule.peers):
-                return policy, rule, number
-            if not rule.peers and plain is None:
-                plain = (policy, rule, number)
-    return plain
-
-
 def _port_matches(port: PolicyPort, connection: Connection) -> bool:
     if port.protocol != connection.protocol:
         return False
     return not port.first or port.first <= connection.port <= port.last
 
 
-def _peer_matches(peer: Peer, other: Party) -> bool:
+def _peer_matches(peer: Peer, other: Party, policies: Policies) -> bool:
     if peer.services is not None:
-        return other.kind == TASK and other.service is not None and matches(peer.services, other.service)
+        return other.kind == TASK and other.service is not None and policies.finds(peer.services, other.service)
     if other.kind == TASK or not within(other.address, peer.cidr):
         return False
     return not any(within(other.address, each) for each in peer.excepted)

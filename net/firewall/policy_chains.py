@@ -92,7 +92,7 @@ def _group_name(group: Group) -> str:
 
 def peers_set(selector: Selector) -> str:
     """The name of the set of addresses of the tasks that a selector finds."""
-    return f"peers_{_digest(repr(selector))}"
+    return f"peers_{_digest(repr(selector) + selector.agrees_with)}"
 
 
 def counter_name(policy_id: str) -> str:

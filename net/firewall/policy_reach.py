@@ -32,7 +32,7 @@ class PolicyReach:
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> None:
         """`index` is already at `desired`; `change` is what that changed."""
         if change.policies:
-            self._policies = Policies(desired.policies)
+            self._policies = Policies(desired.policies, desired.isolated_tenants)
             self._opening = tuple(policy for policy in desired.policies if _opens(policy))
             self._found, self._unasked = {}, {}
         for service_id in change.services:
@@ -85,13 +85,21 @@ class PolicyReach:
     def _reached(self, source: Frontend) -> Iterator[str]:
         egress = self._policies.deciding(source, EGRESS)
         for policy in self._opening:
-            if rules := list(_ports_in(policy, source)):
+            if rules := self._ports_in(policy, source):
                 for target in self._selected(policy.selects):
                     if _meet(rules, _ports_out(egress, target)):
                         yield target.service_id
         for service_id, policy in self._own_opening.items():
-            if _meet(list(_ports_in(policy, source)), _ports_out(egress, self._services[service_id])):
+            if _meet(self._ports_in(policy, source), _ports_out(egress, self._services[service_id])):
                 yield service_id
+
+    def _ports_in(self, policy: Policy, source: Frontend) -> list[_Ports]:
+        """Of each ingress rule that names the source; rules without peers open nothing without a common network."""
+        policies, tenant = self._policies, policy.selects.tenant
+        ports = [rule.ports for rule in policy.ingress or () if _named(rule.peers, source)]
+        return (
+            [] if ports and policies.separates(source.tenant, tenant) and not policies.agrees(source, tenant) else ports
+        )
 
     def _selected(self, selector: Selector) -> Iterator[Frontend]:
         apps = self._by_app.get(selector.tenant, {})
@@ -103,11 +111,6 @@ def _opens(policy: Policy) -> bool:
     """Whether it lets in services that no network lets in. One that only counts opens nothing."""
     rules = () if policy.dry_run else policy.ingress or ()
     return any(peer.services is not None for rule in rules for peer in rule.peers)
-
-
-def _ports_in(policy: Policy, source: Frontend) -> Iterator[_Ports]:
-    """Of each ingress rule that names the source; rules without peers open nothing without a common network."""
-    return (rule.ports for rule in policy.ingress or () if _named(rule.peers, source))
 
 
 def _ports_out(egress: Deciding | None, target: Frontend) -> Iterator[_Ports]:

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from net.desired_changes import Change, DesiredIndex
 from net.firewall.balancing import packed
-from net.firewall.policy import Policies, matches
+from net.firewall.policy import Policies
 from net.firewall.policy_chains import Group, Membership, counter_name, nft_chains, peers_set, selectors
 from net.firewall.policy_reach import as_policies_see
 from net.model import DesiredNetwork, Frontend, LocalTask, NetworkInfo
@@ -56,7 +56,7 @@ class PolicyElements:
         """`index` is already at `desired`; `anew`: the families are others than before."""
         touched = set(change.services)
         if change.policies:
-            self.policies = Policies(desired.policies)
+            self.policies = Policies(desired.policies, desired.isolated_tenants)
         if change.tasks:
             before, self._local = self._local, _by_service(desired.tasks)
             known = before.keys() | self._local.keys()
@@ -160,7 +160,7 @@ class PolicyElements:
     def _elements_of(self, service_id: str, index: DesiredIndex) -> Iterator[tuple[tuple[str, bytes], Data]]:
         frontend = self.frontends.get(service_id)
         local = self._local.get(service_id, ())
-        sets = [name for each, name in self._selectors.items() if frontend is not None and matches(each, frontend)]
+        sets = [name for each, name in self._selectors.items() if frontend and self.policies.finds(each, frontend)]
         if sets:
             addresses = {endpoint.address for endpoint in index.endpoints_of(service_id)}
             addresses.update(task.address for task in local)

@@ -10,7 +10,7 @@ from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
 from net.proxy.model import INGRESS, SecretName
 from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import CLIENT_ADDRESS, Json, answer, extension, header, header_is
-from net.proxy.table import Entry, certified_as, tls_of
+from net.proxy.table import Entry, certified_as, tls_of, withheld_names
 from proto import http_pb2 as http
 from spec.http.matching import refuses_ambiguous_paths
 from spec.http.service import HTTP_PORT, HTTPS_PORT
@@ -25,6 +25,8 @@ def ingress_routes(parts: Parts, table: Table) -> Json:
     for host, entries in table.items():
         alike.setdefault((bool(certified_as(table, host)), tuple(each.name for each in entries)), []).append(host)
     hosts = [_virtual_host(parts, names, table[names[0]], secure) for (secure, _), names in alike.items()]
+    if withheld := withheld_names(table, parts.desired.domains):
+        hosts.append({"domains": withheld, "routes": []})
     told = [header("x-forwarded-for", CLIENT_ADDRESS), header("x-real-ip", CLIENT_ADDRESS)]
     told.append(header("x-forwarded-host", "%REQ(:authority)%"))
     return routes.route_configuration(

@@ -60,6 +60,7 @@ class DesiredProxy:
     counters: Sequence[str] = ()
     members: Mapping[str, Sequence[str]] = field(default_factory=dict)  # service id -> its tasks here, if in the mesh
     allowed_calls: frozenset[tuple[str, str]] = frozenset()  # ids of caller and target, by networks and policies
+    domains: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # granted -> tenant, and app or ""
 
     def reaches(self, caller: Frontend, target: Frontend) -> bool:
         return (caller.service_id, target.service_id) in self.allowed_calls

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from net.proxy.model import full_name
 from proto.http_pb2 import Route, RouteTls
 from proto.objects_pb2 import Frontend
+from spec.http.matching import names_covering
 from spec.http.routes import precedence
 from spec.http.service import hosts_of, route_name
 
@@ -46,4 +47,17 @@ def tls_of(entries: Sequence[Entry]) -> RouteTls | None:
 def certified_as(table: Mapping[str, Sequence[Entry]], host: str) -> str:
     """The name whose certificate a host name is served with: itself, or a wildcard. Empty where there is none."""
     names = (host,) if host.startswith("*") else (host, f"*.{host.partition('.')[2]}")
-    return next((name for name in names if tls_of(table.get(name, ())) is not None), "")
+    own = {each.service.tenant for each in table[host]}
+    secured = (name for name in names if tls_of(table.get(name, ())) is not None)
+    return next((name for name in secured if table[name][0].service.tenant in own), "")
+
+
+def withheld_names(table: Mapping[str, Sequence[Entry]], domains: Mapping[str, tuple[str, str]]) -> list[str]:
+    """Granted names without routes, which somebody else's wildcard, or route without hosts, would otherwise serve."""
+    found = []
+    for domain, (tenant, app) in sorted(domains.items()):
+        for name in (domain, f"*.{domain}"):
+            entries = next((table[each] for each in names_covering(name) if each in table), ())
+            if name not in table and any(e.service.tenant != tenant or app not in ("", e.service.app) for e in entries):
+                found.append(name)
+    return found

@@ -93,12 +93,16 @@ def random_world(chance: random.Random) -> DesiredNetwork:
         for slot in (1, 2)
     )  # fmt: skip
     policies = tuple(policy(f"p{number}", selector(chance.choice(tenants))) for number in range(chance.randrange(6)))
-    return DesiredNetwork(CONFIG, NODES[0], NODES, tuple(frontends), endpoints, networks, policies=policies)
+    isolated = chance.choice(((), ("other",)))
+    return DesiredNetwork(
+        CONFIG, NODES[0], NODES, tuple(frontends), endpoints, networks, policies=policies, isolated_tenants=isolated
+    )
 
 
 def verdict_of(desired: DesiredNetwork, connection: Connection) -> Verdict:
     networks = {each.network_id: each for each in desired.networks}
-    return World(Policies(desired.policies), networks, desired.config.trusted_cidrs).verdict(connection)
+    policies = Policies(desired.policies, desired.isolated_tenants)
+    return World(policies, networks, desired.config.trusted_cidrs).verdict(connection)
 
 
 def task(desired: DesiredNetwork, endpoint: Endpoint) -> Party:
