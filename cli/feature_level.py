@@ -11,6 +11,7 @@ FILES_LEVEL = ATTACHING_LEVEL = 2
 SHIPPING_LEVEL = HTTP_LEVEL = TOKEN_LIMITS_LEVEL = 3
 STORAGE_LEVEL = 4
 DATA_LEVEL = 5
+ACCESS_LEVEL = 6
 
 
 def level_of(cluster: Cluster, asked: str) -> int:

@@ -20,6 +20,7 @@ from proto import objects_pb2 as proto_dot_objects__pb2
 from proto import permissions_pb2 as proto_dot_permissions__pb2
 from proto import policy_api_pb2 as proto_dot_policy__api__pb2
 from proto import registries_pb2 as proto_dot_registries__pb2
+from proto import route_ca_pb2 as proto_dot_route__ca__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
 from proto import standalone_pb2 as proto_dot_standalone__pb2
 from proto import storage_pb2 as proto_dot_storage__pb2
@@ -940,6 +941,16 @@ class ControlStub:
                 request_serializer=proto_dot_http__pb2.ListRoutesRequest.SerializeToString,
                 response_deserializer=proto_dot_http__pb2.ListRoutesReply.FromString,
                 _registered_method=True)
+        self.GetRouteCa = channel.unary_unary(
+                '/fairway.v1.Control/GetRouteCa',
+                request_serializer=proto_dot_route__ca__pb2.GetRouteCaRequest.SerializeToString,
+                response_deserializer=proto_dot_route__ca__pb2.RouteCaReply.FromString,
+                _registered_method=True)
+        self.RotateRouteCa = channel.unary_unary(
+                '/fairway.v1.Control/RotateRouteCa',
+                request_serializer=proto_dot_route__ca__pb2.RotateRouteCaRequest.SerializeToString,
+                response_deserializer=proto_dot_route__ca__pb2.RouteCaReply.FromString,
+                _registered_method=True)
         self.ReadTraffic = channel.unary_unary(
                 '/fairway.v1.Control/ReadTraffic',
                 request_serializer=proto_dot_http__pb2.ReadTrafficRequest.SerializeToString,
@@ -1466,6 +1477,18 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetRouteCa(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RotateRouteCa(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ReadTraffic(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1925,6 +1948,16 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ListRoutes,
                     request_deserializer=proto_dot_http__pb2.ListRoutesRequest.FromString,
                     response_serializer=proto_dot_http__pb2.ListRoutesReply.SerializeToString,
+            ),
+            'GetRouteCa': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRouteCa,
+                    request_deserializer=proto_dot_route__ca__pb2.GetRouteCaRequest.FromString,
+                    response_serializer=proto_dot_route__ca__pb2.RouteCaReply.SerializeToString,
+            ),
+            'RotateRouteCa': grpc.unary_unary_rpc_method_handler(
+                    servicer.RotateRouteCa,
+                    request_deserializer=proto_dot_route__ca__pb2.RotateRouteCaRequest.FromString,
+                    response_serializer=proto_dot_route__ca__pb2.RouteCaReply.SerializeToString,
             ),
             'ReadTraffic': grpc.unary_unary_rpc_method_handler(
                     servicer.ReadTraffic,
@@ -3809,6 +3842,60 @@ class Control:
             '/fairway.v1.Control/ListRoutes',
             proto_dot_http__pb2.ListRoutesRequest.SerializeToString,
             proto_dot_http__pb2.ListRoutesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRouteCa(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/GetRouteCa',
+            proto_dot_route__ca__pb2.GetRouteCaRequest.SerializeToString,
+            proto_dot_route__ca__pb2.RouteCaReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RotateRouteCa(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RotateRouteCa',
+            proto_dot_route__ca__pb2.RotateRouteCaRequest.SerializeToString,
+            proto_dot_route__ca__pb2.RouteCaReply.FromString,
             options,
             channel_credentials,
             insecure,

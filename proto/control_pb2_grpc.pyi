@@ -24,6 +24,7 @@ from proto import objects_pb2 as _objects_pb2
 from proto import permissions_pb2 as _permissions_pb2
 from proto import policy_api_pb2 as _policy_api_pb2
 from proto import registries_pb2 as _registries_pb2
+from proto import route_ca_pb2 as _route_ca_pb2
 from proto import shipped_pb2 as _shipped_pb2
 from proto import standalone_pb2 as _standalone_pb2
 from proto import storage_pb2 as _storage_pb2
@@ -418,6 +419,8 @@ class ControlStub:
     """Who may reach whom, by the policies as they are now; sends nothing."""
     ListRoutes: _grpc.UnaryUnaryMultiCallable[_http_pb2.ListRoutesRequest, _http_pb2.ListRoutesReply]
     """HTTP routes, and the requests that all proxies have handled."""
+    GetRouteCa: _grpc.UnaryUnaryMultiCallable[_route_ca_pb2.GetRouteCaRequest, _route_ca_pb2.RouteCaReply]
+    RotateRouteCa: _grpc.UnaryUnaryMultiCallable[_route_ca_pb2.RotateRouteCaRequest, _route_ca_pb2.RouteCaReply]
     ReadTraffic: _grpc.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]
     CreateFile: _grpc.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]
     """Secrets and configs. What is in a secret is never told."""
@@ -541,6 +544,8 @@ class ControlAsyncStub(ControlStub):
     """Who may reach whom, by the policies as they are now; sends nothing."""
     ListRoutes: _aio.UnaryUnaryMultiCallable[_http_pb2.ListRoutesRequest, _http_pb2.ListRoutesReply]  # type: ignore[assignment]
     """HTTP routes, and the requests that all proxies have handled."""
+    GetRouteCa: _aio.UnaryUnaryMultiCallable[_route_ca_pb2.GetRouteCaRequest, _route_ca_pb2.RouteCaReply]  # type: ignore[assignment]
+    RotateRouteCa: _aio.UnaryUnaryMultiCallable[_route_ca_pb2.RotateRouteCaRequest, _route_ca_pb2.RouteCaReply]  # type: ignore[assignment]
     ReadTraffic: _aio.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]  # type: ignore[assignment]
     CreateFile: _aio.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]  # type: ignore[assignment]
     """Secrets and configs. What is in a secret is never told."""
@@ -1057,6 +1062,20 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_http_pb2.ListRoutesReply, _abc.Awaitable[_http_pb2.ListRoutesReply]]:
         """HTTP routes, and the requests that all proxies have handled."""
+
+    @_abc_1.abstractmethod
+    def GetRouteCa(
+        self,
+        request: _route_ca_pb2.GetRouteCaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_route_ca_pb2.RouteCaReply, _abc.Awaitable[_route_ca_pb2.RouteCaReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RotateRouteCa(
+        self,
+        request: _route_ca_pb2.RotateRouteCaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_route_ca_pb2.RouteCaReply, _abc.Awaitable[_route_ca_pb2.RouteCaReply]]: ...
 
     @_abc_1.abstractmethod
     def ReadTraffic(

@@ -925,6 +925,7 @@ class Certificate(_message.Message):
     CHALLENGE_FIELD_NUMBER: _builtins.int
     KEY_AUTHORIZATION_FIELD_NUMBER: _builtins.int
     KEY_EPOCH_FIELD_NUMBER: _builtins.int
+    ROUTE_CA_ID_FIELD_NUMBER: _builtins.int
     issuer: _builtins.str
     """that is asked now; empty: no route needs it"""
     issued_by: _builtins.str
@@ -945,6 +946,8 @@ class Certificate(_message.Message):
     """public; every host answers with it while an order is under way"""
     key_epoch: _builtins.int
     """the cluster's `route_key_epoch` when its key was made; an older one is replaced"""
+    route_ca_id: _builtins.str
+    """of the CA for routes that signed it; empty: another did"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: the host name"""
@@ -965,10 +968,11 @@ class Certificate(_message.Message):
         challenge: Global___ChallengeKind.ValueType = ...,
         key_authorization: _builtins.str = ...,
         key_epoch: _builtins.int = ...,
+        route_ca_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chain_pem", b"chain_pem", "challenge", b"challenge", "failures", b"failures", "issued_by", b"issued_by", "issuer", b"issuer", "key_authorization", b"key_authorization", "key_epoch", b"key_epoch", "meta", b"meta", "not_after_unix_ms", b"not_after_unix_ms", "not_before_unix_ms", b"not_before_unix_ms", "problem", b"problem", "renew_unix_ms", b"renew_unix_ms", "sealed_key", b"sealed_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chain_pem", b"chain_pem", "challenge", b"challenge", "failures", b"failures", "issued_by", b"issued_by", "issuer", b"issuer", "key_authorization", b"key_authorization", "key_epoch", b"key_epoch", "meta", b"meta", "not_after_unix_ms", b"not_after_unix_ms", "not_before_unix_ms", b"not_before_unix_ms", "problem", b"problem", "renew_unix_ms", b"renew_unix_ms", "route_ca_id", b"route_ca_id", "sealed_key", b"sealed_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -37,7 +37,7 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/route_ca.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\x94\x01\n\x0eRouteAuthority\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x02 \x01(\t\x12\x12\n\nsealed_key\x18\x03 \x01(\x0c\x12\x1c\n\x14next_certificate_pem\x18\x04 \x01(\t\x12\x17\n\x0fsealed_next_key\x18\x05 \x01(\x0c\"c\n\x07RouteCa\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\t\x12\x0f\n\x07\x64omains\x18\x02 \x03(\t\x12\x17\n\x0f\x65xpires_unix_ms\x18\x03 \x01(\x03\x12\x15\n\ris_cluster_ca\x18\x04 \x01(\x08\"\x13\n\x11GetRouteCaRequest\"W\n\x0cRouteCaReply\x12$\n\x07\x63urrent\x18\x01 \x01(\x0b\x32\x13.fairway.v1.RouteCa\x12!\n\x04next\x18\x02 \x01(\x0b\x32\x13.fairway.v1.RouteCa\"\xc2\x01\n\x14RotateRouteCaRequest\x12\x33\n\x04step\x18\x01 \x01(\x0e\x32%.fairway.v1.RotateRouteCaRequest.Step\x12\x0f\n\x07\x64omains\x18\x02 \x03(\t\x12\x12\n\nany_domain\x18\x03 \x01(\x08\"P\n\x04Step\x12\x14\n\x10STEP_UNSPECIFIED\x10\x00\x12\x10\n\x0cSTEP_PREPARE\x10\x01\x12\x0f\n\x0bSTEP_FINISH\x10\x02\x12\x0f\n\x0bSTEP_CANCEL\x10\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/route_ca.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\xbb\x01\n\x0eRouteAuthority\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x02 \x01(\t\x12\x12\n\nsealed_key\x18\x03 \x01(\x0c\x12\x1c\n\x14next_certificate_pem\x18\x04 \x01(\t\x12\x17\n\x0fsealed_next_key\x18\x05 \x01(\x0c\x12\x0f\n\x07\x64omains\x18\x06 \x03(\t\x12\x14\n\x0cnext_domains\x18\x07 \x03(\t\"c\n\x07RouteCa\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\t\x12\x0f\n\x07\x64omains\x18\x02 \x03(\t\x12\x17\n\x0f\x65xpires_unix_ms\x18\x03 \x01(\x03\x12\x15\n\ris_cluster_ca\x18\x04 \x01(\x08\"\x13\n\x11GetRouteCaRequest\"W\n\x0cRouteCaReply\x12$\n\x07\x63urrent\x18\x01 \x01(\x0b\x32\x13.fairway.v1.RouteCa\x12!\n\x04next\x18\x02 \x01(\x0b\x32\x13.fairway.v1.RouteCa\"\xc2\x01\n\x14RotateRouteCaRequest\x12\x33\n\x04step\x18\x01 \x01(\x0e\x32%.fairway.v1.RotateRouteCaRequest.Step\x12\x0f\n\x07\x64omains\x18\x02 \x03(\t\x12\x12\n\nany_domain\x18\x03 \x01(\x08\"P\n\x04Step\x12\x14\n\x10STEP_UNSPECIFIED\x10\x00\x12\x10\n\x0cSTEP_PREPARE\x10\x01\x12\x0f\n\x0bSTEP_FINISH\x10\x02\x12\x0f\n\x0bSTEP_CANCEL\x10\x03\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -45,15 +45,15 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.route_ca_pb2', _globa
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_ROUTEAUTHORITY']._serialized_start=56
-  _globals['_ROUTEAUTHORITY']._serialized_end=204
-  _globals['_ROUTECA']._serialized_start=206
-  _globals['_ROUTECA']._serialized_end=305
-  _globals['_GETROUTECAREQUEST']._serialized_start=307
-  _globals['_GETROUTECAREQUEST']._serialized_end=326
-  _globals['_ROUTECAREPLY']._serialized_start=328
-  _globals['_ROUTECAREPLY']._serialized_end=415
-  _globals['_ROTATEROUTECAREQUEST']._serialized_start=418
-  _globals['_ROTATEROUTECAREQUEST']._serialized_end=612
-  _globals['_ROTATEROUTECAREQUEST_STEP']._serialized_start=532
-  _globals['_ROTATEROUTECAREQUEST_STEP']._serialized_end=612
+  _globals['_ROUTEAUTHORITY']._serialized_end=243
+  _globals['_ROUTECA']._serialized_start=245
+  _globals['_ROUTECA']._serialized_end=344
+  _globals['_GETROUTECAREQUEST']._serialized_start=346
+  _globals['_GETROUTECAREQUEST']._serialized_end=365
+  _globals['_ROUTECAREPLY']._serialized_start=367
+  _globals['_ROUTECAREPLY']._serialized_end=454
+  _globals['_ROTATEROUTECAREQUEST']._serialized_start=457
+  _globals['_ROTATEROUTECAREQUEST']._serialized_end=651
+  _globals['_ROTATEROUTECAREQUEST_STEP']._serialized_start=571
+  _globals['_ROTATEROUTECAREQUEST_STEP']._serialized_end=651
 # @@protoc_insertion_point(module_scope)

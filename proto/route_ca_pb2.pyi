@@ -31,6 +31,8 @@ class RouteAuthority(_message.Message):
     SEALED_KEY_FIELD_NUMBER: _builtins.int
     NEXT_CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
     SEALED_NEXT_KEY_FIELD_NUMBER: _builtins.int
+    DOMAINS_FIELD_NUMBER: _builtins.int
+    NEXT_DOMAINS_FIELD_NUMBER: _builtins.int
     certificate_pem: _builtins.str
     sealed_key: _builtins.bytes
     next_certificate_pem: _builtins.str
@@ -38,6 +40,12 @@ class RouteAuthority(_message.Message):
     sealed_next_key: _builtins.bytes
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
+    @_builtins.property
+    def domains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """as in the name constraints of each certificate; empty: any"""
+
+    @_builtins.property
+    def next_domains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -46,10 +54,12 @@ class RouteAuthority(_message.Message):
         sealed_key: _builtins.bytes = ...,
         next_certificate_pem: _builtins.str = ...,
         sealed_next_key: _builtins.bytes = ...,
+        domains: _abc.Iterable[_builtins.str] | None = ...,
+        next_domains: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "meta", b"meta", "next_certificate_pem", b"next_certificate_pem", "sealed_key", b"sealed_key", "sealed_next_key", b"sealed_next_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "domains", b"domains", "meta", b"meta", "next_certificate_pem", b"next_certificate_pem", "next_domains", b"next_domains", "sealed_key", b"sealed_key", "sealed_next_key", b"sealed_next_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -38,7 +38,7 @@ def _ports(text: str) -> str:
     return f"{ports[0]}-{ports[-1]}" if len(ports) > 1 else str(ports[0])
 
 
-def _domain(text: str) -> str:
+def parse_domain(text: str) -> str:
     name = text.lower().removeprefix("*.").removesuffix(".")
     if len(name) > 253 or not re.fullmatch(rf"{_LABEL}(?:\.{_LABEL})*", name):
         raise ValueError(f"{text!r} is not a domain like shop.example.com")
@@ -49,7 +49,7 @@ def _app_domain(text: str) -> str:
     app, equals, domain = text.partition("=")
     if not equals or app_name_problem(app):
         raise ValueError(f"{text!r} is not an app and its domain, like blog=blog.example.com")
-    return f"{app}={_domain(domain)}"
+    return f"{app}={parse_domain(domain)}"
 
 
 def app_domains(tenant: Any) -> dict[str, str]:
@@ -96,7 +96,7 @@ _STORAGE_NAMES = Texts(Text(POOL_NAME, what="a name (letters, digits, _, ., = an
 
 TENANT = Table(
     Field("description", "description", Text(r"[^\x00-\x1f\x7f]*", what="one line", characters_max=256), "free text"),
-    Field("domain", "domains", Texts(_Normalized(_domain)), "domain for routes, with its subdomains"),
+    Field("domain", "domains", Texts(_Normalized(parse_domain)), "domain for routes, with its subdomains"),
     Field("app-domain", "app_domains", Texts(_Normalized(_app_domain)), "reserve a domain for one app", "APP=DOMAIN"),
     Field("port-range", "port_ranges", Texts(_Normalized(_ports)), "ports to publish, such as 9000-9099", "PORTS"),
     Field("address", "addresses", Texts(_Normalized(_cidr)), "range of floating addresses", "CIDR"),

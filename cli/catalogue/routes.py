@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import OUTPUT, QUIET, Command, option
+from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeated
 
 ROUTES: tuple[Command, ...] = (
     Command(
@@ -39,8 +39,26 @@ ROUTES: tuple[Command, ...] = (
     Command(
         "route ca",
         "cli.commands.routes:ca",
-        "Print the certificate that clients must trust for routes with tls: cluster.",
-        ("fairway route ca",),
-        (),
+        "Print the certificates that clients must trust for routes with tls: cluster.",
+        ("fairway route ca", "fairway route ca -o json"),
+        (OUTPUT,),
+    ),
+    Command(
+        "route rotate-ca",
+        "cli.commands.routes:rotate_ca",
+        "Prepare a new CA for routes with tls: cluster, and switch to it when clients trust it.",
+        ("fairway route rotate-ca --domain internal.example.com", "fairway route rotate-ca --finish"),
+        (
+            repeated(
+                "--domain",
+                metavar="DOMAIN",
+                help="limit the new CA to this domain (default: as before); may be repeated",
+            ),
+            flag("--any-domain", help="do not limit the new CA"),
+            flag("--now", help="switch at once, before any client trusts the new CA"),
+            flag("--finish", help="switch to the prepared CA, and reissue all certificates"),
+            flag("--cancel", help="drop the prepared CA"),
+            OUTPUT,
+        ),
     ),
 )

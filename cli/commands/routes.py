@@ -1,4 +1,4 @@
-"""`route ls`, `test`, `logs` and `ca`, and `stats --http`."""
+"""`route ls`, `test`, `logs`, `ca` and `rotate-ca`, and `stats --http`."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from urllib.parse import parse_qsl, urlsplit
 from cli.commands.inspect import fetch
 from cli.connection import connect
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import ACCESS_LEVEL, require_level
 from cli.printing import output
 from proto import http_pb2 as http
+from proto.route_ca_pb2 import GetRouteCaRequest, RotateRouteCaRequest, RouteCa, RouteCaReply
 from spec.http.matching import AMBIGUOUS_PATH, Request, mismatch, names_covering, refuses_ambiguous_paths
 from spec.http.routes import match_text
 from spec.words import duration_text
@@ -78,8 +80,41 @@ def logs(options: argparse.Namespace) -> int:
 
 
 def ca(options: argparse.Namespace) -> int:
-    print(fetch(connect(options), "cluster", "").clusters[0].ca_certificate_pem.decode(), end="")
-    return EXIT_OK
+    cluster, asked = connect(options), "read the CA for routes"
+    stored = fetch(cluster, "cluster", "").clusters[0]
+    if stored.feature_level < ACCESS_LEVEL:
+        reply = RouteCaReply(current=RouteCa(certificate_pem=stored.ca_certificate_pem.decode(), is_cluster_ca=True))
+    else:
+        reply = cluster.read(asked).GetRouteCa(GetRouteCaRequest())
+    return output.print_result(options, reply, (reply.current.certificate_pem + reply.next.certificate_pem).rstrip())
+
+
+def rotate_ca(options: argparse.Namespace) -> int:
+    asked, request = "rotate the CA for routes", RotateRouteCaRequest
+    prepares = bool(options.domain or options.any_domain or options.now)
+    if prepares + options.finish + options.cancel > 1:
+        raise CommandFailed(asked, "--finish and --cancel take no other option", EXIT_USAGE)
+    if options.domain and options.any_domain:
+        raise CommandFailed(asked, "--domain and --any-domain exclude each other", EXIT_USAGE)
+    cluster = connect(options)
+    require_level(cluster, asked, ACCESS_LEVEL, "CAs for routes")
+    step = request.STEP_FINISH if options.finish else request.STEP_CANCEL if options.cancel else request.STEP_PREPARE
+    reply = cluster.ask(asked).RotateRouteCa(request(step=step, domains=options.domain, any_domain=options.any_domain))
+    if options.now:
+        reply = cluster.ask(asked).RotateRouteCa(request(step=request.STEP_FINISH))
+    if reply.HasField("next"):
+        text = (
+            f"Prepared a CA for {', '.join(reply.next.domains) or 'any domain'}. `fairway route ca` prints it with the "
+            "current one.\nWhen all clients trust both, run `fairway route rotate-ca --finish`."
+        )
+    elif options.cancel:
+        text = "Dropped the prepared CA."
+    else:
+        text = (
+            f"Routes now get certificates from a CA for {', '.join(reply.current.domains) or 'any domain'}.\n"
+            "Clients must trust what `fairway route ca` prints, and should remove the previous CA."
+        )
+    return output.print_result(options, reply, text)
 
 
 def stats(options: argparse.Namespace) -> int:

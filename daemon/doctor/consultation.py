@@ -11,7 +11,9 @@ from daemon.doctor.finding_words import note
 from daemon.doctor.host_doctor import HostDoctor
 from daemon.doctor.host_findings_plan import CHECKS as HOST_CHECKS
 from daemon.doctor.raft_status import ask_voters
+from daemon.doctor.route_ca_findings_plan import route_ca_findings
 from daemon.identity.certificates import load_certificate, validity_unix_ms
+from daemon.ingress.route_ca import describe
 from daemon.rpc.asking import ask_each
 from daemon.rpc.peers import target
 from proto import control_pb2 as control
@@ -71,8 +73,11 @@ class Consultation:
             list(store.table(Certificate)),
             list(store.table(objects.Volume)),
         )
+        found = cluster_findings(facts)
+        if store.table(objects.Cluster):
+            found = in_order([*found, *route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)])
         return doctor.DoctorReply(
-            findings=cluster_findings(facts),
+            findings=found,
             hosts_asked=[node.meta.name for node in nodes if node.meta.id in answers],
             hosts_answered=[node.meta.name for node in nodes if isinstance(answers.get(node.meta.id), Answer)],
             checks=[*CHECKS, *HOST_CHECKS],

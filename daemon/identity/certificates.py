@@ -11,6 +11,7 @@ import datetime
 import enum
 import hashlib
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from cryptography import x509
@@ -67,19 +68,23 @@ class CertificateAuthority:
     key: PrivateKey
 
     @classmethod
-    def create(cls, cluster_id: str, now_unix_ms: int) -> CertificateAuthority:
-        """A new CA, valid for ten years; it may sign leaves only (path length 0)."""
+    def create(
+        cls, cluster_id: str, now_unix_ms: int, *, extensions: Sequence[tuple[x509.ExtensionType, bool]] = ()
+    ) -> CertificateAuthority:
+        """A new CA, valid for ten years; it may sign leaves only (path length 0). `extensions`: further ones, each
+        with whether it is critical."""
         key = new_private_key()
         usage = _key_usage(signs_certificates=True)
-        certificate = (
+        builder = (
             _builder(f"Fairway CA {cluster_id}", key.public_key(), now_unix_ms, CA_LIFETIME_DAYS)
             .issuer_name(_name(f"Fairway CA {cluster_id}"))
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
             .add_extension(usage, critical=True)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
-            .sign(key, hashes.SHA256())
         )
-        return cls(certificate, key)
+        for extension, critical in extensions:
+            builder = builder.add_extension(extension, critical)
+        return cls(builder.sign(key, hashes.SHA256()), key)
 
     @classmethod
     def from_pem(cls, certificate_pem: bytes, key_pem: bytes) -> CertificateAuthority:

@@ -66,13 +66,17 @@ def origin(certificate: Certificate, issuer: Issuer | None) -> str:
     return issuer.directory if issuer is not None else certificate.issuer
 
 
-def is_due(certificate: Certificate, issuer: Issuer | None, now_unix_ms: int, key_epoch: int = 0) -> bool:
-    """`key_epoch`: the cluster's `route_key_epoch`."""
+def is_due(
+    certificate: Certificate, issuer: Issuer | None, now_unix_ms: int, key_epoch: int = 0, route_ca_id: str = ""
+) -> bool:
+    """`key_epoch`: the cluster's `route_key_epoch`. `route_ca_id`: of the CA that signs for `tls: cluster` now."""
     if now_unix_ms >= certificate.renew_unix_ms:
         return True
     if certificate.failures:  # an issuer that was created again may have been corrected
         return issuer is not None and issuer.meta.created_unix_ms > certificate.meta.updated_unix_ms
-    if certificate.key_epoch < key_epoch:
+    if certificate.key_epoch < key_epoch or (
+        certificate.issuer == CLUSTER_ISSUER and certificate.route_ca_id != route_ca_id
+    ):
         return True
     return certificate.issued_by != origin(certificate, issuer) and (
         issuer is not None or certificate.issuer == CLUSTER_ISSUER

@@ -12,12 +12,14 @@ import trio
 
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
-from daemon.identity.authority import cluster_of, open_authority
+from daemon.identity.authority import cluster_of
 from daemon.identity.field_sealing import opened_field, seal_fields
 from daemon.identity.keys import new_private_key, private_key_pem
 from daemon.ingress import certificates_plan as plan
 from daemon.ingress.issuing import server_certificate
+from daemon.ingress.route_ca import open_route_ca
 from daemon.leader.loops import Loop, changes_to
+from daemon.state.route_ca import route_ca_id
 from proto.http_pb2 import Certificate, ChallengeKind, Fault, Issuer
 from proto.process import clock
 from raft.store import Store
@@ -38,7 +40,7 @@ class IngressKeeper:
         self._advice_unix_ms: dict[str, int] = {}  # certificate's id -> when its issuer is asked about it
 
     def loops(self) -> list[Loop]:
-        ordering = changes_to("certificates", "issuers", "clusters")
+        ordering = changes_to("certificates", "issuers", "clusters", "route_authorities")
         return [
             Loop("wanted certificates", 60, self._list, wakes=changes_to("services", "certificates"), share_max=0.05),
             Loop("cluster certificates", 60, partial(self._renew, own=True), wakes=ordering),
@@ -57,10 +59,11 @@ class IngressKeeper:
         """Orders come before questions."""
         store, now = self._context.store, clock.unix_ms()
         orders, questions = [], []
+        ca_id = route_ca_id(store)
         for each in store.table(Certificate):
             if each.issuer and (each.issuer == CLUSTER_ISSUER) == own:
                 issuer = store.table(Issuer).unique("name", each.issuer)
-                if plan.is_due(each, issuer, now, cluster_of(store).route_key_epoch):
+                if plan.is_due(each, issuer, now, cluster_of(store).route_key_epoch, ca_id):
                     orders.append(partial(self._order, each, issuer))
                 elif not own and not each.failures and now >= self._advice_unix_ms.get(each.meta.id, 0):
                     questions.append(partial(self._ask, each, issuer))
@@ -73,10 +76,11 @@ class IngressKeeper:
     async def _order(self, certificate: Certificate, issuer: Issuer | None) -> None:
         identity, host = self._context.identity, certificate.meta.name
         key_epoch = cluster_of(self._context.store).route_key_epoch
+        ca_id = route_ca_id(self._context.store) if certificate.issuer == CLUSTER_ISSUER else ""
 
         def issued(latest: Certificate) -> None:
             plan.note_issued(latest, chain, plan.origin(certificate, issuer), clock.unix_ms())
-            latest.sealed_key, latest.key_epoch = key, key_epoch
+            latest.sealed_key, latest.key_epoch, latest.route_ca_id = key, key_epoch, ca_id
             seal_fields(identity, latest)
 
         def publish(kind: ChallengeKind.ValueType, proof: str) -> None:
@@ -84,7 +88,7 @@ class IngressKeeper:
 
         try:
             if certificate.issuer == CLUSTER_ISSUER:
-                authority = open_authority(cluster_of(self._context.store), identity.cluster_key)
+                authority = open_route_ca(self._context.store, identity, host)
                 chain, key = server_certificate(authority, host, clock.unix_ms())
             else:
                 account = await self._account_key(_present(issuer, certificate.issuer))

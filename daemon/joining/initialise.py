@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from google.protobuf.message import Message
+
 from daemon.config.checks import unicast_address_error
 from daemon.config.sections import Config
 from daemon.errors import Kind, Refused
@@ -23,6 +25,7 @@ from daemon.identity.own_address import own_address
 from daemon.identity.places import place_text
 from daemon.identity.sealing import new_key
 from daemon.ids import new_id
+from daemon.ingress.route_ca import first_route_ca
 from daemon.joining.join_plan import host_network
 from daemon.leader.encryption_plan import state_at_start
 from daemon.state.leases import LeasePool
@@ -87,10 +90,11 @@ def initialise(
     worker_token, worker_text = _token(authority, objects.NODE_ROLE_WORKER, now_unix_ms)
     mac = tunnel_mac(node.meta.id)
     first_tokens = () if request.strict else (voter_token, worker_token)
-    transaction = _first_transaction(cluster, node, first_tokens, mac, now_unix_ms)
     membership = Membership(cluster_id, cluster_name, node.meta.id, node_name, True, address)
     folder, ca = config.identity_folder, authority.certificate
     identity = Identity(folder, membership, key, certificate, ca, cluster_key)
+    route_ca = first_route_ca(identity, now_unix_ms, new_id)
+    transaction = _first_transaction(cluster, node, (route_ca, *first_tokens), mac, now_unix_ms)
     reply = first_operator(authority, cluster_id, now_unix_ms)
     reply.node_id = node.meta.id
     reply.address = place_text(address, config.api.port)
@@ -143,7 +147,7 @@ def first_operator(authority: CertificateAuthority, cluster_id: str, now_unix_ms
 def _first_transaction(
     cluster: objects.Cluster,
     node: objects.Node,
-    first_tokens: tuple[objects.JoinToken, ...],
+    others: tuple[Message, ...],
     mac: str,
     now_unix_ms: int,
 ) -> Transaction:
@@ -157,8 +161,8 @@ def _first_transaction(
     )
     builder = TransactionBuilder().create(cluster).create(tenant).create(node)
     builder.create(block_lease).create(ordinal_lease)
-    for token in first_tokens:
-        builder.create(token)
+    for each in others:
+        builder.create(each)
     return builder.build(new_id(), "local/init", now_unix_ms)
 
 

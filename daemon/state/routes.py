@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from daemon.errors import Kind, Refused
 from daemon.state.domains import Domains
 from daemon.state.host_listeners import listener_at, program_of
+from daemon.state.route_ca import route_ca_problem
 from daemon.state.tenants import grant_hint, isolated_tenant, isolated_tenants
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Issuer, Route
@@ -114,6 +115,9 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
 
 def _check_issuer(store: Store, tenant: str, route: Route, where: str) -> None:
     name = route.tls.issuer
+    for host in route.hosts if name == CLUSTER_ISSUER else ():
+        if problem := route_ca_problem(store, host):
+            raise Refused(f"{where}: {problem}", Kind.NOT_POSSIBLE)
     if name in ("", CLUSTER_ISSUER):
         return
     if (own := isolated_tenant(store, tenant)) is not None and name not in own.issuers:

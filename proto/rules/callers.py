@@ -103,6 +103,8 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.ADMIN, Scope.CLUSTER, "SetQuota RemoveQuota Allow Disallow"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "Rebalance CollectGarbage UpdateEncryption"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartMaintenance SteerMaintenance SetSchedule RemoveSchedule"),
+        **_reads(Verb.VIEW, Scope.OWN, "GetRouteCa"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "RotateRouteCa"),
     },
     "fairway.v1.Host": {
         **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy"),

@@ -64,7 +64,10 @@ class Edge:
             cluster.fairway("allow", "mount", source)
         shutil.copy(Path(__file__).with_name("server.py"), self.folder)
         self.ca = self.folder / "cluster-ca.pem"
-        self.ca.write_text(cluster.fairway("route", "ca").stdout)
+        self.fetch_ca()
+
+    def fetch_ca(self):
+        self.ca.write_text(self.cluster.fairway("route", "ca").stdout)
         self.trust = ssl.create_default_context(cafile=self.ca)
 
     def compose(self, app, services, secrets=None, configs=None):

@@ -69,6 +69,26 @@ def test_a_host_that_is_left_out_keeps_no_key_that_is_in_use(edge):
         edge.wait_for_tls(name)
 
 
+def test_routes_switch_to_a_limited_ca_that_clients_trusted_beforehand(edge):
+    name = new_name(edge)
+    edge.serve({"hosts": name, "tls": "cluster"})
+    edge.wait_for_tls(name)
+    before = edge.certificate(name)
+    edge.cluster.fairway("route", "rotate-ca", "--domain", name)
+    try:
+        edge.fetch_ca()
+        assert edge.certificate(name) == before
+        edge.cluster.fairway("route", "rotate-ca", "--finish")
+        edge.until(lambda: all(edge.certificate(name, each) != before for each in HOSTS), "reissued")
+        edge.fetch_ca()
+        assert edge.ca.read_text().count("BEGIN") == 1
+        assert edge.curl("-o", "/dev/null", "-w", "%{http_code}", f"https://{name}/") == "200"
+    finally:
+        edge.cluster.fairway("route", "rotate-ca", "--cancel", ok=False)
+        edge.cluster.fairway("route", "rotate-ca", "--any-domain", "--now")
+        edge.fetch_ca()
+
+
 def test_each_kind_of_challenge_gets_a_certificate_for_all_hosts(edge, pebble):
     for host in HOSTS:
         hook = edge.lab.paths.host_state(host) / "etc/dns-hook"

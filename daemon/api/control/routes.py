@@ -8,12 +8,14 @@ import grpc
 
 from daemon.access.call import Call
 from daemon.errors import Refused
+from daemon.ingress import route_ca
 from daemon.ingress.listing_plan import list_routes
 from daemon.ingress.traffic import LOG_LINES_MAX
 from daemon.rpc.asking import ask_each
 from proto import http_pb2 as http
 from proto import objects_pb2 as objects
 from proto.process.grpc_trio import call as answered
+from proto.route_ca_pb2 import GetRouteCaRequest, RotateRouteCaRequest, RouteCaReply
 
 HOST_S_MAX = 5.0
 
@@ -23,6 +25,15 @@ class ControlRoutes:
 
     async def list_routes(self, _request: http.ListRoutesRequest, call: Call) -> http.ListRoutesReply:
         return http.ListRoutesReply(routes=list_routes(await call.current_store()))
+
+    async def get_route_ca(self, _request: GetRouteCaRequest, call: Call) -> RouteCaReply:
+        return route_ca.describe(await call.current_store())
+
+    async def rotate_route_ca(self, request: RotateRouteCaRequest, call: Call) -> RouteCaReply:
+        await call.commit(
+            lambda store, now, new_id: (route_ca.plan_rotation(store, call.identity, request, now, new_id), None)
+        )
+        return route_ca.describe(call.store)
 
     async def read_traffic(self, request: http.ReadTrafficRequest, call: Call) -> http.ReadTrafficReply:
         if request.log_lines > LOG_LINES_MAX:
