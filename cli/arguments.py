@@ -206,7 +206,12 @@ def _add_command(children: Any, word: str, command: Command, raw: Any) -> None:
 def _add_connection(parser: argparse.ArgumentParser, default: Any) -> None:
     # Not given below the command, they keep what was given before it: hence SUPPRESS there.
     group = parser.add_argument_group("connection")
-    group.add_argument("--context", metavar="NAME", default=default, help="context to use (see 'fairway context ls')")
+    group.add_argument(
+        "--context",
+        metavar="NAME",
+        default=default,
+        help="context to use (see 'fairway context ls'), or ssh://USER@HOST",
+    )
     group.add_argument("--socket", metavar="PATH", default=default, help="Unix socket of fairwayd")
     group.add_argument("--tenant", metavar="NAME", default=default, help="tenant to work in (see 'fairway tenant ls')")
 

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import socket
-from collections.abc import Callable, Generator, Iterator, Mapping
-from dataclasses import dataclass, field
+import threading
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from operator import methodcaller
+from pathlib import Path
 from typing import Any, TypeVar, cast
 from urllib.parse import quote
 
 import grpc
 
-from cli import contexts
+from cli import context_expiry, context_refresh, contexts, ssh
+from cli.addresses import SOCKET_DEFAULT, race, why_unreachable
 from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.printing.plain_replies import without_colours
 from proto import control_pb2_grpc
@@ -22,7 +26,6 @@ from proto.rules.metadata import REFUSAL_CODE, TENANT
 
 T = TypeVar("T")
 
-SOCKET_DEFAULT = "/run/fairway/fairwayd.sock"
 CONNECT_SECONDS_MAX = 3.0
 CALL_SECONDS_MAX = 30.0
 MESSAGE_BYTES_MAX = 64 << 20
@@ -38,17 +41,24 @@ OPTIONS = [
     ("grpc.keepalive_timeout_ms", 10_000),
     ("grpc.http2.ping_timeout_ms", 10_000),
     ("grpc.http2.max_pings_without_data", 0),
+    ("grpc.client_idle_timeout_ms", 2**31 - 1),  # never: an ssh tunnel takes one connection only
 ]
 
 
 @dataclass(frozen=True)
 class Target:
-    """Where to connect: a Unix socket, or addresses with the PEM files of a context."""
+    """Where to connect: a Unix socket, ssh:// URLs, or addresses with the PEM files of a context."""
 
     socket: str = ""
     addresses: list[str] = field(default_factory=list)
-    pem: dict[str, bytes] = field(default_factory=dict)
+    pem: dict[str, bytes] = field(default_factory=dict, repr=False)
     context: str = ""
+    folder: Path | None = None  # where the context is stored, and kept current
+    refresh: Callable[[Target], Target] | None = None  # called before each new connection
+
+    @property
+    def is_ssh(self) -> bool:
+        return any(map(ssh.is_url, self.addresses))
 
     @property
     def places(self) -> list[str]:
@@ -63,25 +73,39 @@ def choose_target(context: str | None, socket_path: str | None, environment: Map
         if given := environment.get("FAIRWAY_SOCKET"):
             return Target(socket=given)
         context = environment.get("FAIRWAY_CONTEXT")
+    if context and ssh.is_url(context):
+        return Target(addresses=[context])
     known = contexts.read(contexts.folder_of(environment))
     name = context or known.current
-    if not name:
-        return Target(socket=SOCKET_DEFAULT)
+    return stored_target(known, name) if name else Target(socket=SOCKET_DEFAULT)
+
+
+def stored_target(known: contexts.Contexts, name: str) -> Target:
     chosen = known.find(name)
-    return Target(addresses=chosen.addresses, pem=contexts.read_pem(known, chosen), context=name)
+    return Target(addresses=chosen.addresses, pem=contexts.read_pem(known, chosen), context=name, folder=known.folder)
 
 
-def connect(options: argparse.Namespace) -> Cluster:
+def connect(options: argparse.Namespace, *, prompts: bool = True) -> Cluster:
     """The cluster that a command's options, or else the environment, choose."""
     for_people = getattr(options, "output", "json") != "json"
     tenant = getattr(options, "tenant", None) or os.environ.get("FAIRWAY_TENANT", "")
-    return Cluster(choose_target(options.context, options.socket, os.environ), for_people=for_people, tenant=tenant)
+    target = choose_target(options.context, options.socket, os.environ)
+    return Cluster(target, for_people=for_people, tenant=tenant, prompts=prompts)
 
 
 def connect_local(options: argparse.Namespace) -> Cluster:
-    """The daemon of this host, whatever the current context is: for what concerns the host itself."""
-    path = options.socket or os.environ.get("FAIRWAY_SOCKET") or SOCKET_DEFAULT
-    return Cluster(Target(socket=path))
+    """For what concerns one host: the daemon of this host, whatever the current context is, unless --context or
+    FAIRWAY_CONTEXT names an ssh context."""
+    path = os.environ.get("FAIRWAY_SOCKET")
+    named = None if options.socket else options.context or (None if path else os.environ.get("FAIRWAY_CONTEXT"))
+    if named and ssh.is_url(named):
+        return Cluster(Target(addresses=[named]))
+    if named:
+        with contextlib.suppress(CommandFailed):
+            context = contexts.read(contexts.folder_of(os.environ)).find(named)
+            if context.is_ssh:
+                return Cluster(Target(addresses=context.addresses[:1], context=named))
+    return Cluster(Target(socket=options.socket or path or SOCKET_DEFAULT))
 
 
 @dataclass(frozen=True)
@@ -97,23 +121,46 @@ class _Methods:
 class Cluster:
     """A connection that is made when first needed, to the first place that answers."""
 
-    def __init__(self, target: Target, *, for_people: bool = False, tenant: str = "") -> None:
-        """`for_people`: what is in the replies is printed as text, to a terminal perhaps."""
-        self._target = target
+    def __init__(self, target: Target, *, for_people: bool = False, tenant: str = "", prompts: bool = True) -> None:
+        """`for_people`: what is in the replies is printed as text, to a terminal perhaps. `prompts`: ssh may ask for a
+        passphrase."""
+        self.target = target
         self._for_people = for_people
+        self._prompts = prompts
         self.tenant = tenant  # that every call asks for; may be ALL_TENANTS
-        self._next = 0
+        self._place = ""  # of the latest connection
+        self._given_up: list[str] = []  # places, the latest last
+        self._has_alternatives = True  # to the latest connection; not if every place was tried for it
         self._channel: grpc.Channel | None = None
+        self._tunnel: ssh.Tunnel | None = None
+        self._connecting = threading.Lock()
 
     @property
     def is_local(self) -> bool:
         """Whether this is a host's own socket, which serves Local too."""
-        return bool(self._target.socket)
+        return bool(self.target.socket) or self.target.is_ssh
 
     def close(self) -> None:
         if self._channel is not None:
             self._channel.close()
             self._channel = None
+        if self._tunnel is not None:
+            self._tunnel.close()
+            self._tunnel = None
+
+    @contextlib.contextmanager
+    def for_thread(self) -> Iterator[Cluster]:
+        """A connection for another thread's streams. Threads share an ssh session, since each would be a login."""
+        if self.target.is_ssh:
+            yield self
+            return
+        with contextlib.closing(Cluster(self.target, for_people=self._for_people, tenant=self.tenant)) as own:
+            own._reload()
+            yield own
+
+    def open(self, asked: str) -> None:
+        """Connects now, which also brings a stored context up to date."""
+        self._connect(asked)
 
     def ask(self, asked: str, *, repeatable: bool = False) -> control_pb2_grpc.ControlStub:
         """`call` for one request and one reply: `cluster.ask("remove the app").RemoveApp(request)`."""
@@ -146,7 +193,7 @@ class Cluster:
             for reply in replies:
                 yield without_colours(reply) if self._for_people else reply
         except grpc.RpcError as error:
-            raise explain(asked, error) from error
+            raise self._explain(asked, error) from error
         finally:
             if isinstance(replies, grpc.RpcContext):
                 replies.cancel()
@@ -154,7 +201,17 @@ class Cluster:
     def reconnect(self) -> None:
         """The next call connects anew, to the next address."""
         self.close()
-        self._next += 1
+        self._given_up = [*(each for each in self._given_up if each != self._place), self._place]
+        self._reload()
+
+    def _reload(self) -> None:
+        """A command may run for days, while others renew its context."""
+        target = self.target
+        if target.folder is not None and target.pem:
+            with contextlib.suppress(CommandFailed):
+                stored = stored_target(contexts.read(target.folder), target.context)
+                if not set(stored.addresses).isdisjoint(target.addresses):  # else it is another cluster's now
+                    self.target = replace(target, addresses=stored.addresses, pem=stored.pem)
 
     def _control(self, channel: grpc.Channel) -> control_pb2_grpc.ControlStub:
         stub = control_pb2_grpc.ControlStub(channel)
@@ -164,34 +221,105 @@ class Cluster:
         return stub
 
     def _attempt(self, asked: str, invoke: Callable[[grpc.Channel], T], repeatable: bool) -> T:
-        attempts = len(self._target.places) if repeatable else 1
+        attempts = max(len(self.target.places), 1) if repeatable else 1
         for attempt in range(attempts):
             try:
                 reply = invoke(self._connect(asked))
                 return without_colours(reply) if self._for_people else reply
             except grpc.RpcError as error:
-                failure = explain(asked, error)
-                if failure.exit_code != EXIT_UNREACHABLE or attempt == attempts - 1:
+                failure = self._explain(asked, error)
+                if failure.exit_code != EXIT_UNREACHABLE or attempt == attempts - 1 or not self._has_alternatives:
                     raise failure from error
                 self.reconnect()
         raise AssertionError("every attempt returns or raises")
 
+    def _explain(self, asked: str, error: grpc.RpcError) -> CommandFailed:
+        failure, tunnel = explain(asked, error), self._tunnel
+        if failure.exit_code == EXIT_UNREACHABLE and not _refusal_code(error) and tunnel and not tunnel.is_open:
+            return CommandFailed(asked, tunnel.why_closed(), EXIT_UNREACHABLE)
+        return failure
+
     def _connect(self, asked: str) -> grpc.Channel:
-        if self._channel is not None:
+        with self._connecting:
+            if self._tunnel is not None and not self._tunnel.is_open:
+                self.close()
+            if self._channel is None:
+                if self.target.refresh is not None:
+                    self.target = self.target.refresh(self.target)
+                fresh = [each for each in self.target.places if each not in self._given_up]
+                places = fresh + [each for each in self._given_up if each in self.target.places]
+                open_any = self._open_ssh if self.target.is_ssh else self._open_best
+                self._place, self._channel = open_any(asked, places)
             return self._channel
+
+    def _open_ssh(self, asked: str, urls: Sequence[str]) -> tuple[str, grpc.Channel]:
         reasons = []
-        places = self._target.places
-        for offset in range(len(places)):
-            place = places[(self._next + offset) % len(places)]
+        for url in urls:
             try:
-                _probe(place)
-            except OSError as error:
-                reasons.append(_why(place, error))
+                self._tunnel = ssh.Tunnel(url, prompts=self._prompts)
+                return url, _open(self.target, self._tunnel.socket_path)
+            except ssh.SshFailed as failure:
+                reasons.append(str(failure))
+        raise CommandFailed(asked, "; ".join(reasons), EXIT_UNREACHABLE)
+
+    def _open_best(self, asked: str, places: Sequence[str]) -> tuple[str, grpc.Channel]:
+        """The first voter that answers and has a leader, so that no change is sent to one that is frozen, cut off or
+        removed. Failing that, any daemon: the call itself then says what is wrong."""
+        target, reasons, refused_by_tls = self.target, {}, False
+        without_leader: list[str] = []
+        failing: list[str] = []
+        self._has_alternatives = True
+        for place, error in race(places, _probe):
+            if error is not None:
+                reasons[place] = why_unreachable(place, error)
                 continue
-            self._next = (self._next + offset) % len(places)
-            self._channel = _open(self._target, place)
-            return self._channel
-        raise CommandFailed(asked, "; ".join(reasons) or "the context has no address", EXIT_UNREACHABLE)
+            channel = _open(target, place)
+            try:
+                if place.startswith("/") or _has_leader(target, place, channel):
+                    return place, channel
+                without_leader.append(place)
+            except grpc.RpcError as refusal:
+                if _is_final(refusal):
+                    return place, channel
+                if refusal.code() == grpc.StatusCode.UNAVAILABLE and _is_refused_by_tls(refusal):
+                    reasons[place], refused_by_tls = f"{place}: {explain('', refusal)}", True
+                else:
+                    failing.insert(0 if _refusal_code(refusal) else len(failing), place)
+            channel.close()
+        self._has_alternatives = False
+        if place := next(iter(without_leader + failing), ""):
+            return place, _open(target, place)
+        message = "; ".join(reasons[each] for each in places if each in reasons) or "the context has no address"
+        raise CommandFailed(asked, _blame_context(target, message) if refused_by_tls else message, EXIT_UNREACHABLE)
+
+
+def _has_leader(target: Target, place: str, channel: grpc.Channel) -> bool:
+    """Also updates the stored context. Raises RpcError."""
+    control = control_pb2_grpc.ControlStub(channel)
+    reply = control.GetContext(context_refresh.question(target.pem), timeout=CONNECT_SECONDS_MAX)
+    if reply.has_leader and target.folder is not None:
+        context_refresh.refresh(target.folder, target.context, target.pem, place, reply, control)
+    return reply.has_leader
+
+
+def _is_final(error: grpc.RpcError) -> bool:
+    """Whether another voter would do no better: this one is an older build, or refuses the caller."""
+    older_or_busy = error.code() in (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.RESOURCE_EXHAUSTED)
+    return older_or_busy or _refusal_code(error) in ("revoked", "expired")
+
+
+def _blame_context(target: Target, message: str) -> str:
+    if target.folder is None:
+        return message
+    validity = context_expiry.Validity.of(target.pem["certificate"])
+    problem = validity.problem(target.context) if validity is not None else ""
+    return problem or f"{message}. A context also ends when it misses a rotation of the CA; {context_expiry.WAY_BACK}"
+
+
+def _refusal_code(error: Any) -> str:
+    """Empty unless a daemon refused the call."""
+    trailing = error.trailing_metadata() if hasattr(error, "trailing_metadata") else ()
+    return next((str(value) for key, value in trailing or () if key == REFUSAL_CODE), "")
 
 
 def host_port(address: str) -> tuple[str, int]:
@@ -215,21 +343,6 @@ def _probe(place: str) -> None:
         pass
 
 
-def _why(place: str, error: OSError) -> str:
-    if not place.startswith("/"):
-        return f"{place} does not answer ({error.strerror or error})"
-    if isinstance(error, PermissionError):
-        return f"you may not use {place}; run as root, or choose a context (fairway context ls)"
-    if isinstance(error, FileNotFoundError | ConnectionRefusedError):
-        has_systemd = os.path.isdir("/run/systemd/system")  # noqa: PTH112
-        start = "systemctl start fairwayd" if has_systemd else "containerd first, then fairwayd"
-        return (
-            f"no fairwayd listens on {place}; start it ({start}), "
-            "or choose a cluster with --context, --socket or 'fairway context use'"
-        )
-    return f"{place}: {error.strerror or error}"
-
-
 def _open(target: Target, place: str) -> grpc.Channel:
     if place.startswith("/"):
         # Without a plain authority some servers refuse the percent-encoded path.
@@ -250,7 +363,7 @@ def _is_refused_by_tls(status: Any) -> bool:
 
     By TLS 1.3 (RFC 8446, 2 and 4.4.2) a client has finished before its certificate is looked at: a server that
     does not want it just hangs up. That something listens there was seen before (`_probe`)."""
-    if any(key == REFUSAL_CODE for key, _ in status.trailing_metadata() or ()):
+    if _refusal_code(status):
         return False
     words = (status.details() or "").lower()
     hung_up = "failed to connect" in words and ("socket closed" in words or "connection reset" in words)

@@ -176,8 +176,8 @@ OPTION_HINTS: Mapping[tuple[str, str], str] = {
 
 # Options before the command.
 GLOBAL_HINTS: Mapping[str, str] = {
-    "-H": "choose a cluster with --context NAME (`fairway context ls` lists them), or a socket with --socket PATH",
-    "--host": "choose a cluster with --context NAME (`fairway context ls` lists them), or a socket with --socket PATH",
+    "-H": "choose a cluster with --context NAME or --context ssh://USER@HOST, or a socket with --socket PATH",
+    "--host": "choose a cluster with --context NAME or --context ssh://USER@HOST, or a socket with --socket PATH",
     "-n": "there are no namespaces; name an app after the command, as in: fairway ps {APP}",
     "--namespace": "there are no namespaces; name an app after the command, as in: fairway ps {APP}",
 }

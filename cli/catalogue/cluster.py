@@ -238,6 +238,63 @@ CLUSTER: tuple[Command, ...] = (
         (QUIET, OUTPUT),
     ),
     Command(
+        "context create",
+        "cli.commands.contexts:create",
+        "Create a context for a new admin. Run it as root on a voter; it needs no leader and no working context.",
+        (
+            "fairway context create",
+            "fairway context create prod --label anna --export > prod.json",
+            "fairway --context ssh://root@host-1 context create prod",
+        ),
+        (
+            option("name", metavar="NAME", nargs="?", default="", help="name of the context (default: the cluster's)"),
+            option(
+                "--label", default="", help="part of the admin's name in 'fairway auth ls' (default: the node's name)"
+            ),
+            option(
+                "--address",
+                action="append",
+                default=[],
+                metavar="HOST[:PORT]",
+                help="address to try before the voters' own, such as a load balancer (repeatable)",
+            ),
+            flag("--export", help="print the context for 'fairway context import' instead of storing it"),
+            OUTPUT,
+        ),
+    ),
+    Command(
+        "context add",
+        "cli.commands.contexts:add",
+        "Add a context that connects through SSH, as root or as a user with sudo.",
+        (
+            "fairway context add prod ssh://root@host-1",
+            "fairway context add prod ssh://anna@host-1:2222 ssh://anna@host-2",
+        ),
+        (
+            option("name", metavar="NAME"),
+            option(
+                "urls", metavar="URL", nargs="+", help="ssh://[USER@]HOST[:PORT] of a voter; several are tried in turn"
+            ),
+        ),
+    ),
+    Command(
+        "context update",
+        "cli.commands.contexts:update",
+        "Change the addresses of a context. It learns those of the voters by itself.",
+        ("fairway context update prod --add-address fairway.example.com:7443",),
+        (
+            option("name", metavar="CONTEXT"),
+            option("--add-address", action="append", default=[], metavar="ADDRESS", help="address to add (repeatable)"),
+            option(
+                "--remove-address",
+                action="append",
+                default=[],
+                metavar="ADDRESS",
+                help="address to remove (repeatable)",
+            ),
+        ),
+    ),
+    Command(
         "context use",
         "cli.commands.contexts:use",
         "Set the current context.",
@@ -270,6 +327,12 @@ CLUSTER: tuple[Command, ...] = (
             option("file", metavar="FILE", help="file from 'fairway context export', or - for standard input"),
             option("--name", default="", help="name of the new context (default: its exported name)"),
         ),
+    ),
+    Command(
+        "context dial-stdio",
+        "cli.commands.dial_stdio:run",
+        "Connect standard input and output to the daemon of this host. SSH contexts run this command.",
+        ("fairway context dial-stdio",),
     ),
     Command(
         "completion",

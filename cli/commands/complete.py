@@ -31,7 +31,7 @@ def complete(arguments: Sequence[str]) -> int:
         if "CONTEXT" in kinds:
             names.update(contexts.read(contexts.folder_of(os.environ)).known)
         if _OF_TASKS & set(kinds) or any(kind in _LISTS for kind in kinds):
-            names.update(_names(connect(options), kinds))
+            names.update(_names(connect(options, prompts=False), kinds))
     print("".join(f"{name}\n" for name in sorted(names)), end="")
     return EXIT_OK
 

@@ -1,15 +1,20 @@
-"""`context ls`, `use`, `rm`, `export` and `import`."""
+"""`context ls`, `create`, `add`, `update`, `use`, `rm`, `export` and `import`."""
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import dataclasses
 import os
+import re
 import sys
+import tempfile
 from pathlib import Path
 
-from cli import contexts
+from cli import context_expiry, contexts, ssh
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+
+_ADDRESS = re.compile(r"(?:\w[\w.-]{0,252}|\[[0-9A-Fa-f:.]+\])(?::(?P<port>\d{1,5}))?", re.ASCII)
 
 
 def _known() -> contexts.Contexts:
@@ -17,24 +22,116 @@ def _known() -> contexts.Contexts:
 
 
 def ls(options: argparse.Namespace) -> int:
-    from cli.printing import output  # protobuf is not needed by the other commands here
+    from cli.printing import output  # protobuf is not needed by all commands here
 
     known = _known()
     ordered = [known.known[name] for name in sorted(known.known)]
     if options.quiet:
         print("".join(f"{context.name}\n" for context in ordered), end="")
-    elif options.output == "json":
-        output.print_json([{**dataclasses.asdict(each), "current": each.name == known.current} for each in ordered])
-    else:
-        rows = [("*" if each.name == known.current else "", each.name, ",".join(each.addresses)) for each in ordered]
-        output.print_table(("CURRENT", "CONTEXT", "ADDRESSES"), rows)
-        if not rows:
-            print(
-                "There are no contexts: commands go to the daemon of this host. On a host of a cluster, "
-                "`fairway context export NAME` prints one for `fairway context import`.",
-                file=sys.stderr,
-            )
+        return EXIT_OK
+    items, rows = [], []
+    for context in ordered:
+        validity = context_expiry.of_context(known, context)
+        ends_unix_ms, warning = (validity.ends_unix_ms, validity.warning(context.name)) if validity else (0, "")
+        current = context.name == known.current
+        items.append(
+            {**dataclasses.asdict(context), "current": current, "expires_unix_ms": ends_unix_ms, "warning": warning}
+        )
+        expires = context_expiry.date(ends_unix_ms) if validity else "-"
+        rows.append(("*" if current else "", context.name, ",".join(context.addresses), expires))
+    if options.output == "json":
+        output.print_json(items)
+        return EXIT_OK
+    output.print_table(("CURRENT", "CONTEXT", "ADDRESSES", "EXPIRES"), rows)
+    for warning in filter(None, (item["warning"] for item in items)):
+        output.warn(warning)
+    if not rows:
+        print(
+            "There are no contexts: commands go to the daemon of this host. On a voter, "
+            "`fairway context create --export` prints one for `fairway context import`.",
+            file=sys.stderr,
+        )
     return EXIT_OK
+
+
+def create(options: argparse.Namespace) -> int:
+    from cli.connection import connect_local
+    from cli.printing import output
+    from proto.contexts_pb2 import CreateContextRequest
+    from proto.formats import keys
+
+    if options.name:
+        contexts.check_name(options.name)
+    given = [_checked(each, by_ssh=False) for each in options.address]
+    key = keys.new_private_key()
+    request = CreateContextRequest(request_pem=keys.certificate_request_pem(key), label=options.label)
+    with contextlib.closing(connect_local(options)) as daemon:
+        reply = daemon.ask_local("create a context").CreateContext(request)
+    if reply.not_recorded:
+        output.warn(f"{reply.admin} works now, but `fairway auth ls` will list it only later: {reply.not_recorded}")
+    name, voters = options.name or reply.cluster_name, list(reply.voter_addresses)
+    pem = {"certificate": reply.certificate_pem, "key": keys.private_key_pem(key), "ca": reply.ca_pem}
+    revoke = f"`fairway auth revoke {reply.admin}` revokes it."
+    if options.export:
+        print(contexts.export_text(name, list(dict.fromkeys(given + voters)), pem, reply.cluster_id, voters), end="")
+        print(f"Created the admin {reply.admin}; {revoke}", file=sys.stderr)
+        return EXIT_OK
+    known = _known_or_new()
+    if (before := known.known.get(name)) is not None and before.cluster_id == reply.cluster_id:
+        given += [each for each in before.addresses if each not in contexts.voters_of(known, before)]
+    name = contexts.add(known, name, list(dict.fromkeys(given + voters)), pem, reply.cluster_id, voters)
+    text = f"Stored the context {name} for the new admin {reply.admin}; {revoke}{_how_to_use(name)}"
+    return output.print_result(options, {"context": name, "admin": reply.admin}, text)
+
+
+def _known_or_new() -> contexts.Contexts:
+    """A damaged contexts.json must not keep root out."""
+    from cli.printing import output
+
+    try:
+        return _known()
+    except CommandFailed as failure:
+        folder = contexts.folder_of(os.environ)
+        try:
+            descriptor, aside = tempfile.mkstemp(prefix="contexts.json.damaged-", dir=folder)
+            os.close(descriptor)
+            (folder / "contexts.json").replace(aside)
+        except OSError:
+            raise failure from None
+        output.warn(f"contexts.json could not be read, and was moved to {aside}")
+        return contexts.Contexts(folder)
+
+
+def add(options: argparse.Namespace) -> int:
+    urls, known = [_checked(each, by_ssh=True) for each in options.urls], _known()
+    if options.name in known.known:
+        raise CommandFailed(f"context {options.name}", "it exists already; see: fairway context update --help")
+    name = contexts.add(known, options.name, urls, {})
+    print(f"Stored the context {name}.{_how_to_use(name)}")
+    return EXIT_OK
+
+
+def update(options: argparse.Namespace) -> int:
+    if not options.add_address and not options.remove_address:
+        raise CommandFailed("context update", "give --add-address or --remove-address", EXIT_USAGE)
+    known = _known()
+    context = known.find(options.name)
+    added = [_checked(each, by_ssh=context.is_ssh) for each in options.add_address]
+    addresses = contexts.change_addresses(known, options.name, added, options.remove_address)
+    print(f"The addresses of {options.name} are {', '.join(addresses)}.")
+    return EXIT_OK
+
+
+def _checked(address: str, *, by_ssh: bool) -> str:
+    if by_ssh:
+        ssh.Destination.parse(address)
+    elif (match := _ADDRESS.fullmatch(address)) is None or not 0 < int(match["port"] or 1) < 1 << 16:
+        raise CommandFailed(f"address {address!r}", "write HOST, HOST:PORT or [IPV6]:PORT", EXIT_USAGE)
+    return address
+
+
+def _how_to_use(name: str) -> str:
+    return "" if _known().current == name else f"\nTo switch to it: fairway context use {name}"
 
 
 def use(options: argparse.Namespace) -> int:
@@ -52,6 +149,16 @@ def rm(options: argparse.Namespace) -> int:
 
 
 def export(options: argparse.Namespace) -> int:
+    from cli.connection import Cluster, stored_target
+    from cli.printing import output
+
+    target = stored_target(_known(), options.name)
+    if not target.is_ssh:
+        try:
+            with contextlib.closing(Cluster(target)) as cluster:
+                cluster.open("the export may lack some voters")
+        except CommandFailed as failure:
+            output.warn(str(failure))
     print(contexts.export(_known(), options.name), end="")
     return EXIT_OK
 
@@ -59,11 +166,11 @@ def export(options: argparse.Namespace) -> int:
 def load(options: argparse.Namespace) -> int:
     try:
         if options.file == "-":
-            text = sys.stdin.read(contexts.FILE_BYTES_MAX)
+            text = sys.stdin.buffer.read(contexts.FILE_BYTES_MAX)
         else:
-            with Path(options.file).open() as file:
+            with Path(options.file).open("rb") as file:
                 text = file.read(contexts.FILE_BYTES_MAX)
-    except (OSError, UnicodeDecodeError) as error:
+    except OSError as error:
         raise CommandFailed(f"read {options.file}", str(error)) from error
     print(f"Stored the context {contexts.load_export(_known(), text, options.name)}.")
     return EXIT_OK

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 
+from cli import context_expiry, contexts
 from cli.connection import Cluster, connect, connect_local
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, EXIT_WARNINGS, CommandFailed
 from cli.printing import output, words
-from proto import doctor_pb2
+from proto import control_pb2, doctor_pb2
 
 SECURITY = "security"  # always shown; no reason for an exit status, since a distribution may have no fix
 FIREWALL = "packet filters"
+CONTEXTS = "contexts"
 PLACES_MAX = 6  # named; the rest is counted
 _LEVELS = {
     doctor_pb2.FINDING_LEVEL_ERROR: ("BROKEN", "red"),
@@ -32,7 +35,31 @@ def examine(options: argparse.Namespace) -> int:
     request, asked = doctor_pb2.DoctorRequest(), "examine the cluster"
     # The own daemon answers also where this host is no voter, or in no cluster at all.
     reply = cluster.ask_local(asked).ExamineHost(request) if cluster.is_local else cluster.read(asked).Doctor(request)
+    for warning in _expiring_contexts(cluster):
+        message, _, advice = warning.partition("; ")
+        level = doctor_pb2.FINDING_LEVEL_WARNING
+        reply.findings.add(level=level, where="this machine", check=CONTEXTS, message=message, advice=advice)
     return _say(reply, options)
+
+
+def _expiring_contexts(cluster: Cluster) -> list[str]:
+    """Warnings about the contexts of this cluster that are stored here."""
+    try:
+        known = contexts.read(contexts.folder_of(os.environ))
+        warnings = [
+            (each, warning)
+            for each in known.known.values()
+            if (validity := context_expiry.of_context(known, each)) and (warning := validity.warning(each.name))
+        ]
+        if not warnings:
+            return []
+        if cluster.is_local:
+            cluster_id = cluster.ask_local("doctor").Status(control_pb2.LocalStatusRequest()).cluster_id
+        else:
+            cluster_id = known.find(cluster.target.context).cluster_id
+    except CommandFailed:
+        return []
+    return [warning for each, warning in warnings if each.cluster_id == cluster_id]
 
 
 def check(options: argparse.Namespace) -> int:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from cli.commands.tasks.exec import find_task
-from cli.connection import connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_USAGE, CommandFailed
 from proto import hands_pb2
 
@@ -41,12 +41,9 @@ class Forwarded:
 
 def port_forward(options: argparse.Namespace) -> int:
     ports = [Forwarded.read(text) for text in options.ports]
-    cluster = connect(options)
-    try:
-        find_task(cluster, options.target, f"forward to {options.target}")
-    finally:
-        cluster.close()
     with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(contextlib.closing(connect(options)))
+        find_task(cluster, options.target, f"forward to {options.target}")
         selector = stack.enter_context(selectors.DefaultSelector())
         for port in ports:
             listener = stack.enter_context(_listen(options.address, port))
@@ -54,7 +51,7 @@ def port_forward(options: argparse.Namespace) -> int:
             host, number = listener.getsockname()[:2]
             shown = f"[{host}]:{number}" if ":" in host else f"{host}:{number}"
             print(f"Forwarding {shown} -> {options.target} port {port.remote}", flush=True)
-        connections = stack.enter_context(contextlib.closing(_Connections(options)))
+        connections = stack.enter_context(contextlib.closing(_Connections(cluster, options.target)))
         while True:
             for key, _ in selector.select():
                 assert isinstance(key.fileobj, socket.socket)
@@ -73,8 +70,8 @@ def _listen(address: str, port: Forwarded) -> socket.socket:
 class _Connections:
     """A thread for each; gRPC has another that waits for what the client sends."""
 
-    def __init__(self, options: argparse.Namespace) -> None:
-        self._options = options
+    def __init__(self, cluster: Cluster, target: str) -> None:
+        self._cluster, self._target = cluster, target
         self._room = threading.BoundedSemaphore(CONNECTIONS_MAX)
         self._lock = threading.Lock()
         self._open: set[socket.socket] = set()
@@ -91,14 +88,13 @@ class _Connections:
                 _end(client)
 
     def _serve(self, client: socket.socket, port: Forwarded) -> None:
-        target = self._options.target
-        cluster = connect(self._options)  # of its own: when the host that is asked goes away the next one is asked
+        asked = f"forward to {self._target} port {port.remote}"
+        inputs = _inputs(client, hands_pb2.ForwardStart(target=self._target, port=port.remote))
         try:
-            start = hands_pb2.ForwardStart(target=target, port=port.remote)
-            replies = cluster.stream(
-                f"forward to {target} port {port.remote}", lambda control: control.Forward(_inputs(client, start))
-            )
-            with contextlib.closing(replies):
+            with (
+                self._cluster.for_thread() as cluster,  # when the host that is asked goes away the next one is asked
+                contextlib.closing(cluster.stream(asked, lambda control: control.Forward(inputs))) as replies,
+            ):
                 for reply in replies:
                     if reply.end:
                         client.shutdown(socket.SHUT_WR)
@@ -110,7 +106,6 @@ class _Connections:
             pass  # the client has hung up
         finally:
             _end(client)  # wakes the thread that reads of it
-            cluster.close()
             with self._lock:
                 self._open.discard(client)
                 client.close()

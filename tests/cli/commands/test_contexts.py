@@ -88,7 +88,7 @@ def test_flags_then_environment_then_current_context_then_the_hosts_socket(tmp_p
 
 
 def test_context_commands(fairway: Callable[..., Ended], tmp_path: Path) -> None:
-    contexts.add(contexts.read(tmp_path / "config"), "prod", ["a:1"], PEM, "c")
+    contexts.add(contexts.read(tmp_path / "config"), "prod", ["127.0.0.1:1"], PEM, "c")
     exported = fairway("context", "export", "prod").out
     assert json.loads(exported)["pem"]["key"] == "key"
     (tmp_path / "prod.json").write_text(exported)
@@ -96,7 +96,7 @@ def test_context_commands(fairway: Callable[..., Ended], tmp_path: Path) -> None
     assert fairway("context", "use", "copy").code == 0
     assert [line.split()[:2] for line in fairway("context", "ls").out.splitlines()[1:]] == [
         ["*", "copy"],
-        ["prod", "a:1"],
+        ["prod", "127.0.0.1:1"],
     ]
     assert fairway("context", "rm", "copy").code == 0
     assert fairway("context", "ls", "-q").out == "prod\n"

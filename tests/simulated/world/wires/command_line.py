@@ -17,6 +17,7 @@ import outcome
 
 import cli.main
 from cli import connection
+from cli.addresses import probed
 from daemon.identity.places import place_text
 from tests.simulated.world.wires.channel import BlockingChannel
 from tests.simulated.world.wires.http2 import Credentials
@@ -48,6 +49,7 @@ class Command:
             (time, "monotonic", lambda: self._simulation.now_s),
             (time, "time_ns", self._host.clock.unix_ns),
             (connection, "_probe", self._probe),
+            (connection, "race", lambda places, probe: (probed(place, probe) for place in places)),  # without threads
             (connection, "_open", self._open),
         ]
 

@@ -1,0 +1,63 @@
+"""Where a daemon may listen: finds the addresses that accept connections, and explains those that do not."""
+
+from __future__ import annotations
+
+import os
+import queue
+import threading
+from collections.abc import Callable, Iterator, Sequence
+
+SOCKET_DEFAULT = "/run/fairway/fairwayd.sock"
+HEAD_START_S = 0.25  # of each address before the next one is tried too, as in RFC 8305
+
+Probed = tuple[str, OSError | None]
+
+
+def probed(place: str, probe: Callable[[str], None]) -> Probed:
+    try:
+        probe(place)
+    except OSError as error:
+        return place, error
+    except (UnicodeError, OverflowError):
+        return place, OSError("this is not a valid address")
+    return place, None
+
+
+def race(places: Sequence[str], probe: Callable[[str], None]) -> Iterator[Probed]:
+    """Each place with the error of its probe, in the order in which they answer. A silent one delays the next by
+    HEAD_START_S only."""
+    results: queue.SimpleQueue[Probed | Exception] = queue.SimpleQueue()
+
+    def run(place: str) -> None:
+        try:
+            results.put(probed(place, probe))
+        except Exception as error:
+            results.put(error)
+
+    waiting, left = list(places), len(places)
+    while left:
+        if waiting:
+            threading.Thread(target=run, args=(waiting.pop(0),), daemon=True).start()
+        try:
+            result = results.get(timeout=HEAD_START_S if waiting else None)
+        except queue.Empty:
+            continue
+        if isinstance(result, Exception):
+            raise result
+        left -= 1
+        yield result
+
+
+def why_unreachable(place: str, error: OSError) -> str:
+    if not place.startswith("/"):
+        return f"{place} does not answer ({error.strerror or error})"
+    if isinstance(error, PermissionError):
+        return f"you may not use {place}; run as root, or choose a context (fairway context ls)"
+    if isinstance(error, FileNotFoundError | ConnectionRefusedError):
+        has_systemd = os.path.isdir("/run/systemd/system")  # noqa: PTH112
+        start = "systemctl start fairwayd" if has_systemd else "containerd first, then fairwayd"
+        return (
+            f"no fairwayd listens on {place}; start it ({start}), "
+            "or choose a cluster with --context, --socket or 'fairway context use'"
+        )
+    return f"{place}: {error.strerror or error}"

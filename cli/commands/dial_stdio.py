@@ -1,0 +1,60 @@
+"""`context dial-stdio`: the host's end of an ssh context."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import pwd
+import shutil
+import socket
+import subprocess
+import threading
+
+from cli.addresses import SOCKET_DEFAULT, why_unreachable
+from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_UNREACHABLE, CommandFailed
+from cli.ssh import CHUNK_BYTES, GREETING, REMOTE_COMMAND
+
+
+def run(options: argparse.Namespace) -> int:
+    """Copies between standard input and output and the daemon's socket until either side ends."""
+    path = options.socket or os.environ.get("FAIRWAY_SOCKET") or SOCKET_DEFAULT
+    with socket.socket(socket.AF_UNIX) as daemon:
+        try:
+            daemon.connect(path)
+        except OSError as error:
+            if isinstance(error, PermissionError) and os.geteuid() != 0:
+                return _with_sudo(path)
+            raise CommandFailed("", why_unreachable(path, error), EXIT_UNREACHABLE) from error
+        threading.Thread(target=_send_input, args=(daemon,), daemon=True).start()
+        with contextlib.suppress(ConnectionError), open(1, "wb", closefd=False) as output:
+            data = GREETING
+            while data:
+                output.write(data)
+                output.flush()
+                data = daemon.recv(CHUNK_BYTES)
+    return EXIT_OK
+
+
+def _send_input(daemon: socket.socket) -> None:
+    with contextlib.suppress(OSError):
+        while data := os.read(0, CHUNK_BYTES):
+            daemon.sendall(data)
+    with contextlib.suppress(OSError):
+        daemon.shutdown(socket.SHUT_RDWR)
+
+
+def _with_sudo(path: str) -> int:
+    program, sudo = shutil.which(REMOTE_COMMAND[0]) or REMOTE_COMMAND[0], shutil.which("sudo")
+    command = [program, *REMOTE_COMMAND[1:], *(("--socket", path) if path != SOCKET_DEFAULT else ())]
+    user = pwd.getpwuid(os.geteuid()).pw_name
+    if sudo is None:
+        raise CommandFailed("", f"{user} may not use {path}, and sudo is not installed; log in as root")
+    status = subprocess.run([sudo, "-n", "--", *command], check=False).returncode
+    if status == EXIT_FAILED:  # sudo's own; the command fails with other ones
+        raise CommandFailed(
+            "",
+            f"{user} may not use {path}; log in as root, or add this line to sudoers, which amounts to root access: "
+            f"{user} ALL=(root) NOPASSWD: {' '.join(command)}",
+        )
+    return status

@@ -1,0 +1,82 @@
+"""What to tell a person about a context whose certificate is about to expire, or has."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+
+from cli import contexts
+from cli.failure import CommandFailed
+
+DAY_MS = 86_400_000
+WARN_BEFORE_MS = 30 * DAY_MS
+SHORT_LIVED_MS_MAX = 2 * DAY_MS  # those of logins and tokens, which are replaced when they are next used
+WAY_BACK = (
+    "to get a new one, run `fairway context create` as root on a voter (with --export for another machine), "
+    "or ask an admin for an invitation"
+)
+
+
+@dataclass(frozen=True)
+class Validity:
+    begins_unix_ms: int
+    ends_unix_ms: int
+
+    @classmethod
+    def of(cls, certificate_pem: bytes) -> Validity | None:
+        """None for what is not a certificate."""
+        from cryptography import x509  # slow to load, and most commands need none
+
+        try:
+            certificate = x509.load_pem_x509_certificate(certificate_pem)
+        except ValueError:
+            return None
+        moments = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+        return cls(*(round(moment.timestamp() * 1000) for moment in moments))
+
+    @property
+    def is_short_lived(self) -> bool:
+        return self.ends_unix_ms - self.begins_unix_ms <= SHORT_LIVED_MS_MAX
+
+    def problem(self, name: str) -> str:
+        """Why the certificate of context `name` does not work now; empty if it should."""
+        if _now_unix_ms() >= self.ends_unix_ms:
+            return f"the certificate of context {name} expired on {date(self.ends_unix_ms)}; {WAY_BACK}"
+        if _now_unix_ms() < self.begins_unix_ms:
+            return (
+                f"the certificate of context {name} is not valid before {date(self.begins_unix_ms)}; "
+                "check the clocks of this machine and of the hosts"
+            )
+        return ""
+
+    def warning(self, name: str) -> str:
+        """The same, or that it expires soon."""
+        if self.is_short_lived:
+            return ""
+        if (problem := self.problem(name)) or not ends_soon(self.ends_unix_ms):
+            return problem
+        return (
+            f"the certificate of context {name} expires on {date(self.ends_unix_ms)}; "
+            f"`fairway --context {name} status` renews it unless its account ends then or its files are read-only; "
+            f"{WAY_BACK}"
+        )
+
+
+def of_context(known: contexts.Contexts, context: contexts.Context) -> Validity | None:
+    """None where it has no readable certificate."""
+    try:
+        return None if context.is_ssh else Validity.of(contexts.read_pem(known, context)["certificate"])
+    except CommandFailed:
+        return None
+
+
+def ends_soon(ends_unix_ms: int) -> bool:
+    return ends_unix_ms - _now_unix_ms() < WARN_BEFORE_MS
+
+
+def date(unix_ms: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(unix_ms // 1000))
+
+
+def _now_unix_ms() -> int:
+    return time.time_ns() // 1_000_000

@@ -1,0 +1,64 @@
+"""Keeps a stored context current with what a voter says: addresses, CA bundle and certificate."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from collections.abc import Mapping
+from pathlib import Path
+
+import grpc
+
+from cli import context_expiry, contexts
+from cli.failure import CommandFailed
+from cli.printing import output
+from proto.contexts_pb2 import GetContextReply, GetContextRequest, RenewContextRequest
+from proto.control_pb2_grpc import ControlStub
+
+RENEW_SECONDS_MAX = 5.0
+
+
+def question(pem: Mapping[str, bytes]) -> GetContextRequest:
+    return GetContextRequest(certificate_pem=pem["certificate"], ca_sha256=hashlib.sha256(pem["ca"]).digest())
+
+
+def refresh(
+    folder: Path, name: str, used: Mapping[str, bytes], address: str, reply: GetContextReply, control: ControlStub
+) -> None:
+    """`used`: the PEM texts with which `address` gave `reply`. Never fails: the next command tries again."""
+    try:
+        with contextlib.suppress(CommandFailed):
+            contexts.learn_addresses(folder, name, used, address, reply.voter_addresses)
+        if reply.ca_pem or reply.renewal_due:
+            contexts.require_renewable(folder, name)
+        if reply.ca_pem:
+            _store(folder, name, used, {"ca": reply.ca_pem})
+        if reply.renewal_due:
+            _store(folder, name, used, _renewed(control))
+    except CommandFailed as failure:
+        ends_unix_ms = reply.certificate_expires_unix_ms
+        if reply.ca_pem:
+            output.warn(f"the cluster's CA is changing, and context {name} cannot follow: {failure}")
+        elif context_expiry.ends_soon(ends_unix_ms):
+            output.warn(f"context {name} expires on {context_expiry.date(ends_unix_ms)} and was not renewed: {failure}")
+
+
+def _renewed(control: ControlStub) -> dict[str, bytes]:
+    from proto.formats import keys  # slow to load, and most commands need none
+
+    key = keys.new_private_key()
+    request = RenewContextRequest(request_pem=keys.certificate_request_pem(key))
+    try:
+        reply = control.RenewContext(request, timeout=RENEW_SECONDS_MAX)
+    except grpc.RpcError as error:
+        raise CommandFailed("", error.details() or "the leader does not answer") from error
+    return {"certificate": reply.certificate_pem, "key": keys.private_key_pem(key), "ca": reply.ca_pem}
+
+
+def _store(folder: Path, name: str, used: Mapping[str, bytes], new: Mapping[str, bytes]) -> None:
+    with contexts.locked(folder):
+        known = contexts.read(folder)
+        context = known.find(name)
+        stored = contexts.read_pem(known, context)
+        if stored["certificate"] == used["certificate"]:  # else another command has renewed or replaced it
+            contexts.replace_pem(known, context, {**stored, **new})

@@ -1,0 +1,219 @@
+"""Reaches a host's daemon through the user's own `ssh`, which runs `fairway context dial-stdio` there."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import select
+import shutil
+import socket
+import subprocess
+import tempfile
+import threading
+import weakref
+from dataclasses import dataclass
+from typing import IO
+
+from cli.failure import EXIT_USAGE, CommandFailed
+
+SCHEME = "ssh://"
+REMOTE_COMMAND = ("fairway", "context", "dial-stdio")
+GREETING = b"\0fairway dial-stdio 1\0"  # what comes before it is the output of login scripts
+CHUNK_BYTES = 1 << 17
+NOISE_BYTES_MAX = 1 << 20
+GREETING_S_MAX = 120.0  # a person may have to type a passphrase
+EXIT_S_MAX = 2.0
+ERROR_BYTES_MAX = 2_000
+SOCKET_FOLDER_BYTES_MAX = 70  # the path of a Unix socket has about 100
+EXIT_SSH_FAILED, EXIT_NOT_FOUND = 255, 127
+
+# As scp, override what an entry in ~/.ssh/config sets up for interactive logins.
+_OPTIONS = (
+    "RequestTTY=no",
+    "RemoteCommand=none",
+    "PermitLocalCommand=no",
+    "ClearAllForwardings=yes",
+    "ForwardAgent=no",
+    "ForwardX11=no",
+    "ConnectTimeout=15",
+    "ServerAliveInterval=15",
+)
+# Ctrl-C reaches the whole process group, and commands still use the connection after it.
+_IGNORING_INTERRUPTS = ("/bin/sh", "-c", 'trap "" INT QUIT; exec "$@"', "sh")
+# Nothing in it can become an option of ssh, or syntax for a shell.
+_URL = re.compile(
+    r"ssh://(?:(?P<user>\w[\w.@-]*)@)?(?:(?P<host>\w[\w.-]*)|\[(?P<ipv6>[0-9A-Fa-f:.]+(?:%\w+)?)\])"
+    r"(?::(?P<port>\d{1,5}))?(?:/|(?P<socket>/[\w./-]+))?",
+    re.ASCII,
+)
+
+
+class SshFailed(Exception):
+    """Its text says why, and what to do."""
+
+
+@dataclass(frozen=True)
+class Destination:
+    host: str
+    user: str = ""
+    port: int = 0
+    socket: str = ""
+
+    @classmethod
+    def parse(cls, url: str) -> Destination:
+        match = _URL.fullmatch(url)
+        if match is None or not 0 < int(match["port"] or 22) < 1 << 16:
+            raise CommandFailed(  # without the URL, which may hold a password
+                "ssh context",
+                "write ssh://[USER@]HOST[:PORT][/SOCKET]; USER and HOST begin with a letter or digit, "
+                "and there is no password",
+                EXIT_USAGE,
+            )
+        return cls(match["host"] or match["ipv6"], match["user"] or "", int(match["port"] or 0), match["socket"] or "")
+
+    def arguments(self, *, prompts: bool) -> list[str]:
+        words = [f"-o{option}" for option in (*_OPTIONS, *(() if prompts else ("BatchMode=yes",)))]
+        words += ["-l", self.user] if self.user else []
+        words += ["-p", str(self.port)] if self.port else []
+        return [*words, "--", self.host, *REMOTE_COMMAND, *(("--socket", self.socket) if self.socket else ())]
+
+
+def is_url(text: str) -> bool:
+    return text.startswith(SCHEME)
+
+
+class Tunnel:
+    """One ssh process. gRPC connects to `socket_path`, which exists only until then."""
+
+    def __init__(self, url: str, *, prompts: bool = True) -> None:
+        """Returns when the daemon is reached. Raises SshFailed."""
+        self._url, arguments = url, Destination.parse(url).arguments(prompts=prompts)
+        if (program := shutil.which("ssh")) is None:
+            raise SshFailed(f"{url} needs the program ssh; install OpenSSH's client")
+        resources = contextlib.ExitStack()
+        self.close = weakref.finalize(self, resources.close)  # also runs when the interpreter exits
+        try:
+            self._start(resources, [*_IGNORING_INTERRUPTS, program, *arguments])
+        except BaseException as error:
+            self.close()
+            if isinstance(error, OSError):
+                raise SshFailed(f"{url}: {error}") from error
+            raise
+
+    def _start(self, resources: contextlib.ExitStack, command: list[str]) -> None:
+        # A file, not a pipe: a ControlPersist master keeps it open.
+        self._errors = resources.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        remote, for_ssh = socket.socketpair()
+        resources.enter_context(remote)
+        with for_ssh:
+            end = for_ssh.fileno()
+            self._process = subprocess.Popen(command, stdin=end, stdout=end, stderr=self._errors)
+        resources.callback(_stop, self._process, remote)
+        first = self._await_greeting(remote)
+        long = len(os.fsencode(tempfile.gettempdir())) > SOCKET_FOLDER_BYTES_MAX
+        folder = tempfile.mkdtemp(prefix="fairway-", dir="/tmp" if long else None)  # noqa: S108
+        resources.callback(shutil.rmtree, folder, ignore_errors=True)
+        self.socket_path = f"{folder}/ssh"
+        listener = resources.enter_context(socket.socket(socket.AF_UNIX))
+        listener.bind(self.socket_path)
+        listener.listen(1)
+        resources.callback(_shut, listener)
+        self._ended = threading.Event()
+        threading.Thread(target=_carry, args=(listener, folder, remote, first, self._ended), daemon=True).start()
+
+    def _await_greeting(self, remote: socket.socket) -> bytes:
+        """Returns what followed it."""
+        seen = b""
+        while GREETING not in seen:
+            if len(seen) > NOISE_BYTES_MAX:
+                raise SshFailed(f"{self._url}: the login scripts print more than {NOISE_BYTES_MAX >> 20} MiB")
+            waiting = select.poll()
+            waiting.register(remote, select.POLLIN)
+            if not waiting.poll(GREETING_S_MAX * 1000):
+                raise SshFailed(
+                    f"{self._url}: no answer in {GREETING_S_MAX:.0f} s; does a login script wait for input?"
+                )
+            try:
+                data = remote.recv(CHUNK_BYTES)
+            except ConnectionError:
+                data = b""
+            if not data:
+                raise SshFailed(self._why_not_started(seen))
+            seen += data
+        return seen.partition(GREETING)[2]
+
+    @property
+    def is_open(self) -> bool:
+        return not self._ended.is_set() and self._process.poll() is None
+
+    def why_closed(self) -> str:
+        self._status()
+        return f"{self._url}: the connection was closed ({_tail(self._errors) or 'fairwayd may be restarting'})"
+
+    def _why_not_started(self, output: bytes) -> str:
+        status = self._status()
+        said = _tail(self._errors) or _lines(output[-ERROR_BYTES_MAX:]) or f"exit status {status}"
+        if status == EXIT_SSH_FAILED:
+            return f"{self._url}: ssh failed: {said}"
+        if status == EXIT_NOT_FOUND:
+            return f"{self._url}: fairway is not installed there, or not in the PATH of ssh commands ({said})"
+        if status == EXIT_USAGE:
+            return f"{self._url}: the fairway there is too old for ssh contexts; upgrade it"
+        return f"{self._url}: {said.removeprefix('fairway: ')}"
+
+    def _status(self) -> int | None:
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self._process.wait(EXIT_S_MAX)
+        return self._process.returncode
+
+
+def _carry(listener: socket.socket, folder: str, remote: socket.socket, first: bytes, ended: threading.Event) -> None:
+    with contextlib.suppress(OSError), listener.accept()[0] as local:
+        shutil.rmtree(folder, ignore_errors=True)  # now, so that not even kill -9 leaves it
+
+        def send() -> None:
+            _copy(local, remote)
+            with contextlib.suppress(OSError):
+                remote.shutdown(socket.SHUT_WR)
+
+        sender = threading.Thread(target=send, daemon=True)
+        sender.start()
+        _copy(remote, local, first)
+        ended.set()  # before gRPC sees the end, so that its error is explained by ssh's
+        _shut(local)
+        _shut(remote)
+        sender.join()
+    ended.set()
+
+
+def _copy(source: socket.socket, sink: socket.socket, first: bytes = b"") -> None:
+    with contextlib.suppress(OSError):
+        sink.sendall(first)
+        while data := source.recv(CHUNK_BYTES):
+            sink.sendall(data)
+
+
+def _shut(end: socket.socket) -> None:
+    """Wakes the threads that wait for it."""
+    with contextlib.suppress(OSError):
+        end.shutdown(socket.SHUT_RDWR)
+
+
+def _stop(process: subprocess.Popen[bytes], remote: socket.socket) -> None:
+    _shut(remote)
+    process.terminate()
+    try:
+        process.wait(EXIT_S_MAX)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()
+
+
+def _tail(file: IO[bytes]) -> str:
+    size_bytes = os.fstat(file.fileno()).st_size
+    return _lines(os.pread(file.fileno(), ERROR_BYTES_MAX, max(0, size_bytes - ERROR_BYTES_MAX)))
+
+
+def _lines(text: bytes) -> str:
+    return "\n".join(line.rstrip() for line in text.decode(errors="replace").splitlines() if line.strip())
