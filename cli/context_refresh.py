@@ -44,15 +44,16 @@ def refresh(
 
 
 def _renewed(control: ControlStub) -> dict[str, bytes]:
-    from proto.formats import keys  # slow to load, and most commands need none
+    # Slow to load, and most commands need none.
+    from proto.formats.keys import certificate_request_pem, new_private_key, private_key_pem
 
-    key = keys.new_private_key()
-    request = RenewContextRequest(request_pem=keys.certificate_request_pem(key))
+    key = new_private_key()
+    request = RenewContextRequest(request_pem=certificate_request_pem(key))
     try:
         reply = control.RenewContext(request, timeout=RENEW_SECONDS_MAX)
     except grpc.RpcError as error:
         raise CommandFailed("", error.details() or "the leader does not answer") from error
-    return {"certificate": reply.certificate_pem, "key": keys.private_key_pem(key), "ca": reply.ca_pem}
+    return {"certificate": reply.certificate_pem, "key": private_key_pem(key), "ca": reply.ca_pem}
 
 
 def _store(folder: Path, name: str, used: Mapping[str, bytes], new: Mapping[str, bytes]) -> None:

@@ -122,6 +122,7 @@ class Account(_message.Message):
     OIDC_FIELD_NUMBER: _builtins.int
     ISSUED_ON_FIELD_NUMBER: _builtins.int
     ISSUED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    RENEWED_KEYS_SHA256_FIELD_NUMBER: _builtins.int
     kind: Global___Account.Kind.ValueType
     expires_unix_ms: _builtins.int
     """0: never"""
@@ -138,6 +139,10 @@ class Account(_message.Message):
     def oidc(self) -> Global___OidcIdentity:
         """of a login or a pipeline"""
 
+    @_builtins.property
+    def renewed_keys_sha256(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """of a user or an operator: its latest keys, since a context may have copies"""
+
     def __init__(
         self,
         *,
@@ -149,10 +154,11 @@ class Account(_message.Message):
         oidc: Global___OidcIdentity | None = ...,
         issued_on: _builtins.str = ...,
         issued_unix_ms: _builtins.int = ...,
+        renewed_keys_sha256: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "oidc", b"oidc"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "revoked_unix_ms", b"revoked_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "renewed_keys_sha256", b"renewed_keys_sha256", "revoked_unix_ms", b"revoked_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -191,20 +191,23 @@ class RecordAdminRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     ISSUED_ON_FIELD_NUMBER: _builtins.int
     ISSUED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    PUBLIC_KEY_SHA256_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     issued_on: _builtins.str
     """name of the node"""
     issued_unix_ms: _builtins.int
+    public_key_sha256: _builtins.bytes
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         issued_on: _builtins.str = ...,
         issued_unix_ms: _builtins.int = ...,
+        public_key_sha256: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "name", b"name", "public_key_sha256", b"public_key_sha256"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

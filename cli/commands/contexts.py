@@ -58,19 +58,19 @@ def create(options: argparse.Namespace) -> int:
     from cli.connection import connect_local
     from cli.printing import output
     from proto.contexts_pb2 import CreateContextRequest
-    from proto.formats import keys
+    from proto.formats.keys import certificate_request_pem, new_private_key, private_key_pem
 
     if options.name:
         contexts.check_name(options.name)
     given = [_checked(each, by_ssh=False) for each in options.address]
-    key = keys.new_private_key()
-    request = CreateContextRequest(request_pem=keys.certificate_request_pem(key), label=options.label)
+    key = new_private_key()
+    request = CreateContextRequest(request_pem=certificate_request_pem(key), label=options.label)
     with contextlib.closing(connect_local(options)) as daemon:
         reply = daemon.ask_local("create a context").CreateContext(request)
     if reply.not_recorded:
         output.warn(f"{reply.admin} works now, but `fairway auth ls` will list it only later: {reply.not_recorded}")
     name, voters = options.name or reply.cluster_name, list(reply.voter_addresses)
-    pem = {"certificate": reply.certificate_pem, "key": keys.private_key_pem(key), "ca": reply.ca_pem}
+    pem = {"certificate": reply.certificate_pem, "key": private_key_pem(key), "ca": reply.ca_pem}
     revoke = f"`fairway auth revoke {reply.admin}` revokes it."
     if options.export:
         print(contexts.export_text(name, list(dict.fromkeys(given + voters)), pem, reply.cluster_id, voters), end="")

@@ -72,6 +72,17 @@ class Call(VoterContext):
         """The same for a plan that needs only the store and has no value."""
         await self.commit(lambda store, _now, _id: (plan(store), None))
 
+    async def change_own_account(self, plan: Callable[[Store, Callable[[], str]], TransactionBuilder]) -> None:
+        """For bookkeeping that needs no right: `plan` gets the whole store, and its writes are not checked."""
+
+        def unless_revoked(
+            store: Store, _now_unix_ms: int, make_id: Callable[[], str]
+        ) -> tuple[TransactionBuilder, None]:
+            rights_of(store, self.caller.peer, clock.unix_ms())
+            return plan(store, make_id), None
+
+        await self.leading().writer.commit(unless_revoked, self.actor)
+
     def has_committed(self, request_id: str) -> bool:
         return self.leading().writer.has_committed(request_id)
 

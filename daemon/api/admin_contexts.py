@@ -35,8 +35,7 @@ async def create_context(voter: VoterContext, request: CreateContextRequest) -> 
         raise Refused(f"cannot create a context: {error}") from error
     identity, cluster, now_unix_ms = voter.identity, cluster_of(voter.store), clock.unix_ms()
     authority = open_authority(cluster, identity.cluster_key)
-    node_name = identity.membership.node_name
-    name = new_admins.admin_name(request.label or node_name)
+    name = new_admins.admin_name(request.label or identity.membership.node_name)
     reply = CreateContextReply(
         admin=name,
         certificate_pem=authority.sign_operator(key, cluster.meta.id, name, now_unix_ms),
@@ -45,8 +44,7 @@ async def create_context(voter: VoterContext, request: CreateContextRequest) -> 
         cluster_name=cluster.meta.name,
         voter_addresses=voter_addresses(voter.store),
     )
-    admin = RecordAdminRequest(name=name, issued_on=node_name, issued_unix_ms=now_unix_ms)
-    await trio.to_thread.run_sync(new_admins.remember, identity, admin)
+    admin = await trio.to_thread.run_sync(new_admins.remember, identity, name, key, now_unix_ms)
     try:
         await _record(voter, admin)
     except Refused as refused:

@@ -11,8 +11,15 @@ from daemon.backup.disaster_plan import as_restored, restore_plan
 from daemon.commands.nodes import plan_remove_node
 from daemon.config.sections import Config
 from daemon.errors import Kind, Refused
+from daemon.identity import keys, new_admins
 from daemon.identity.authority import cluster_of, open_authority
-from daemon.identity.certificates import CertificateAuthority, load_certificate, validity_unix_ms
+from daemon.identity.certificates import (
+    CertificateAuthority,
+    certificate_der,
+    load_certificate,
+    parse_peer,
+    validity_unix_ms,
+)
 from daemon.identity.identity import Identity, Membership, load_or_create_key
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
 from daemon.identity.places import place_text
@@ -54,6 +61,10 @@ class Restored:
         folder = self.config.host.state_folder / "raft"
         begin_anew(folder, me, self.store, self.snapshot.index, self.snapshot.term, self.now_unix_ms)
         self.identity.save()
+        certificate = load_certificate(self.reply.operator_certificate_pem)
+        name = parse_peer(certificate_der(certificate), membership.cluster_id).name
+        key = keys.require_p256(certificate.public_key())
+        new_admins.remember(self.identity, name, key, self.now_unix_ms)
 
 
 def restored(
@@ -149,7 +160,8 @@ def _apply(store: Store, builder: TransactionBuilder, now_unix_ms: int) -> None:
 
 
 def _reply(authority: CertificateAuthority, cluster: objects.Cluster, now_unix_ms: int) -> control.RestoreReply:
-    operator = first_operator(authority, cluster.meta.id, now_unix_ms)
+    # A new name, since "admin" may have been revoked.
+    operator = first_operator(authority, cluster.meta.id, now_unix_ms, new_admins.admin_name("restored"))
     return control.RestoreReply(
         operator_certificate_pem=operator.operator_certificate_pem,
         operator_private_key_pem=operator.operator_private_key_pem,

@@ -9,6 +9,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 
 from daemon.identity.identity import Identity
+from daemon.identity.keys import PublicKey, public_key_sha256
 from daemon.ids import new_id
 from proto.contexts_pb2 import RecordAdminRequest
 from proto.process import durable
@@ -25,14 +26,21 @@ def admin_name(label: str) -> str:
     return "-".join(("admin", *words, new_id()[-_SUFFIX_CHARACTERS:]))
 
 
-def remember(identity: Identity, admin: RecordAdminRequest) -> None:
+def remember(identity: Identity, name: str, key: PublicKey, now_unix_ms: int) -> RecordAdminRequest:
     """A full disk must not lock root out. The admin is then recorded when it is first used."""
+    admin = RecordAdminRequest(
+        name=name,
+        issued_on=identity.membership.node_name,
+        issued_unix_ms=now_unix_ms,
+        public_key_sha256=public_key_sha256(key),
+    )
     logger.info("issued a certificate for operator/%s", admin.name)
     try:
         durable.make_folder(_folder(identity), 0o700)
         durable.write(_folder(identity) / admin.name, admin.SerializeToString())
     except OSError as error:
         logger.warning("cannot remember operator/%s: %s", admin.name, error)
+    return admin
 
 
 def unrecorded(identity: Identity) -> list[RecordAdminRequest]:

@@ -132,10 +132,12 @@ def _token(
     return tokens.create(new_id(), "", role, expires_unix_ms, ca_fingerprint(authority.certificate))
 
 
-def first_operator(authority: CertificateAuthority, cluster_id: str, now_unix_ms: int) -> control_pb2.InitialiseReply:
+def first_operator(
+    authority: CertificateAuthority, cluster_id: str, now_unix_ms: int, name: str = FIRST_OPERATOR
+) -> control_pb2.InitialiseReply:
     """The part of the reply that is the first operator's: a fresh key and its certificate."""
     key = keys.new_private_key()
-    certificate = authority.sign_operator(key.public_key(), cluster_id, FIRST_OPERATOR, now_unix_ms)
+    certificate = authority.sign_operator(key.public_key(), cluster_id, name, now_unix_ms)
     return control_pb2.InitialiseReply(
         cluster_id=cluster_id,
         operator_certificate_pem=certificate,

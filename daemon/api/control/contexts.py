@@ -4,30 +4,32 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-from collections.abc import Callable
 
 import trio
+from cryptography.exceptions import UnsupportedAlgorithm
 
 from daemon.access.call import Call
 from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of, open_authority
-from daemon.identity.certificates import PeerIdentity, PeerKind, is_operator_name, load_certificate, validity_unix_ms
-from daemon.identity.client_renewal_plan import DAY_MS, is_due, renewed_end_unix_ms
-from daemon.identity.keys import requested_key
+from daemon.identity.certificates import PeerKind, is_operator_name, load_certificate, validity_unix_ms
+from daemon.identity.client_renewal_plan import (
+    DAY_MS,
+    account_of,
+    is_due,
+    is_unrecorded,
+    plan_admin,
+    plan_new_key,
+    renewed_end_unix_ms,
+)
+from daemon.identity.keys import requested_key, require_p256
 from daemon.identity.places import voter_addresses
-from daemon.joining.initialise import FIRST_OPERATOR
 from proto import contexts_pb2 as contexts
-from proto import objects_pb2 as objects
-from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant
 from proto.process import clock
-from raft.cluster_level import level_of
-from raft.features import ACCESS_LEVEL
-from raft.store import Store
-from raft.transaction import TransactionBuilder
 from raft.view import whole
 
 CATCH_UP_S_MAX = 1.0  # every command waits for GetContext
 NODE_NAME_CHARACTERS_MAX = 253
+SHA256_BYTES = 32
 
 
 class ControlContexts:
@@ -43,12 +45,13 @@ class ControlContexts:
             return reply
         try:
             certificate = load_certificate(request.certificate_pem)
-        except ValueError as error:
-            raise Refused("certificate_pem is not a certificate in PEM format") from error
+            key = require_p256(certificate.public_key())
+        except (ValueError, UnsupportedAlgorithm) as error:
+            raise Refused("certificate_pem is not a certificate of this cluster in PEM format") from error
         reply.certificate_expires_unix_ms = validity_unix_ms(certificate)[1]
-        if (end_unix_ms := renewed_end_unix_ms(_account_of(store, peer), now_unix_ms)) is not None:
+        if (end_unix_ms := renewed_end_unix_ms(account_of(store, peer), now_unix_ms)) is not None:
             signer = load_certificate(cluster_of(store).ca_certificate_pem)
-            reply.renewal_due = _is_unrecorded(store, peer) or is_due(certificate, signer, end_unix_ms, now_unix_ms)
+            reply.renewal_due = is_unrecorded(store, peer, key) or is_due(certificate, signer, end_unix_ms, now_unix_ms)
         return reply
 
     async def renew_context(self, request: contexts.RenewContextRequest, call: Call) -> contexts.RenewContextReply:
@@ -59,16 +62,14 @@ class ControlContexts:
         except ValueError as error:
             raise Refused(f"cannot renew the certificate: {error}") from error
         store = whole(await call.current_store())
-        if _is_unrecorded(store, peer):
-            await self.record_admin(contexts.RecordAdminRequest(name=peer.name), call)
-        call.access_now()  # a revocation may have been committed during the wait
         cluster, now_unix_ms = cluster_of(store), clock.unix_ms()
-        if (end_unix_ms := renewed_end_unix_ms(_account_of(store, peer), now_unix_ms)) is None:
+        if (end_unix_ms := renewed_end_unix_ms(account_of(store, peer), now_unix_ms)) is None:
             raise Refused(
                 f"the certificate of {call.actor} is short-lived and cannot be renewed; use the token or log in again",
                 Kind.NOT_POSSIBLE,
             )
         authority = open_authority(cluster, call.identity.cluster_key)
+        await call.change_own_account(lambda newest, new_id: plan_new_key(newest, peer, key, new_id))
         sign = authority.sign_operator if peer.kind is PeerKind.OPERATOR else authority.sign_account
         certificate_pem = sign(key, cluster.meta.id, peer.name, now_unix_ms, (end_unix_ms - now_unix_ms) / DAY_MS)
         return contexts.RenewContextReply(certificate_pem=certificate_pem, ca_pem=_bundle(call))
@@ -76,21 +77,9 @@ class ControlContexts:
     async def record_admin(self, request: contexts.RecordAdminRequest, call: Call) -> contexts.RecordAdminReply:
         if not is_operator_name(request.name):
             raise Refused(f"{request.name[:64]!r} is not the name of an operator")
-        account = Account(
-            meta=objects.Meta(name=request.name),
-            kind=Account.KIND_OPERATOR,
-            grants=[Grant(role=ROLE_ADMIN)],
-            issued_on=request.issued_on[:NODE_NAME_CHARACTERS_MAX],
-            issued_unix_ms=request.issued_unix_ms,
-        )
-
-        def plan(store: Store, _now_unix_ms: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, None]:
-            if store.table(Account).unique("name", request.name) is not None:  # it may be revoked, and must stay so
-                return TransactionBuilder(), None
-            account.meta.id = new_id()
-            return TransactionBuilder().create(account), None
-
-        await call.commit(plan)
+        if len(request.issued_on) > NODE_NAME_CHARACTERS_MAX or len(request.public_key_sha256) not in (0, SHA256_BYTES):
+            raise Refused("issued_on is too long, or public_key_sha256 is not a SHA-256 digest")
+        await call.commit(lambda store, _now, new_id: (plan_admin(store, request, new_id), None))
         return contexts.RecordAdminReply()
 
 
@@ -103,17 +92,3 @@ async def _catches_up(call: Call) -> bool:
     with trio.move_on_after(CATCH_UP_S_MAX), contextlib.suppress(Refused):
         return await call.is_up_to_date()
     return False
-
-
-def _account_of(store: Store, peer: PeerIdentity) -> Account | None:
-    if peer.kind is PeerKind.ACCOUNT:
-        return store.get(Account, peer.name)
-    account = store.table(Account).unique("name", peer.name)
-    return account if account is not None and account.kind == Account.KIND_OPERATOR else None
-
-
-def _is_unrecorded(store: Store, peer: PeerIdentity) -> bool:
-    """An admin that nobody could see: its voter was lost too early, or an older backup was restored."""
-    if peer.kind is not PeerKind.OPERATOR or peer.name == FIRST_OPERATOR or level_of(store) < ACCESS_LEVEL:
-        return False
-    return store.table(Account).unique("name", peer.name) is None
