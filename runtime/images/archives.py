@@ -7,27 +7,24 @@ is handed on: sizes, digests, platform. All here is blocking and runs in a threa
 from __future__ import annotations
 
 import gzip
-import hashlib
 import posixpath
 import tarfile
 import tempfile
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any
+from typing import IO
 
 from runtime.errors import InvalidImage
 from runtime.images import archive_layouts
 from runtime.images import manifests as image_model
+from runtime.images.layers import CHUNK_BYTES, GZIP_MAGIC, verify_layer
 from runtime.images.manifests import Blob
 
 MEMBERS_MAX = 100_000
 ARCHIVE_BYTES_MAX = 64 * 1024**3
-LAYER_BYTES_MAX = 64 * 1024**3  # unpacked
-CHUNK_BYTES = 1024 * 1024
-_GZIP_MAGIC = b"\x1f\x8b"
 
 
 @dataclass(frozen=True)
@@ -75,15 +72,16 @@ class Archive:
 
 
 @contextmanager
-def opened(path: Path, work_folder: Path) -> Iterator[Archive]:
-    """Opens an archive for reading by member; a gzip'd one is unpacked into a temporary file first.
+def opened(path: Path, work_folder: Path, unpacked: Callable[[int], None] | None = None) -> Iterator[Archive]:
+    """Opens an archive for reading by member; a gzip'd one is unpacked into a temporary file first, and
+    `unpacked` is told its size so far, and may raise.
 
     Raises InvalidImage where it is none, OSError on a full disk.
     """
     with path.open("rb") as raw, tempfile.TemporaryFile(dir=_made(work_folder)) as spare:
         file: IO[bytes] = raw
-        if raw.read(2) == _GZIP_MAGIC:
-            _decompress(path, spare)
+        if raw.read(2) == GZIP_MAGIC:
+            _decompress(path, spare, unpacked)
             file = spare
         yield Archive(file, _index(file))
 
@@ -91,55 +89,17 @@ def opened(path: Path, work_folder: Path) -> Iterator[Archive]:
 def check(archive: Archive, name: str | None, architecture: str) -> list[archive_layouts.Found]:
     """The images in the archive that this host can run, with every blob verified."""
     images = archive_layouts.images(archive, name, architecture)
-    verified: dict[str, str] = {}
+    verified: set[tuple[str, Blob, str]] = set()
     for image in images:
         config = image_model.parse_config(image.documents[image.manifest.config.digest])
         image_model.check_platform(config, architecture)
         image_model.check_layers(image.manifest, config)
         for layer, diff_id in zip(image.manifest.layers, config.diff_ids, strict=True):
-            if verified.get(layer.digest) != diff_id:
-                verify_layer(archive, image.members[layer.digest], layer, diff_id)
-                verified[layer.digest] = diff_id
+            member = image.members[layer.digest]
+            if (member, layer, diff_id) not in verified:
+                verify_layer(archive.chunks(archive.part(member)), layer, diff_id)
+                verified.add((member, layer, diff_id))
     return images
-
-
-def verify_layer(archive: Archive, member: str, layer: Blob, diff_id: str) -> None:
-    """Compares size, digest and the digest of the unpacked tar; raises InvalidImage."""
-    part = archive.part(member)
-    if part.size_bytes != layer.size_bytes:
-        raise InvalidImage(f"layer {layer.digest} has {part.size_bytes} bytes instead of {layer.size_bytes}")
-    packed, unpacked = hashlib.sha256(), hashlib.sha256()
-    unzip: Any = None
-    zipped: bool | None = None
-    unpacked_bytes = 0
-    for data in archive.chunks(part):
-        packed.update(data)
-        if zipped is None:
-            zipped = data.startswith(_GZIP_MAGIC)
-            unzip = zlib.decompressobj(wbits=31) if zipped else None
-        try:
-            for piece in _unzipped(unzip, data):
-                unpacked.update(piece)
-                unpacked_bytes += len(piece)
-        except zlib.error as error:
-            raise InvalidImage(f"layer {layer.digest} cannot be unpacked: {error}") from None
-        if unpacked_bytes > LAYER_BYTES_MAX:
-            raise InvalidImage(f"layer {layer.digest} unpacks to more than {LAYER_BYTES_MAX} bytes")
-    if f"sha256:{packed.hexdigest()}" != layer.digest:
-        raise InvalidImage(f"layer {layer.digest} does not match its digest: the archive is damaged")
-    # Other compressions (zstd) are verified by containerd, when it unpacks them.
-    known = zipped or layer.media_type.endswith(".tar")
-    if known and f"sha256:{unpacked.hexdigest()}" != diff_id:
-        raise InvalidImage(f"layer {layer.digest} does not unpack to {diff_id}: the archive is damaged")
-
-
-def _unzipped(unzip: Any, data: bytes) -> Iterator[bytes]:
-    if unzip is None:
-        yield data
-        return
-    while data:
-        yield unzip.decompress(data, CHUNK_BYTES)
-        data = unzip.unconsumed_tail
 
 
 def _made(folder: Path) -> Path:
@@ -147,10 +107,12 @@ def _made(folder: Path) -> Path:
     return folder
 
 
-def _decompress(path: Path, target: IO[bytes]) -> None:
+def _decompress(path: Path, target: IO[bytes], unpacked: Callable[[int], None] | None) -> None:
     try:
         with gzip.open(path, "rb") as source:
             while data := source.read(CHUNK_BYTES):
+                if unpacked is not None:
+                    unpacked(target.tell() + len(data))
                 target.write(data)
                 if target.tell() > ARCHIVE_BYTES_MAX:
                     raise InvalidImage(f"the archive unpacks to more than {ARCHIVE_BYTES_MAX} bytes")

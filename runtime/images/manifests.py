@@ -189,6 +189,11 @@ def check_platform(config: ImageConfig, architecture: str) -> None:
 def check_layers(manifest: Manifest, config: ImageConfig) -> None:
     if len(manifest.layers) != len(config.diff_ids) or not manifest.layers:
         raise InvalidImage(f"the manifest has {len(manifest.layers)} layers, the configuration {len(config.diff_ids)}")
+    if config.operating_system == shipped_files.OPERATING_SYSTEM:
+        # A layer has one label for its manifest, so the same files must not come under two.
+        expected, _ = shipped_files.documents(manifest.layers[0].digest, manifest.layers[0].size_bytes)
+        if digest_of(expected) != manifest.digest:
+            raise InvalidImage("these project files were not packed by `fairway deploy`")
 
 
 def chain_ids(diff_ids: Sequence[str]) -> tuple[str, ...]:

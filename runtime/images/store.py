@@ -8,6 +8,8 @@ import random
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 from weakref import WeakValueDictionary
@@ -24,6 +26,8 @@ from runtime.images.archive_layouts import Found
 from runtime.images.content import ContentStore
 from runtime.images.manifests import Blob, Manifest
 from runtime.images.names import normalise_reference, with_digest
+from runtime.images.proof import Claim, Proof, claims_of, verified_download
+from runtime.images.streams import as_generator, for_each, from_thread, once
 from runtime.images.unpack import LayerProgress, Unpacker
 from runtime.model import ImageConfig, LoadedImage
 
@@ -34,7 +38,15 @@ Fetch = Callable[[str], AsyncIterator[bytes]]
 InTurn = Callable[[Sequence[Blob]], Awaitable[Iterator[Blob]]]
 
 KNOWN_IMAGES_MAX = 256
-LAYER_TRIES_MAX = 2  # of one whose bytes do not match its digest
+
+
+@dataclass(frozen=True)
+class Gate:
+    """Lets the caller refuse an archive, by raising, before anything of it is stored."""
+
+    unpacked: Callable[[int], None]  # the bytes so far of a gzip'd archive, which is unpacked next to itself
+    admit: Callable[[Sequence[LoadedImage]], Awaitable[None]]
+    by_digest: bool  # containerd knows the images only as NAME@DIGEST
 
 
 class ImageStore:
@@ -49,31 +61,38 @@ class ImageStore:
         self._architecture = image_model.host_architecture()
         self._known: OrderedDict[str, tuple[Manifest, ImageConfig]] = OrderedDict()
         self._taking: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # so that a layer is fetched once
+        self._naming = trio.Lock()
 
-    async def load_archive(self, path: Path, name: str | None = None) -> list[LoadedImage]:
+    async def load_archive(self, path: Path, name: str | None = None, gate: Gate | None = None) -> list[LoadedImage]:
         """Loads an OCI layout or `docker save` archive, gzip'd or not; `name` instead of the archive's own.
 
         All of it is verified before anything is stored. Raises InvalidImage, WrongArchitecture,
-        InvalidRequest or NoSpace, and then nothing is left behind.
+        InvalidRequest, NoSpace or what `gate` raises, and then nothing is left behind.
         """
         try:
-            reading = archive.opened(path, self._work_folder)
+            if gate is None:
+                reading = archive.opened(path, self._work_folder)
+            else:
+                reading = archive.opened(path, path.parent, lambda size: trio.from_thread.run_sync(gate.unpacked, size))
             opened = await trio.to_thread.run_sync(reading.__enter__)
         except OSError as error:
             raise _disk_failure(path, error) from None
         try:
             found = await trio.to_thread.run_sync(archive.check, opened, name, self._architecture)
+            loaded = [_loaded(image.name, image.manifest, _config_of(image)) for image in found]
+            if gate is not None:
+                await gate.admit(loaded)
             async with self._connection.lease() as lease:
                 for image in found:
                     await self._store(image, opened, lease)
                 for image in found:
-                    await self._name(image.name, image.manifest)
+                    await self._name(image.name, image.manifest, by_digest=gate is not None and gate.by_digest)
         except OSError as error:
             raise _disk_failure(path, error) from None
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(reading.__exit__, None, None, None)
-        return [_loaded(image.name, image.manifest, _config_of(image)) for image in found]
+        return loaded
 
     async def import_blobs(
         self,
@@ -86,16 +105,19 @@ class ImageStore:
         on_layer: Callable[[Blob], None] | None = None,
         keep_part: bool = False,
         unpack: bool = False,
+        proof: Proof | None = None,
     ) -> LoadedImage:
-        """Takes an image from elsewhere: `fetch(digest)` gives a blob's bytes. Only what lacks is fetched;
-        everything is verified. `in_turn` says in which order layers come; `on_layer` hears of each that is here. Raises
-        InvalidImage or WrongArchitecture, and then nothing is left behind; `keep_part`: where the other side fails,
-        whole layers stay until their lease's end, so that the next try finds them. `unpack`: each layer is unpacked as
-        soon as it and those below it are here; where that fails, `unpack` tries again and says why."""
+        """Takes an image from elsewhere: `fetch(digest)` gives a blob's bytes. Only what lacks is fetched, and what
+        `proof` demands; everything is verified. `in_turn` says in which order layers come; `on_layer` hears of each
+        that is here. Raises InvalidImage or WrongArchitecture, and then nothing is left behind; `keep_part`: where the
+        other side fails, whole layers stay until their lease's end, so that the next try finds them. `unpack`: each
+        layer is unpacked as soon as it and those below it are here; where that fails, `unpack` tries again and says
+        why."""
         async with self._connection.lease(keep_on=Unavailable if keep_part else None) as lease:
-            data = await self._document(manifest_digest, fetch)
+            document = self._document if proof is None else _fetch_document
+            data = await document(manifest_digest, fetch)
             manifest = image_model.parse_manifest(data)
-            config_data = await self._document(manifest.config.digest, fetch)
+            config_data = await document(manifest.config.digest, fetch)
             config = image_model.parse_config(config_data)
             image_model.check_platform(config, self._architecture)
             image_model.check_layers(manifest, config)
@@ -103,16 +125,23 @@ class ImageStore:
             layers = list({layer.digest: layer for layer in manifest.layers}.values())
             turns = iter(layers) if in_turn is None else await in_turn(layers)
             here = {layer.digest: trio.Event() for layer in layers}
+            unproven = claims_of(manifest, config).difference(proof.proven) if proof is not None else set()
 
             async def take(layer: Blob) -> None:
-                await self._take_layer(layer, fetch, lease, on_layer, labels)
+                if proof is None:
+                    await self._take_layer(layer, fetch, lease, labels)
+                else:
+                    claims = [claim for claim in unproven if claim.digest == layer.digest]
+                    await _twice(partial(self._prove_layer, layer, claims, proof.folder, fetch, lease, labels))
+                if on_layer is not None:
+                    on_layer(layer)
                 here[layer.digest].set()
 
             unpacking = _Unpacking(self._unpacker, manifest, config) if unpack else None
-            parts = [lambda: _each(turns, layers_at_once, take)]
+            parts = [lambda: for_each(turns, layers_at_once, take)]
             if unpacking is not None:
                 parts.append(lambda: unpacking.run(lease, lambda layer: here[layer.digest].wait()))
-            await _each(iter(parts), len(parts), lambda part: part())
+            await for_each(iter(parts), len(parts), lambda part: part())
             documents = {manifest.digest: data, manifest.config.digest: config_data}
             await self._store_documents(manifest, documents, lease, labels)
             if unpacking is not None and unpacking.done:
@@ -120,34 +149,33 @@ class ImageStore:
             await self._name(normalise_reference(name), manifest)
         return _loaded(normalise_reference(name), manifest, config)
 
+    async def claims(self, manifest_digests: Iterable[str]) -> set[Claim]:
+        """The layers of those of these images that are here."""
+        found: set[Claim] = set()
+        for digest in manifest_digests:
+            with suppress(NotFound, InvalidImage):
+                found |= claims_of(*await self._read(digest))
+        return found
+
     @asynccontextmanager
     async def layers_ahead(self, fetch: Fetch) -> AsyncIterator[Callable[[Blob], Awaitable[None]]]:
         """Gives a function that stores one layer of an image that is to be imported soon. Layers that no image has by
         the end of the block are removed."""
         async with self._connection.lease() as lease:
-            yield lambda layer: self._take_layer(layer, fetch, lease, None, {})
+            yield lambda layer: self._take_layer(layer, fetch, lease, {})
 
-    async def _take_layer(
-        self,
-        layer: Blob,
-        fetch: Fetch,
-        lease: str,
-        on_layer: Callable[[Blob], None] | None,
-        labels: Mapping[str, str],
-    ) -> None:
+    async def _take_layer(self, layer: Blob, fetch: Fetch, lease: str, labels: Mapping[str, str]) -> None:
         async with self._taking.setdefault(layer.digest, trio.Lock()):
-            for attempt in range(1, LAYER_TRIES_MAX + 1):
-                if await self._content.held(layer, lease):
-                    break
-                try:
-                    await self._content.write(layer, _as_generator(fetch(layer.digest)), lease, labels)
-                    break
-                except InvalidImage as error:  # damaged on its way, or where it comes from
-                    if attempt == LAYER_TRIES_MAX:
-                        raise
-                    log.warning("%s: once more", error)
-        if on_layer is not None:
-            on_layer(layer)
+            if not await self._content.held(layer, lease):
+                await _twice(lambda: self._content.write(layer, as_generator(fetch(layer.digest)), lease, labels))
+
+    async def _prove_layer(
+        self, layer: Blob, claims: Sequence[Claim], folder: Path, fetch: Fetch, lease: str, labels: Mapping[str, str]
+    ) -> None:
+        """Does not take the layer's lock, with which a slow registry would hold up the pulls of others."""
+        if claims or not await self._content.held(layer, lease):
+            async with verified_download(as_generator(fetch(layer.digest)), layer, claims, folder) as chunks:
+                await self._content.write(layer, from_thread(iter(chunks)), lease, labels)
 
     async def list(self) -> Sequence[LoadedImage]:
         """Every name; images that are incomplete or for other platforms are passed over."""
@@ -249,45 +277,45 @@ class ImageStore:
     async def _document(self, digest: str, fetch: Fetch) -> bytes:
         if await self._content.has(digest):
             return await self._content.read_document(digest)
-        data = b""
-        async with aclosing(_as_generator(fetch(digest))) as chunks:
-            async for chunk in chunks:
-                data += chunk
-                if len(data) > image_model.DOCUMENT_BYTES_MAX:
-                    raise InvalidImage(f"blob {digest} is larger than a document may be")
-        if image_model.digest_of(data) != digest:
-            raise InvalidImage(f"blob {digest} does not match its digest")
-        return data
+        return await _fetch_document(digest, fetch)
 
     async def _store(self, image: Found, opened: archive.Archive, lease: str) -> None:
         labels = image_model.owner_labels(image.manifest, _config_of(image))
         for layer in image.manifest.layers:
-            chunks = _from_thread(opened.chunks(opened.part(image.members[layer.digest])))
+            chunks = from_thread(opened.chunks(opened.part(image.members[layer.digest])))
             await self._content.write(layer, chunks, lease, labels)
         await self._store_documents(image.manifest, image.documents, lease, labels)
 
     async def _store_documents(
         self, manifest: Manifest, documents: dict[str, bytes], lease: str, owner: Mapping[str, str]
     ) -> None:
-        await self._content.write(manifest.config, _once(documents[manifest.config.digest]), lease, owner)
+        await self._content.write(manifest.config, once(documents[manifest.config.digest]), lease, owner)
         blob = Blob(manifest.digest, manifest.size_bytes, manifest.media_type)
         labels = {**image_model.references(manifest), **owner}
-        await self._content.write(blob, _once(documents[manifest.digest]), lease, labels)
+        await self._content.write(blob, once(documents[manifest.digest]), lease, labels)
+        if not owner:  # every host may read an image's layers, also one that came as project files first
+            for digest, files in (await self.held(layer.digest for layer in manifest.layers)).items():
+                if files:
+                    await self._content.label(digest, {image_model.PROJECT_FILES_LABEL: ""})
 
-    async def _name(self, name: str, manifest: Manifest) -> None:
+    async def _name(self, name: str, manifest: Manifest, *, by_digest: bool = False) -> None:
         """The name now means this manifest. What it meant before is kept as NAME@DIGEST until it is removed: tasks may
-        be made of it, and what has no name is collected with the end of the next lease."""
+        be made of it, and what has no name is collected with the end of the next lease. Such a name always gets the
+        manifest's own digest, so that no other content can displace it."""
+        if by_digest or "@" in name:
+            name = with_digest(name, manifest.digest)
         blob = Blob(manifest.digest, manifest.size_bytes, manifest.media_type)
         image = api.Image(name=name, target=image_model.descriptor(blob))
-        try:
-            await self._connection.do("images.v1.Images/Create", api.CreateImageRequest(image=image))
-        except AlreadyExists:
-            for entry in await self._names():
-                if entry.name == name and entry.target.digest != manifest.digest:
-                    await self._keep(entry)
-            request = api.UpdateImageRequest(image=image)
-            request.update_mask.paths.append("target")
-            await self._connection.do("images.v1.Images/Update", request)
+        async with self._naming:
+            try:
+                await self._connection.do("images.v1.Images/Create", api.CreateImageRequest(image=image))
+            except AlreadyExists:
+                for entry in await self._names():
+                    if entry.name == name and entry.target.digest != manifest.digest:
+                        await self._keep(entry)
+                request = api.UpdateImageRequest(image=image)
+                request.update_mask.paths.append("target")
+                await self._connection.do("images.v1.Images/Update", request)
 
     async def _keep(self, entry: api.Image) -> None:
         kept = api.Image(name=with_digest(entry.name, entry.target.digest), target=entry.target)
@@ -331,23 +359,24 @@ class _Unpacking:
             self.done = True
 
 
-async def _each(waiting: Iterator[T], at_once: int, do: Callable[[T], Awaitable[None]]) -> None:
-    """`do` for every item, a few at a time; the first failure ends the others and is raised as it is."""
-    failures = []
+async def _fetch_document(digest: str, fetch: Fetch) -> bytes:
+    data = b""
+    async with aclosing(as_generator(fetch(digest))) as chunks:
+        async for chunk in chunks:
+            data += chunk
+            if len(data) > image_model.DOCUMENT_BYTES_MAX:
+                raise InvalidImage(f"blob {digest} is larger than a document may be")
+    if image_model.digest_of(data) != digest:
+        raise InvalidImage(f"blob {digest} does not match its digest")
+    return data
 
-    async def work(scope: trio.CancelScope) -> None:
-        for item in waiting:
-            try:
-                await do(item)
-            except Exception as error:
-                failures.append(error)
-                scope.cancel()
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(at_once):
-            nursery.start_soon(work, nursery.cancel_scope)
-    if failures:
-        raise failures[0]
+async def _twice(take_layer: Callable[[], Awaitable[None]]) -> None:
+    try:
+        await take_layer()
+    except InvalidImage as error:  # it may have been damaged on its way
+        log.warning("%s: once more", error)
+        await take_layer()
 
 
 def _config_of(image: Found) -> ImageConfig:
@@ -369,22 +398,3 @@ def _disk_failure(path: Path, error: OSError) -> Exception:
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         return NoSpace(f"cannot read {path}: the disk for temporary files is full")
     return InvalidImage(f"cannot read {path}: {error.strerror or error}")
-
-
-async def _once(data: bytes) -> AsyncGenerator[bytes, None]:
-    yield data
-
-
-async def _from_thread(chunks: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
-    while (chunk := await trio.to_thread.run_sync(next, chunks, b"")) != b"":
-        yield chunk
-
-
-async def _as_generator(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
-    """Closing it also closes `chunks`, where that can be closed."""
-    try:
-        async for chunk in chunks:
-            yield chunk
-    finally:
-        if isinstance(chunks, AsyncGenerator):
-            await chunks.aclose()

@@ -27,6 +27,7 @@ class Endpoint:
 
 
 EndpointOf = Callable[[str], Endpoint]  # the cluster's settings for the registry of this name
+MayConnect = Callable[[str, int, str], bool]  # host as it is named, port, and an address that it resolves to
 
 
 @dataclass(frozen=True)

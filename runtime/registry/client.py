@@ -23,8 +23,8 @@ import trio
 from runtime.errors import AccessDenied, InvalidImage, InvalidRequest, NotFound, Unavailable
 from runtime.images import manifests as image_model
 from runtime.images.manifests import Blob
-from runtime.registry import retry_plan
-from runtime.registry.address import Endpoint, EndpointOf
+from runtime.registry import guard, retry_plan
+from runtime.registry.address import Endpoint, EndpointOf, MayConnect
 from runtime.registry.challenge import find, parse_challenges
 from runtime.registry.connection_errors import reason, tls_failure, tries_max
 from runtime.registry.credential_helper import login_from
@@ -72,7 +72,9 @@ class RegistryClient:
 
     @classmethod
     @contextlib.asynccontextmanager
-    async def opened(cls, endpoint: Endpoint, endpoint_of: EndpointOf = Endpoint) -> AsyncIterator[RegistryClient]:
+    async def opened(
+        cls, endpoint: Endpoint, endpoint_of: EndpointOf = Endpoint, may_connect: MayConnect | None = None
+    ) -> AsyncIterator[RegistryClient]:
         """A client whose connections end with the block. `endpoint_of` has the logins of registries that this one
         redirects to. Raises InvalidRequest where its CA is none."""
         verify = await trio.to_thread.run_sync(_trust, endpoint)
@@ -82,6 +84,7 @@ class RegistryClient:
             limits=httpx.Limits(max_connections=CONNECTIONS_MAX),
             max_redirects=REDIRECTS_MAX,
             headers={"User-Agent": "fairway"},
+            event_hooks=guard.hooks(may_connect),
         ) as http:
             yield cls(endpoint, http, endpoint_of)
 

@@ -21,6 +21,7 @@ from runtime.registry.address import Endpoint
 from runtime.registry.challenge import Challenge, find
 from runtime.registry.connection_errors import reason, tries_max
 from runtime.registry.credential_helper import login_from
+from runtime.registry.guard import BODY_BYTES_MAX
 
 CLIENT_ID = "fairway"
 TOKEN_LIFE_S_DEFAULT = 60.0  # where the answer does not say (the specification's)
@@ -107,13 +108,15 @@ class Permission:
 
     async def _post_or_get(self, realm: str, service: str, scope: str) -> httpx.Response:
         fields = {name: value for name, value in (("service", service), ("scope", scope)) if value}
+        bound = {BODY_BYTES_MAX: TOKEN_BYTES_MAX}
         if self.user == REFRESH_USER:
             form = {"grant_type": "refresh_token", "client_id": CLIENT_ID, "refresh_token": self._password, **fields}
-            return await self._http.post(realm, data=form, follow_redirects=True)
+            return await self._http.post(realm, data=form, follow_redirects=True, extensions=bound)
         basic = {"Authorization": self._basic_text()} if self.user else {}
         query = {**fields, "scope": scope.split(), **({"account": self.user} if self.user else {})}
         url = httpx.URL(realm).copy_merge_params(query)
-        return await self._http.get(url, headers=basic, follow_redirects=True)  # takes Authorization to no other host
+        # httpx takes Authorization to no other host.
+        return await self._http.get(url, headers=basic, follow_redirects=True, extensions=bound)
 
     async def _last_response(self, realm: str, service: str, scope: str) -> httpx.Response:
         """Repeats the request as those to the registry itself are repeated."""

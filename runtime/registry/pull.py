@@ -10,9 +10,10 @@ from dataclasses import dataclass
 from runtime.errors import InvalidImage, NotFound, RuntimeFailure
 from runtime.images import manifests as image_model
 from runtime.images.manifests import Blob, Manifest
+from runtime.images.proof import Proof
 from runtime.images.store import ImageStore
 from runtime.model import LoadedImage
-from runtime.registry.address import Endpoint, EndpointOf, Source
+from runtime.registry.address import Endpoint, EndpointOf, MayConnect, Source
 from runtime.registry.client import Document, RegistryClient
 
 log = logging.getLogger(__name__)
@@ -45,7 +46,8 @@ OnProgress = Callable[[Blob, int, bool], None]
 class Puller:
     """Connections to the registries of one pull; use as a context."""
 
-    def __init__(self, endpoint_of: EndpointOf = Endpoint) -> None:
+    def __init__(self, endpoint_of: EndpointOf = Endpoint, may_connect: MayConnect | None = None) -> None:
+        self._may_connect = may_connect
         self._endpoint_of = endpoint_of
         self._clients: dict[str, RegistryClient] = {}
         self._stack = contextlib.AsyncExitStack()
@@ -85,9 +87,10 @@ class Puller:
         *,
         at_once: int = LAYERS_AT_ONCE_MAX,
         unpack: bool = True,
+        proof: Proof | None = None,
     ) -> Pulled:
         """Stores the image and, with `unpack`, unpacks it meanwhile. Raises RuntimeFailure; whole layers stay for a
-        later try, for a while."""
+        later try, for a while, unless a `proof` is demanded: that try could not use them."""
         manifest = resolved.manifest
         blobs = {blob.digest: blob for blob in (manifest.config, *manifest.layers)}
 
@@ -102,8 +105,9 @@ class Puller:
             read,
             layers_at_once=at_once,
             on_layer=lambda layer: on_progress(layer, layer.size_bytes, True),
-            keep_part=True,
+            keep_part=proof is None,
             unpack=unpack,
+            proof=proof,
         )
         return Pulled(loaded, resolved.digest)
 
@@ -145,7 +149,8 @@ class Puller:
     async def _client(self, source: Source) -> RegistryClient:
         known = self._clients.get(source.endpoint.name)
         if known is None:
-            known = await self._stack.enter_async_context(RegistryClient.opened(source.endpoint, self._endpoint_of))
+            opening = RegistryClient.opened(source.endpoint, self._endpoint_of, self._may_connect)
+            known = await self._stack.enter_async_context(opening)
             self._clients[source.endpoint.name] = known
         return known
 

@@ -1,0 +1,48 @@
+"""Helpers for the streams of bytes that blobs arrive in."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from typing import TypeVar
+
+import trio
+
+T = TypeVar("T")
+
+
+async def for_each(waiting: Iterator[T], at_once: int, do: Callable[[T], Awaitable[None]]) -> None:
+    """`do` for every item, a few at a time; the first failure ends the others and is raised as it is."""
+    failures = []
+
+    async def work(scope: trio.CancelScope) -> None:
+        for item in waiting:
+            try:
+                await do(item)
+            except Exception as error:
+                failures.append(error)
+                scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(at_once):
+            nursery.start_soon(work, nursery.cancel_scope)
+    if failures:
+        raise failures[0]
+
+
+async def once(data: bytes) -> AsyncGenerator[bytes, None]:
+    yield data
+
+
+async def from_thread(chunks: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
+    while (chunk := await trio.to_thread.run_sync(next, chunks, b"")) != b"":
+        yield chunk
+
+
+async def as_generator(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+    """Closing it also closes `chunks`, where that can be closed."""
+    try:
+        async for chunk in chunks:
+            yield chunk
+    finally:
+        if isinstance(chunks, AsyncGenerator):
+            await chunks.aclose()

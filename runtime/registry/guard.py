@@ -1,0 +1,91 @@
+"""Hooks for httpx that protect this host from a registry that nobody vouches for. They apply to every request:
+to the registry, to its token service, and after each redirect."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import httpx
+import trio
+
+from runtime.errors import AccessDenied
+from runtime.registry.address import MayConnect
+
+BODY_BYTES_MAX = "fairway.body_bytes_max"  # an extension of requests whose response httpx reads as a whole
+
+
+def hooks(may_connect: MayConnect | None) -> dict[str, list[Callable[[Any], Awaitable[None]]]]:
+    """`may_connect` None: an admin has chosen the registry."""
+    if may_connect is None:
+        return {"response": [_bound_body]}
+    return {"request": [partial(_check_target, may_connect)], "response": [_bound_body, _keep_compressed]}
+
+
+async def _check_target(may_connect: MayConnect, request: httpx.Request) -> None:
+    host = request.url.raw_host.decode()
+    port = request.url.port or (443 if request.url.scheme == "https" else 80)
+    refusal = AccessDenied(
+        f"{request.url.netloc.decode()} is a loopback, link-local or cluster address; if it is a registry, an admin "
+        f"allows it with `fairway registry set {request.url.netloc.decode()} --allow-internal`"
+    )
+    if not all(may_connect(host, port, address) for address in await resolve(host, port)):
+        raise refusal
+    direct = False
+
+    async def check_peer(event: str, details: dict[str, Any]) -> None:
+        """httpx resolves the name again, and may get another answer."""
+        nonlocal direct
+        if event == "connection.connect_tcp.started":
+            direct = (details["host"], details["port"]) == (host, port)  # and not to a proxy
+        elif event == "connection.connect_tcp.complete" and direct:
+            stream = details["return_value"]
+            if not may_connect(host, port, stream.get_extra_info("server_addr")[0]):
+                await stream.aclose()
+                raise refusal
+
+    request.headers["Accept-Encoding"] = "identity"
+    request.extensions = {**request.extensions, "trace": check_peer}
+
+
+async def resolve(host: str, port: int) -> list[str]:
+    """Empty where the name does not resolve here; a proxy may know it."""
+    try:
+        return [str(each[4][0]) for each in await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
+    except (OSError, UnicodeError, OverflowError):
+        return []
+
+
+async def _keep_compressed(response: httpx.Response) -> None:
+    """httpx would inflate each chunk in memory, to any size. No compression was asked for."""
+    response.headers.pop("Content-Encoding", None)
+
+
+async def _bound_body(response: httpx.Response) -> None:
+    if bytes_max := response.request.extensions.get(BODY_BYTES_MAX):
+        assert isinstance(response.stream, httpx.AsyncByteStream)
+        response.stream = _Bounded(response.stream, bytes_max)
+
+
+class _Bounded(httpx.AsyncByteStream):
+    """Ends after the chunk that passes the bound, so that the reader sees that it was passed."""
+
+    def __init__(self, stream: httpx.AsyncByteStream, bytes_max: int) -> None:
+        self._stream = stream
+        self._left_bytes = bytes_max
+        self._chunks = aiter(stream)
+
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return self
+
+    async def __anext__(self) -> bytes:
+        if self._left_bytes < 0:
+            raise StopAsyncIteration
+        data = await anext(self._chunks)
+        self._left_bytes -= len(data)
+        return data
+
+    async def aclose(self) -> None:
+        await self._stream.aclose()
