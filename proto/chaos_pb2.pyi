@@ -205,7 +205,10 @@ class HoldFaultRequest(_message.Message):
 
     TASK_ID_FIELD_NUMBER: _builtins.int
     FAULT_FIELD_NUMBER: _builtins.int
+    ISOLATED_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
+    isolated: _builtins.bool
+    """the task's tenant is: a disk that others use too is not filled"""
     @_builtins.property
     def fault(self) -> Global___TaskFault: ...
     def __init__(
@@ -213,10 +216,11 @@ class HoldFaultRequest(_message.Message):
         *,
         task_id: _builtins.str = ...,
         fault: Global___TaskFault | None = ...,
+        isolated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault", "isolated", b"isolated", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

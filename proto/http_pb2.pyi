@@ -950,7 +950,7 @@ class Certificate(_message.Message):
     """of the CA for routes that signed it; empty: another did"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
-        """name: the host name"""
+        """name: the host name; tenant: whose routes use it, or did last"""
 
     def __init__(
         self,
@@ -992,6 +992,7 @@ class Fault(_message.Message):
     DELAY_MS_FIELD_NUMBER: _builtins.int
     ABORT_STATUS_FIELD_NUMBER: _builtins.int
     BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    APP_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     """as the operator wrote it"""
     service_id: _builtins.str
@@ -1001,6 +1002,8 @@ class Fault(_message.Message):
     delay_ms: _builtins.int
     abort_status: _builtins.int
     bytes_per_second: _builtins.int
+    app: _builtins.str
+    """of the service"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     def __init__(
@@ -1014,10 +1017,11 @@ class Fault(_message.Message):
         delay_ms: _builtins.int = ...,
         abort_status: _builtins.int = ...,
         bytes_per_second: _builtins.int = ...,
+        app: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort_status", b"abort_status", "bytes_per_second", b"bytes_per_second", "delay_ms", b"delay_ms", "duration_ms", b"duration_ms", "meta", b"meta", "service", b"service", "service_id", b"service_id", "share_millionths", b"share_millionths"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort_status", b"abort_status", "app", b"app", "bytes_per_second", b"bytes_per_second", "delay_ms", b"delay_ms", "duration_ms", b"duration_ms", "meta", b"meta", "service", b"service", "service_id", b"service_id", "share_millionths", b"share_millionths"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1226,19 +1230,25 @@ class ReadTrafficRequest(_message.Message):
 
     LOG_LINES_FIELD_NUMBER: _builtins.int
     PREFIX_FIELD_NUMBER: _builtins.int
+    APPS_FIELD_NUMBER: _builtins.int
     log_lines: _builtins.int
     """0: no log, but the rates"""
     prefix: _builtins.str
     """of route names: APP, APP/SERVICE or APP/SERVICE/ROUTE"""
+    @_builtins.property
+    def apps(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """set by the leader: only the log of these, as route names begin; empty: of all"""
+
     def __init__(
         self,
         *,
         log_lines: _builtins.int = ...,
         prefix: _builtins.str = ...,
+        apps: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["log_lines", b"log_lines", "prefix", b"prefix"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["apps", b"apps", "log_lines", b"log_lines", "prefix", b"prefix"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

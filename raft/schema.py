@@ -219,7 +219,7 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         Certificate,
         "certificates",
-        Owner.CLUSTER,
+        Owner.SHARED,
         unique={"name": _name},
         level=COMPOSE_LEVEL,
         secret=("sealed_key",),
@@ -229,7 +229,7 @@ KINDS: tuple[Kind, ...] = (
         Fault,
         "faults",
         Owner.TENANT,
-        unique={"name": _name},
+        unique={"name": lambda fault: _name(fault) if fault.meta.tenant in ("", "default") else _name_in_tenant(fault)},
         level=COMPOSE_LEVEL,
         told=(CREATED, REMOVED),
         for_hosts="fault",

@@ -32,6 +32,11 @@ class Access:
     def is_unlimited(self) -> bool:
         return self.rights.is_admin and not self.confined and not self.hidden
 
+    @property
+    def sees_hosts(self) -> bool:
+        """Whether the call may probe from and to hosts and external addresses, and hear what their kernels hold."""
+        return self.rights.has(Verb.VIEW)
+
     def reaches(self, tenant: str) -> bool:
         return tenant == self.tenant if self.confined else tenant not in self.hidden
 

@@ -9,8 +9,11 @@ from typing import Any
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
 from daemon.access.rights import Rights
+from daemon.state.tenants import isolated_tenant
 from proto import objects_pb2 as objects
+from proto.http_pb2 import Certificate, Issuer
 from proto.rules.roles import Verb
+from raft.store import Store
 
 HIDDEN = "(hidden)"
 
@@ -49,8 +52,14 @@ def without_values(stored: Any) -> Any:
     return public
 
 
-def for_tenants(stored: Any, rights: Rights) -> Any:
-    """An object of the cluster, without what it says about other tenants."""
+def for_tenants(store: Store, stored: Any, rights: Rights) -> Any:
+    """An object of the cluster, without what it says about other tenants; None where that is all of it."""
+    if isinstance(stored, Certificate):
+        return stored if rights.has(Verb.VIEW, stored.meta.tenant) else None
+    if isinstance(stored, Issuer):
+        tenants = (isolated_tenant(store, grant.tenant) for grant in rights.with_verb(Verb.VIEW))
+        usable = any(tenant is None or stored.meta.name in tenant.issuers for tenant in tenants)
+        return Issuer(meta=stored.meta, directory=stored.directory, challenge=stored.challenge) if usable else None
     if isinstance(stored, objects.Cluster):
         cluster = deepcopy(stored)
         cluster.ClearField("rebalancing")

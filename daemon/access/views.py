@@ -19,7 +19,7 @@ _FOR_ALL_APPS = (objects.Tenant, objects.Image, objects.Registry)  # of a tenant
 
 def reading_view(store: Store, access: Access) -> Store:
     """The objects on which the caller has the call's verb, without the fields that it may not read."""
-    return store if access.is_unlimited else StoreView(store, partial(_readable, access))
+    return store if access.is_unlimited else StoreView(store, partial(_readable, store, access))
 
 
 def planning_view(store: Store, access: Access) -> Store:
@@ -47,7 +47,7 @@ def _in_tenants(access: Access, stored: Any) -> Any:
     return stored if access.reaches(access.tenant_of(stored)) else None
 
 
-def _readable(access: Access, stored: Any) -> Any:
+def _readable(store: Store, access: Access, stored: Any) -> Any:
     rights, owner = access.rights, kind_of_message(type(stored)).owner
     if owner is Owner.TENANT:
         if _in_tenants(access, stored) is None or not may_use(access, stored):
@@ -57,7 +57,7 @@ def _readable(access: Access, stored: Any) -> Any:
         return stored
     if rights.has(Verb.VIEW):
         return None if owner is Owner.ADMINS else stored
-    return for_tenants(stored, rights) if owner is Owner.SHARED else None
+    return for_tenants(store, stored, rights) if owner is Owner.SHARED else None
 
 
 def _names(stored: Any) -> set[str]:

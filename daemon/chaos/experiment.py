@@ -14,6 +14,7 @@ from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_service
 from daemon.rpc.service import Send
+from daemon.state.tenants import isolated_tenant
 from proto import objects_pb2 as objects
 from proto.chaos_pb2 import ChaosReport, HoldFaultRequest, RunChaosRequest, TaskFault
 from proto.hands_pb2 import SignalTasksRequest
@@ -122,7 +123,8 @@ class _Experiment:
                 await begun(await context.pass_on(task.node_id, "SignalTask", kill, timeout=BEGIN_S_MAX))
                 await trio.sleep(duration_s)
             else:
-                hold = HoldFaultRequest(task_id=task_id, fault=fault)
+                isolated = isolated_tenant(context.store, task.meta.tenant) is not None
+                hold = HoldFaultRequest(task_id=task_id, fault=fault, isolated=isolated)
                 await context.pass_on(task.node_id, "HoldFault", hold, begun, timeout=BEGIN_S_MAX + duration_s)
                 self._silenced.discard(task_id)
         except Refused as error:

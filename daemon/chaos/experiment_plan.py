@@ -10,6 +10,7 @@ from daemon.state.budget import Standing, budget_text, standing_of
 from daemon.state.companions import owner_name, shares
 from daemon.state.services import is_job
 from daemon.state.tasks import serving
+from daemon.state.tenants import isolated_tenant
 from proto import objects_pb2 as objects
 from proto.chaos_pb2 import RunChaosRequest, TaskFault
 from raft.store import Store
@@ -46,6 +47,8 @@ def choose(
         raise Refused(f"too few tasks are ready: {len(ready)}, and --tasks is {request.task_count}", Kind.NOT_POSSIBLE)
     chosen = chance.sample(ready, request.task_count)
     problem = _unfit(store, service, request.fault) or over_budget(store, service, {task.meta.id for task in chosen})
+    if isolated_tenant(store, service.meta.tenant) is not None:
+        problem = problem or _unbounded(chosen, request.fault)
     if problem:
         raise Refused(problem, Kind.NOT_POSSIBLE)
     return chosen
@@ -60,6 +63,18 @@ def _unfit(store: Store, service: objects.Service, fault: TaskFault) -> str:
     joined = shares(service.spec) or any(owner_name(other.spec) == service.meta.name for other in others)
     if joined and fault.kind != TaskFault.KIND_CPU:
         return "it shares namespaces with another service, which could be hit too; only `chaos cpu` is possible"
+    return ""
+
+
+def _unbounded(tasks: Collection[objects.Task], fault: TaskFault) -> str:
+    """Only the limits of a task keep its fault from the other tenants of its host. A tmpfs counts as memory."""
+    for task in tasks:
+        if fault.kind == TaskFault.KIND_CPU and not task.spec.resources.cpu_limit_millis:
+            return "it has no CPU limit, so the load would slow down other tenants; set deploy.resources.limits.cpus"
+        if fault.kind == TaskFault.KIND_DISK and not task.spec.resources.memory_limit_bytes:
+            return (
+                "it has no memory limit, so a full tmpfs could affect other tenants; set deploy.resources.limits.memory"
+            )
     return ""
 
 

@@ -55,16 +55,20 @@ class HostFaults:
             case TaskFault.KIND_CPU:
                 return Holding(workers=request.fault.workers, groups=groups)
             case TaskFault.KIND_DISK:
-                return Holding(*self._filler(process_id, request.fault), groups=groups)
+                return Holding(*self._filler(process_id, request.fault, request.isolated), groups=groups)
         raise Refused("a kill is no fault that lasts")
 
-    def _filler(self, process_id: int, fault: TaskFault) -> tuple[int, int]:
+    def _filler(self, process_id: int, fault: TaskFault, isolated: bool) -> tuple[int, int]:
         """The descriptor of an empty file without a name in the task's folder, and how large it is to become."""
         with contextlib.ExitStack() as stack:
             stack.callback(os.close, root := os.open(f"/proc/{process_id}/root", os.O_PATH))
             stack.callback(os.close, folder := open_in_root(root, fault.path, os.O_RDONLY | os.O_DIRECTORY))
             info = os.fstat(folder)
             own = info.st_dev in _tmpfs_devices(process_id) - _tmpfs_devices(os.getpid())
+            if isolated and not own:
+                raise Refused(
+                    f"{fault.path} is on a disk that other tenants use too; mount a tmpfs there", Kind.NOT_POSSIBLE
+                )
             used, whole = used_and_whole_bytes(os.fstatvfs(folder))
             size_bytes = fill_bytes(fault, used, whole, None if own else self._disk_percent_max)
             name = f".fairway-chaos-{secrets.token_hex(8)}"  # not every file system has O_TMPFILE

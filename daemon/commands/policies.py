@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator
 
 from daemon.errors import Kind, Refused
@@ -9,6 +10,7 @@ from daemon.host.network_values import frontend_value
 from daemon.host.policies import policy_value
 from daemon.lookup import find_policy
 from daemon.state.endpoints import frontend_of
+from daemon.state.tenants import isolated_tenants
 from net.firewall.policy import matches
 from net.firewall.policy_chains import selectors
 from net.policy import EGRESS, INGRESS
@@ -16,11 +18,13 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from raft.view import whole
 from spec.app import DEFAULT_TENANT
 from spec.policies import check_policy
 from spec.problems import At, Findings
 
 POLICIES_MAX = 2000  # of the cluster
+TENANT_POLICIES_MAX = 200  # of an isolated tenant
 Change = control.PolicyChange
 
 
@@ -32,7 +36,7 @@ def plan_apply_policies(
     if not request.policies:
         raise Refused("there is no policy to apply")
     seen: set[tuple[str, str]] = set()
-    tenants = {tenant.meta.name for tenant in store.table(objects.Tenant)}
+    tenants = {tenant.meta.name for tenant in whole(store).table(objects.Tenant)}
     table = store.table(objects.Policy)
     for asked in request.policies:
         wanted = _complete(asked)
@@ -62,10 +66,18 @@ def plan_apply_policies(
                 builder.update(wanted)
                 change.action = Change.UPDATE
         reply.warnings.extend(_warnings(store, wanted))
-    created = sum(change.action == Change.CREATE for change in reply.changes)
-    if len(table) + created > POLICIES_MAX:
-        raise Refused(f"the cluster would have more than {POLICIES_MAX} policies", Kind.EXHAUSTED)
+    _check_count(store, [change.tenant for change in reply.changes if change.action == Change.CREATE])
     return reply, builder
+
+
+def _check_count(store: Store, created: list[str]) -> None:
+    """`created`: the tenant of each new policy."""
+    counts = Counter([*created, *(policy.meta.tenant for policy in whole(store).table(objects.Policy))])
+    if counts.total() > POLICIES_MAX:
+        raise Refused(f"the cluster would have more than {POLICIES_MAX} policies", Kind.EXHAUSTED)
+    for tenant in isolated_tenants(store).intersection(created):
+        if counts[tenant] > TENANT_POLICIES_MAX:
+            raise Refused(f"tenant {tenant} would have more than {TENANT_POLICIES_MAX} policies", Kind.EXHAUSTED)
 
 
 def plan_remove_policy(store: Store, text: str) -> tuple[objects.Policy, TransactionBuilder]:
@@ -91,5 +103,8 @@ def _warnings(store: Store, policy: objects.Policy) -> Iterator[str]:
     if not any(matches(value.selects, each) for each in services):
         yield f"policy {policy.meta.name} selects no service that is there now"
     for selector in dict.fromkeys(selectors(value)):
-        if not any(matches(selector, each) for each in services):
+        seen = store is whole(store) or store.table(objects.Tenant).unique("name", selector.tenant) is not None
+        if not seen:
+            yield f"policy {policy.meta.name}: tenant {selector.tenant} needs a matching rule of its own"
+        elif not any(matches(selector, each) for each in services):
             yield f"policy {policy.meta.name}: nothing that is there now is {selector}"

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from daemon.doctor.trace_ends_plan import OUTSIDE, Source, Target
-from daemon.policies.policy_test_plan import judge, party_of, party_of_task
+from daemon.policies.policy_test_plan import judge, networks_of, party_of, party_of_service, party_of_task
 from net.firewall import policy as policy_plan
 from net.firewall.policy import Connection, Party
 from proto import objects_pb2 as objects
@@ -28,7 +28,7 @@ class Verdict:
 
 def decide(store: Store, source: Source, target: Target) -> Verdict:
     """Of a path that `net trace` walks."""
-    networks = {network.meta.id: network for network in store.table(objects.Network)}
+    networks = networks_of(store)
     if target.kind == OUTSIDE:
         by_networks = to_outside(source.task, networks)
     elif target.networks:
@@ -64,7 +64,7 @@ def _party(store: Store, target: Target) -> Party:
         return Party(policy_plan.OUTSIDE, target.addresses[0], target.label)
     if target.backends:
         return party_of_task(store, target.backends[0])
-    return party_of(store, target.label)
+    return party_of_service(store, target.service) if target.service is not None else party_of(store, target.label)
 
 
 def between(

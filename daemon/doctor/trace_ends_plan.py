@@ -14,6 +14,7 @@ from daemon.state.services import network_of
 from net.addresses import ipv6_of
 from proto import objects_pb2 as objects
 from raft.store import Store
+from raft.view import whole
 
 BACKENDS_MAX = 4  # looked at; the rest behave alike
 SERVICE, TASK, HOST, OUTSIDE, NOBODY, NAME = "service", "task", "host", "outside", "nobody", "name"
@@ -151,7 +152,7 @@ def _service(store: Store, service: objects.Service, name: str, port: int, proto
     networks = [
         network.meta.id
         for each in service.spec.networks
-        if (network := network_of(store, service.meta.tenant, service.app, service.spec, each)) is not None
+        if (network := network_of(whole(store), service.meta.tenant, service.app, service.spec, each)) is not None
     ]
     return Target(
         SERVICE,

@@ -20,6 +20,7 @@ from daemon.doctor.trace_ends_plan import (
     find_target,
     resolved,
 )
+from daemon.doctor.trace_limits_plan import check_source, checked_target, without_details
 from daemon.doctor.trace_plan import Evidence, trace
 from daemon.errors import Refused
 from daemon.rpc.asking import ask_each
@@ -37,7 +38,9 @@ CONNECTS_MAX = 4
 class Tracing:
     """On any voter, with or without a majority: by the state as this voter has it."""
 
-    def __init__(self, context: VoterContext, own: HostDoctor) -> None:
+    def __init__(self, context: VoterContext, own: HostDoctor, sees_hosts: bool) -> None:
+        """`sees_hosts`: see `Access`."""
+        self._sees_hosts = sees_hosts
         self._context = context
         self._own = own
 
@@ -50,12 +53,14 @@ class Tracing:
             raise Refused(f"{request.port} is no port: 1 to 65535")
         store = self._context.store
         source = find_source(store, request.source)
+        check_source(source, self._sees_hosts)
         target = find_target(store, request.target, source, request.port, protocol)
+        target = checked_target(store, source, target, self._sees_hosts)
         here: doctor.PathObservation | str = ""
         if target.kind == NAME:
             here = await self._observe(source.node, self._question(source, target))
             if not isinstance(here, str):
-                target = resolved(store, target, here.name.addresses)
+                target = checked_target(store, source, resolved(store, target, here.name.addresses), self._sees_hosts)
         policy = isolation_plan.decide(store, source, target)
         there: dict[str, doctor.PathObservation | str] = {}
         seen: list[doctor.PathObservation | str] = [here]
@@ -121,6 +126,10 @@ class Tracing:
         return found
 
     async def _observe(self, node: objects.Node, question: doctor.ObservePathRequest) -> doctor.PathObservation | str:
+        seen = await self._ask(node, question)
+        return seen if self._sees_hosts else without_details(seen)
+
+    async def _ask(self, node: objects.Node, question: doctor.ObservePathRequest) -> doctor.PathObservation | str:
         if node.meta.id == self._context.identity.node_id:
             return await self._own.observe_path(question)
         if node.state == objects.NODE_STATE_DOWN:

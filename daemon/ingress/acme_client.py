@@ -100,10 +100,14 @@ def _txt_record(hook: str, host: str, proof: str) -> Iterator[None]:
 
 
 def _run_hook(command: list[str]) -> str:
-    """Its output is dropped: it may show credentials."""
+    """Its output is dropped: it may show credentials. Tenants read the problem, so that does not name the program."""
     nothing = subprocess.DEVNULL
     try:
         subprocess.run(command, stdin=nothing, stdout=nothing, stderr=nothing, timeout=HOOK_S_MAX, check=True)
-    except (OSError, subprocess.SubprocessError) as error:
-        return f"the DNS hook failed: {error}"
+    except subprocess.CalledProcessError as error:
+        return f"the DNS hook failed: `{command[1]}` returned exit status {error.returncode}"
+    except subprocess.TimeoutExpired:
+        return f"the DNS hook failed: `{command[1]}` took more than {HOOK_S_MAX} s"
+    except OSError as error:
+        return f"the DNS hook failed: {error.strerror}"
     return ""

@@ -7,10 +7,12 @@ from collections.abc import Callable
 from cryptography import x509
 
 from daemon.identity.certificates import validity_unix_ms
+from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate, Fault, Issuer
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT
 from spec.http.faults import ends_unix_ms
 from spec.http.issuers import LETS_ENCRYPT_DIRECTORY
 from spec.http.routes import CLUSTER_ISSUER, LETS_ENCRYPT
@@ -20,35 +22,43 @@ PROBLEM_CHARACTERS_MAX = 500
 CHANGES_MAX = 100  # in one transaction
 
 
-def wanted_certificates(store: Store) -> dict[str, str]:
-    """Host name -> issuer."""
-    routes = (route for each in store.table(objects.Service) if not each.removing for route in each.spec.http.routes)
-    return {host: route.tls.issuer for route in routes if route.tls.issuer for host in route.hosts}
+def wanted_certificates(store: Store) -> dict[str, tuple[str, str]]:
+    """Host name -> issuer and tenant."""
+    return {
+        host: (route.tls.issuer, tenant_of(service))
+        for service in store.table(objects.Service)
+        if not service.removing
+        for route in service.spec.http.routes
+        if route.tls.issuer
+        for host in route.hosts
+    }
 
 
 def plan_certificates(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> TransactionBuilder:
     """One from ACME that no route needs is kept, without issuer, until it expires: servers limit repeated orders."""
     builder, wanted = TransactionBuilder(), wanted_certificates(store)
 
-    def meta(name: str) -> objects.Meta:
-        return objects.Meta(id=new_id(), name=name, tenant="default", format=1)
+    def meta(name: str, tenant: str = DEFAULT_TENANT) -> objects.Meta:
+        return objects.Meta(id=new_id(), name=name, tenant=tenant, format=1)
 
-    if LETS_ENCRYPT in wanted.values() and store.table(Issuer).unique("name", LETS_ENCRYPT) is None:
+    issuers = {issuer for issuer, _ in wanted.values()}
+    if LETS_ENCRYPT in issuers and store.table(Issuer).unique("name", LETS_ENCRYPT) is None:
         builder.create(Issuer(meta=meta(LETS_ENCRYPT), directory=LETS_ENCRYPT_DIRECTORY))
     known = {each.meta.name: each for each in store.table(Certificate)}
     for host in sorted(wanted.keys() | known.keys()):
-        issuer, before = wanted.get(host, ""), known.get(host)
+        (issuer, tenant), before = wanted.get(host, ("", "")), known.get(host)
         if len(builder) >= CHANGES_MAX:
             break
         if before is None:
-            builder.create(Certificate(meta=meta(host), issuer=issuer))
+            builder.create(Certificate(meta=meta(host, tenant), issuer=issuer))
         elif not issuer and (before.issued_by == CLUSTER_ISSUER or before.not_after_unix_ms < now_unix_ms):
             builder.delete(before)
-        elif issuer != before.issuer:
+        elif issuer != before.issuer or tenant not in ("", before.meta.tenant):
             after = Certificate()
             after.CopyFrom(before)
-            after.issuer = issuer
-            _start_over(after)
+            after.issuer, after.meta.tenant = issuer, tenant or before.meta.tenant
+            if issuer != before.issuer:
+                _start_over(after)
             builder.update(after)
     return builder
 

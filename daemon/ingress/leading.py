@@ -17,9 +17,11 @@ from daemon.identity.field_sealing import opened_field, seal_fields
 from daemon.identity.keys import new_private_key, private_key_pem
 from daemon.ingress import certificates_plan as plan
 from daemon.ingress.issuing import server_certificate
+from daemon.ingress.order_shares import OrderShares
 from daemon.ingress.route_ca import open_route_ca
 from daemon.leader.loops import Loop, changes_to
 from daemon.state.route_ca import route_ca_id
+from daemon.state.tenants import isolated_tenants
 from proto.http_pb2 import Certificate, ChallengeKind, Fault, Issuer
 from proto.process import clock
 from raft.store import Store
@@ -37,6 +39,7 @@ Stored = TypeVar("Stored", Certificate, Issuer)
 class IngressKeeper:
     def __init__(self, context: VoterContext) -> None:
         self._context = context
+        self._shares = OrderShares()
         self._advice_unix_ms: dict[str, int] = {}  # certificate's id -> when its issuer is asked about it
 
     def loops(self) -> list[Loop]:
@@ -58,15 +61,19 @@ class IngressKeeper:
     async def _renew(self, own: bool) -> float | None:
         """Orders come before questions."""
         store, now = self._context.store, clock.unix_ms()
-        orders, questions = [], []
+        due, questions = [], []
         ca_id = route_ca_id(store)
         for each in store.table(Certificate):
             if each.issuer and (each.issuer == CLUSTER_ISSUER) == own:
                 issuer = store.table(Issuer).unique("name", each.issuer)
                 if plan.is_due(each, issuer, now, cluster_of(store).route_key_epoch, ca_id):
-                    orders.append(partial(self._order, each, issuer))
+                    due.append(each)
                 elif not own and not each.failures and now >= self._advice_unix_ms.get(each.meta.id, 0):
                     questions.append(partial(self._ask, each, issuer))
+        orders = [
+            partial(self._order, each, store.table(Issuer).unique("name", each.issuer))
+            for each in self._shares.take(due, isolated_tenants(store), now, ORDERS_AT_ONCE_MAX)
+        ]
         self._advice_unix_ms = {key: when for key, when in self._advice_unix_ms.items() if when > now}
         async with trio.open_nursery() as nursery:
             for job in (orders + questions)[:ORDERS_AT_ONCE_MAX]:

@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+from daemon.ingress.route_names import RouteNames
 from daemon.state.endpoints import endpoint_of, frontends
 from net.proxy.table import Entry, certified_as, route_table, tls_of
 from proto import http_pb2 as http
 from proto import objects_pb2 as objects
 from raft.store import Store
+from raft.view import whole
 from spec.http.routes import forwards
 
 
-def list_routes(store: Store) -> list[http.RouteView]:
-    views, table = [], route_table(frontends(store))
-    for host, entries in table.items():
+def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
+    """A route that is hidden may be the one that sets `tls` for a host name."""
+    views, shown = [], route_table(frontends(store))
+    table = shown if store is whole(store) else route_table(frontends(whole(store)))
+    for host, entries in shown.items():
         name = certified_as(table, host)
-        tls, issued = tls_of(table.get(name, ())), store.table(http.Certificate).unique("name", name)
+        tls, issued = tls_of(table.get(name, ())), whole(store).table(http.Certificate).unique("name", name)
         for entry in entries:
-            view = http.RouteView(name=entry.name, host=host, route=entry.route, backends=_backends(store, entry))
+            view = http.RouteView(name=names.shown(entry.name), host=host, route=entry.route)
+            view.backends.extend(_backends(store, entry))
             view.route.ClearField("hosts")
             if any(each.weight and not each.addresses for each in view.backends):
                 view.problem = "no ready task"

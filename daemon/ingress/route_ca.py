@@ -113,7 +113,7 @@ def _parsed(domains: Sequence[str]) -> list[str]:
 
 
 def _check_domains(store: Store, domains: Sequence[str]) -> None:
-    hosts = (host for host, issuer in wanted_certificates(store).items() if issuer == CLUSTER_ISSUER)
+    hosts = (host for host, (issuer, _) in wanted_certificates(store).items() if issuer == CLUSTER_ISSUER)
     if outside := sorted(host for host in hosts if not permits(domains, host)):
         named = ", ".join(outside[:5]) + ", ..." * (len(outside) > 5)
         raise Refused(f"routes use `tls: cluster` outside these domains: {named}", Kind.CONFLICT)

@@ -56,7 +56,9 @@ class Traffic:
     async def read(self, request: ReadTrafficRequest) -> ReadTrafficReply:
         if count := min(request.log_lines, LOG_LINES_MAX):
             return ReadTrafficReply(
-                log=await trio.to_thread.run_sync(last_lines, self._settings.log_folder, request.prefix, count)
+                log=await trio.to_thread.run_sync(
+                    last_lines, self._settings.log_folder, request.prefix, count, frozenset(request.apps)
+                )
             )
         return ReadTrafficReply(
             routes=(each for each in self._recent() if is_below(f"{each.service}/{each.route}", request.prefix))

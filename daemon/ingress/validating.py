@@ -5,8 +5,11 @@ All routes of a host are in one file, so a single one that Envoy refuses would s
 
 from __future__ import annotations
 
+import contextlib
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import cache
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -16,20 +19,26 @@ from daemon.deploying.checks import check_app
 from daemon.errors import Kind, Refused
 from daemon.identity.file_sealing import content_of
 from daemon.orchestration.services.secrets import newest_of
+from daemon.state.tenants import isolated_tenant
 from net.proxy.model import DesiredProxy, ProxySettings
 from net.proxy.table import MESH_LABEL
 from net.proxy.validation import refusal
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Http, Route
+from raft.store import Store
+from raft.view import whole
 from spec.app import DEFAULT_TENANT
-from spec.http.files import check_contents, proxy_files
-from spec.http.service import route_name
+from spec.http.files import check_contents, files_of_route, proxy_files
+from spec.http.service import hosts_of, route_name
 from spec.problems import At, Findings
+from spec.words import bytes_text
 
 AT_ONCE_MAX = 2
+TENANT_BYTES_MAX = 8 << 20  # of the routes of an isolated tenant, with their pages and other files
 Contents = Mapping[tuple[int, str], bytes]  # by kind and name
 _room = trio.CapacityLimiter(AT_ONCE_MAX)
+_turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by isolated tenant, which takes one place at most
 
 
 async def validate_app(context: VoterContext, app: control.AppSpec) -> bool:
@@ -54,6 +63,9 @@ async def validate_version(context: VoterContext, file: objects.TaskFile, conten
 
 async def _validate(context: VoterContext, tenant: str, app: str, https: Mapping[str, Http], given: Contents) -> None:
     identity, contents = context.identity, {}
+    isolated = isolated_tenant(context.store, tenant) is not None
+    if isolated:
+        check_size(context.store, tenant, app, https, given)
     services = [
         objects.Frontend(service_id=name, service=name, app=app, tenant=tenant, http=https[name])
         for name in sorted(https)
@@ -65,13 +77,43 @@ async def _validate(context: VoterContext, tenant: str, app: str, https: Mapping
         elif (stored := newest_of(context.store, tenant, file.kind, file.name)) is not None:
             contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
     try:
-        problem = await trio.to_thread.run_sync(
-            first_problem, services, contents, proxy_settings(context.config), limiter=_room
-        )
+        async with _turns.setdefault(tenant, trio.Lock()) if isolated else contextlib.nullcontext():
+            problem = await trio.to_thread.run_sync(
+                first_problem, services, contents, proxy_settings(context.config), limiter=_room
+            )
     except (OSError, subprocess.SubprocessError) as error:
         raise Refused(f"the routes cannot be checked, since Envoy does not run: {error}", Kind.NOT_POSSIBLE) from error
     if problem:
         raise Refused(problem)
+
+
+def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], given: Contents) -> None:
+    """Every host's proxy holds a route, with its files, once for each host name. Raises Refused (EXHAUSTED)."""
+    store = whole(store)
+
+    @cache
+    def file_bytes(kind: objects.FileKind.ValueType, name: str) -> int:
+        if (kind, name) in given:
+            return len(given[kind, name])
+        return (newest_of(store, tenant, kind, name) or objects.TaskFile()).size_bytes
+
+    services = (each for each in store.table(objects.Service) if each.meta.tenant == tenant and not each.removing)
+    every = [*https.values(), *(each.spec.http for each in services if each.app != app)]
+    size_bytes = sum(_route_bytes(route, file_bytes) for http in every for route in http.routes)
+    if size_bytes > TENANT_BYTES_MAX:
+        raise Refused(
+            f"the routes of tenant {tenant} would take {bytes_text(size_bytes)} in the proxy, and the limit is "
+            f"{bytes_text(TENANT_BYTES_MAX)}; use fewer or smaller pages, or fewer host names",
+            Kind.EXHAUSTED,
+        )
+
+
+def _route_bytes(route: Route, file_bytes: Callable[[objects.FileKind.ValueType, str], int]) -> int:
+    own = Route()
+    own.CopyFrom(route)
+    own.ClearField("hosts")
+    files = (*files_of_route(route), *(each for each in (route.tls.certificate, route.tls.key) if each.name))
+    return (own.ByteSize() + sum(file_bytes(each.kind, each.name) for each in files)) * len(hosts_of(route))
 
 
 def first_problem(services: list[objects.Frontend], contents: Mapping[str, bytes], settings: ProxySettings) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from copy import deepcopy
 from dataclasses import replace
 
 from daemon import lookup
@@ -10,15 +11,18 @@ from daemon.errors import Kind, Refused
 from daemon.host.network_values import frontend_value, network_value
 from daemon.host.policies import policy_value
 from daemon.state.endpoints import frontend_of
+from daemon.state.tenants import isolated_tenants
 from net.addresses import ipv4_of
-from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, Policies, Verdict, World
+from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, Policies, Verdict, World, within
 from net.model import Frontend
 from net.policy import PROTOCOLS
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
+from raft.view import whole
 
 _PORTLESS = ("icmp",)
+_HIDDEN = "(hidden)"
 
 
 def answer_test(store: Store, request: control.TestPolicyRequest) -> control.TestPolicyReply:
@@ -42,11 +46,27 @@ def answer_test(store: Store, request: control.TestPolicyRequest) -> control.Tes
 
 
 def judge(store: Store, connection: Connection) -> Verdict:
-    """By the policies, networks and trusted ranges of the store."""
-    networks = {network.meta.id: network_value(network) for network in store.table(objects.Network)}
+    """By all policies, networks and trusted ranges, without naming what `store` hides."""
+    networks = {key: network_value(network) for key, network in networks_of(store).items()}
     trusted = [cidr for cluster in store.table(objects.Cluster) for cidr in cluster.network.trusted_cidrs]
-    policies = Policies(policy_value(policy) for policy in store.table(objects.Policy))
-    return World(policies, networks, trusted).verdict(connection)
+    values = (policy_value(policy) for policy in whole(store).table(objects.Policy))
+    shown = store.table(objects.Policy)
+    policies = (each if each.policy_id in shown else replace(each, name=_HIDDEN) for each in values)
+    return World(Policies(policies, isolated_tenants(store)), networks, trusted).verdict(connection)
+
+
+def networks_of(store: Store) -> dict[str, objects.Network]:
+    """All of them, by id. Those that `store` hides have no names."""
+    found = {network.meta.id: network for network in whole(store).table(objects.Network)}
+    for key in [key for key in found if key not in store.table(objects.Network)]:
+        found[key] = deepcopy(found[key])
+        found[key].app = found[key].meta.name = _HIDDEN
+    return found
+
+
+def hidden_address(address: str) -> Refused:
+    """The same whether or not somebody has it."""
+    return Refused(f"none of your services or tasks has the address {address}; check --tenant", Kind.NOT_FOUND)
 
 
 def _by_published_port(connection: Connection, asked: bool) -> Connection:
@@ -79,7 +99,7 @@ def party_of(store: Store, text: str) -> Party:
         tasks = [task for task in lookup.find_tasks(store, text) if task.address]
         if tasks:
             return party_of_task(store, tasks[-1])
-    return _of_service(store, lookup.find_service(store, text))
+    return party_of_service(store, lookup.find_service(store, text))
 
 
 def party_of_task(store: Store, task: objects.Task) -> Party:
@@ -87,7 +107,7 @@ def party_of_task(store: Store, task: objects.Task) -> Party:
     return Party(TASK, task.address, f"{task.app}/{task.meta.name}", service, tuple(task.networks))
 
 
-def _of_service(store: Store, service: objects.Service) -> Party:
+def party_of_service(store: Store, service: objects.Service) -> Party:
     found = _frontend(store, service)
     label = f"{service.app}/{service.meta.name}"
     if found is None:
@@ -105,13 +125,16 @@ def _by_address(store: Store, address: str) -> Party:
         return party_of_task(store, task)
     for service in store.table(objects.Service):
         if service.vip and service.vip == ours:
-            return _of_service(store, service)
+            return party_of_service(store, service)
     for node in store.table(objects.Node):
         if ours in (node.address, node.network.tunnel_address):
             return Party(HOST, node.address, f"host {node.meta.name}")
+    for cluster in store.table(objects.Cluster) if store is not whole(store) else ():
+        if within(ours, cluster.network.host_pool) or within(ours, cluster.network.vip_pool):
+            raise hidden_address(address)
     return Party(OUTSIDE, address, address)
 
 
 def _frontend(store: Store, service: objects.Service | None) -> Frontend | None:
-    found = frontend_of(store, service) if service is not None else None
+    found = frontend_of(whole(store), service) if service is not None else None
     return frontend_value(found) if found is not None else None

@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import shutil
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -44,15 +45,18 @@ def is_below(name: str, prefix: str) -> bool:
     return not prefix or f"{name}/".startswith(f"{prefix}/")
 
 
-def last_lines(folder: Path, prefix: str, count: int) -> list[str]:
-    """Of the routes whose names begin so."""
+def last_lines(folder: Path, prefix: str, count: int, apps: Collection[str] = ()) -> list[str]:
+    """Of the routes whose names begin so; with `apps`, of those apps only."""
     found: list[str] = []
     with contextlib.suppress(FileNotFoundError), (folder / ACCESS_LOG).open("rb") as file:
         file.seek(max(0, os.fstat(file.fileno()).st_size - SEARCHED_BYTES_MAX))
         for line in reversed(file.read(SEARCHED_BYTES_MAX).decode(errors="replace").split("\n")):
             with contextlib.suppress(ValueError, KeyError, TypeError):  # the first and the last may be cut
-                if len(found) < count and is_below(json.loads(line)["route"], prefix):
+                route = json.loads(line)["route"]
+                if is_below(route, prefix) and (not apps or str(route).rsplit("/", 2)[0] in apps):
                     found.append(line)
+            if len(found) >= count:
+                break
     return found[::-1]
 
 

@@ -24,7 +24,7 @@ class ControlDoctor:
         return await Consultation(call, self._own).ask()
 
     async def trace_path(self, request: messages.TracePathRequest, call: Call) -> messages.TracePathReply:
-        return await Tracing(call, self._own).trace(request)
+        return await Tracing(call, self._own, call.access.sees_hosts).trace(request)
 
     async def read_metrics(self, request: messages.ReadMetricsRequest, call: Call) -> messages.ReadMetricsReply:
         if not request.node:

@@ -12,10 +12,12 @@ from daemon.identity.field_sealing import seal_fields
 from daemon.ids import new_id
 from proto import control_pb2 as control
 from proto.http_pb2 import Fault
+from raft.features import ACCESS_LEVEL
 from raft.schema import Kind as StoredKind
 from raft.schema import kind_of_table, without_secrets
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT
 from spec.forms import form_of
 from spec.stored import STORED, Stored
 
@@ -62,7 +64,9 @@ def plan_create(store: Store, row: Stored, made: Any) -> TransactionBuilder:
         service = lookup.find_service(store, made.service)
         if not service.spec.http.routes and not (service.spec.http.HasField("mesh") and service.spec.http.port):
             raise Refused(f"{made.service} has no routes and takes no calls in the mesh", Kind.NOT_POSSIBLE)
-        made.service_id = service.meta.id
+        made.service_id, made.app = service.meta.id, service.app
+        if made.meta.tenant != DEFAULT_TENANT:  # older builds derive another unique key
+            return TransactionBuilder().needs(ACCESS_LEVEL).create(made)
     return TransactionBuilder().create(made)
 
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
-
 import grpc
 
 from daemon.access.call import Call
 from daemon.errors import Refused
 from daemon.ingress import route_ca
 from daemon.ingress.listing_plan import list_routes
+from daemon.ingress.route_names import RouteNames
 from daemon.ingress.traffic import LOG_LINES_MAX
 from daemon.rpc.asking import ask_each
 from proto import http_pb2 as http
@@ -24,7 +23,7 @@ class ControlRoutes:
     """Runs on the leader."""
 
     async def list_routes(self, _request: http.ListRoutesRequest, call: Call) -> http.ListRoutesReply:
-        return http.ListRoutesReply(routes=list_routes(await call.current_store()))
+        return http.ListRoutesReply(routes=list_routes(await call.current_store(), _names(call)))
 
     async def get_route_ca(self, _request: GetRouteCaRequest, call: Call) -> RouteCaReply:
         return route_ca.describe(await call.current_store())
@@ -38,20 +37,21 @@ class ControlRoutes:
     async def read_traffic(self, request: http.ReadTrafficRequest, call: Call) -> http.ReadTrafficReply:
         if request.log_lines > LOG_LINES_MAX:
             raise Refused(f"at most {LOG_LINES_MAX} lines can be read")
-        reply = http.ReadTrafficReply()
+        reply, names = http.ReadTrafficReply(), _names(call)
+        for_hosts = names.for_hosts(request)
         sums: dict[tuple[str, ...], http.RouteTraffic] = {}
         lines: list[tuple[str, str]] = []
 
         async def ask(node: objects.Node) -> None:
             try:
-                asked = call.host(call.node(node.meta.id)).ReadTraffic(request, timeout=HOST_S_MAX)
+                asked = call.host(call.node(node.meta.id)).ReadTraffic(for_hosts, timeout=HOST_S_MAX)
                 told: http.ReadTrafficReply = await answered(asked)  # type: ignore[arg-type]
-                timed = [(str(json.loads(line)["time"]), line) for line in told.log]
+                timed = list(filter(None, map(names.line, told.log)))
             except (grpc.aio.AioRpcError, ConnectionError, Refused, ValueError, KeyError):
                 reply.silent.append(node.meta.name)
                 return
             lines[:] = sorted(lines + timed)[-request.log_lines :]
-            for each in told.routes:
+            for each in filter(None, map(names.flow, told.routes)):
                 if (total := sums.setdefault((each.service, each.route, each.caller), each)) is not each:
                     total.requests_per_second += each.requests_per_second
                     total.errors_per_second += each.errors_per_second
@@ -62,3 +62,7 @@ class ControlRoutes:
         reply.routes.extend(sums[key] for key in sorted(sums))
         reply.log.extend(line for _, line in lines)
         return reply
+
+
+def _names(call: Call) -> RouteNames:
+    return RouteNames(call.store, call.tenant if call.access.confined else "")

@@ -1,0 +1,60 @@
+"""Names of routes and services as one call sees them. The proxies put any tenant but `default` first. Pure."""
+
+from __future__ import annotations
+
+import datetime
+import json
+from typing import Any
+
+from daemon.state.tenants import isolated_tenant, tenant_of
+from proto import objects_pb2 as objects
+from proto.http_pb2 import ReadTrafficRequest, RouteTraffic
+from raft.store import Store
+from raft.view import whole
+from spec.app import DEFAULT_TENANT
+
+HIDDEN_CALLER = "(other)"
+
+
+class RouteNames:
+    def __init__(self, store: Store, tenant: str = "") -> None:
+        """`tenant`: to which the call is confined. Names then leave it out."""
+        self._prefix = f"{tenant}/" if tenant not in ("", DEFAULT_TENANT) else ""
+        self._apps = None if store is whole(store) else {_name_of(app) for app in store.table(objects.App)}
+        # The log may have lines of an earlier tenant of this name.
+        self._since_unix_ms = (isolated_tenant(store, tenant) or objects.Tenant()).meta.created_unix_ms
+
+    def shown(self, name: str) -> str:
+        return name.removeprefix(self._prefix)
+
+    def for_hosts(self, asked: ReadTrafficRequest) -> ReadTrafficRequest:
+        prefix = asked.prefix and self._prefix + asked.prefix
+        return ReadTrafficRequest(log_lines=asked.log_lines, prefix=prefix, apps=sorted(self._apps or ()))
+
+    def flow(self, told: RouteTraffic) -> RouteTraffic | None:
+        """Changes it in place. None: of a service that is hidden."""
+        if not self._sees(told.service):
+            return None
+        told.service = self.shown(told.service)
+        if "/" in told.caller:  # else the ingress
+            told.caller = self.shown(told.caller) if self._sees(told.caller) else HIDDEN_CALLER
+        return told
+
+    def line(self, told: str) -> tuple[str, str] | None:
+        """Time and text of a line of the access log. None: it is hidden. Raises ValueError, KeyError."""
+        fields: dict[str, Any] = json.loads(told)
+        time = str(fields["time"])
+        if self._apps is None:
+            return time, told
+        if not self._sees(str(fields["route"]).rpartition("/")[0]):
+            return None
+        if datetime.datetime.fromisoformat(time).timestamp() * 1000 < self._since_unix_ms:
+            return None
+        return time, json.dumps(fields | {"route": self.shown(fields["route"])})
+
+    def _sees(self, service: str) -> bool:
+        return self._apps is None or service.rpartition("/")[0] in self._apps
+
+
+def _name_of(app: objects.App) -> str:
+    return f"{tenant_of(app)}/{app.meta.name}".removeprefix(f"{DEFAULT_TENANT}/")
