@@ -73,6 +73,11 @@ def _first_in(scopes: Scopes, images: Iterable[objects.Image]) -> objects.Image 
     return next((image for image in images if scope_of(image) in scopes), None)
 
 
+def image_names(container: objects.ContainerSpec) -> list[str]:
+    """Its own image and those of its init tasks."""
+    return [name for name in (container.image, *(init.image for init in container.init_tasks)) if name]
+
+
 def further_digests(container: objects.ContainerSpec) -> Iterator[str]:
     """Of what a task needs besides its own image: its init tasks' images, and files of its project."""
     for init in container.init_tasks:
@@ -121,8 +126,7 @@ def unneeded(store: Store) -> list[objects.Image]:
         (scopes_for(store, service), name)
         for service in whole(store).table(objects.Service)
         if not service.removing
-        for name in (service.spec.container.image, *(init.image for init in service.spec.container.init_tasks))
-        if name
+        for name in image_names(service.spec.container)
     }
     wanted = {image.meta.id for image in (find_image(store, *each) for each in named) if image is not None}
     return [
