@@ -38,7 +38,15 @@ AT_ONCE_MAX = 2
 TENANT_BYTES_MAX = 8 << 20  # of the routes of an isolated tenant, with their pages and other files
 Contents = Mapping[tuple[int, str], bytes]  # by kind and name
 _room = trio.CapacityLimiter(AT_ONCE_MAX)
-_turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by isolated tenant, which takes one place at most
+_turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by isolated tenant
+
+
+def turn_of(store: Store, tenant: str) -> contextlib.AbstractAsyncContextManager[None]:
+    """Held from a validation to its commit. Two changes that are valid alone may not be valid together, and one tenant
+    must not occupy every validator."""
+    if isolated_tenant(store, tenant) is None:
+        return contextlib.nullcontext()
+    return _turns.setdefault(tenant, trio.Lock())
 
 
 async def validate_app(context: VoterContext, app: control.AppSpec) -> bool:
@@ -63,8 +71,7 @@ async def validate_version(context: VoterContext, file: objects.TaskFile, conten
 
 async def _validate(context: VoterContext, tenant: str, app: str, https: Mapping[str, Http], given: Contents) -> None:
     identity, contents = context.identity, {}
-    isolated = isolated_tenant(context.store, tenant) is not None
-    if isolated:
+    if isolated_tenant(context.store, tenant) is not None:
         check_size(context.store, tenant, app, https, given)
     services = [
         objects.Frontend(service_id=name, service=name, app=app, tenant=tenant, http=https[name])
@@ -77,10 +84,9 @@ async def _validate(context: VoterContext, tenant: str, app: str, https: Mapping
         elif (stored := newest_of(context.store, tenant, file.kind, file.name)) is not None:
             contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
     try:
-        async with _turns.setdefault(tenant, trio.Lock()) if isolated else contextlib.nullcontext():
-            problem = await trio.to_thread.run_sync(
-                first_problem, services, contents, proxy_settings(context.config), limiter=_room
-            )
+        problem = await trio.to_thread.run_sync(
+            first_problem, services, contents, proxy_settings(context.config), limiter=_room
+        )
     except (OSError, subprocess.SubprocessError) as error:
         raise Refused(f"the routes cannot be checked, since Envoy does not run: {error}", Kind.NOT_POSSIBLE) from error
     if problem:

@@ -13,7 +13,7 @@ from daemon.commands.services import plan_remove_app, plan_remove_service, plan_
 from daemon.deploying.deploy import plan_deploy
 from daemon.deploying.repeated import as_first
 from daemon.deploying.shipped_files import check_held
-from daemon.ingress.validating import validate_app
+from daemon.ingress.validating import turn_of, validate_app
 from daemon.orchestration.services.job_runs import last_run_succeeded
 from daemon.state.data_changes import service_data_warnings
 from daemon.state.services import is_job
@@ -40,14 +40,14 @@ class ControlApps:
             return builder, changes
 
         changes = await call.dry_run(plan)
-        await validate_app(call, request.app)
+        async with turn_of(call.store, call.tenant):
+            await validate_app(call, request.app)
         return changes
 
     async def deploy_app(self, request: control.DeployAppRequest, call: Call) -> control.DeployAppReply:
         call = call.in_tenant(request.app.tenant)
         request.app.tenant = call.tenant
         files = prepared_files(request.app, call.identity)
-        checked = await validate_app(call, request.app)
         planned_at = 0
 
         def plan(store: Store, now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, Deployed]:
@@ -59,7 +59,9 @@ class ControlApps:
                 builder = TransactionBuilder()
             return builder, (changes, app)
 
-        (changes, app), revision = await call.commit(plan, request.request_id)
+        async with turn_of(call.store, call.tenant):
+            checked = await validate_app(call, request.app)
+            (changes, app), revision = await call.commit(plan, request.request_id)
         generation = app.generation  # another deploy may have followed at once
         if revision <= planned_at and not changes.other_project:  # a repeat: its first try was committed before
             changes, generation = as_first(call.store, changes, app, revision)

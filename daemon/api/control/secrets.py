@@ -11,7 +11,7 @@ from daemon.commands.secrets import (
 )
 from daemon.identity.file_sealing import prepared
 from daemon.identity.identity import Identity
-from daemon.ingress.validating import validate_version
+from daemon.ingress.validating import turn_of, validate_version
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 
@@ -34,8 +34,9 @@ class ControlFiles:
         check_file(request.kind, name, request.content)
         file = _prepared(call.identity, request.kind, call.tenant, name, request.content)
         file.meta.labels.update(request.labels)
-        await validate_version(call, file, request.content)
-        return await call.apply(lambda store, now, new_id: plan_create_file(store, file, request, now, new_id))
+        async with turn_of(call.store, call.tenant):
+            await validate_version(call, file, request.content)
+            return await call.apply(lambda store, now, new_id: plan_create_file(store, file, request, now, new_id))
 
     async def list_files(self, request: control.ListFilesRequest, call: Call) -> control.ListFilesReply:
         call, name = _named(call, request.name)
