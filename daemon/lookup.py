@@ -27,6 +27,15 @@ def find_node(store: Store, text: str) -> objects.Node:
     raise Refused(f"there is no node {text!r}{hint}; `fairway node ls` lists them", Kind.NOT_FOUND)
 
 
+def find_tenant(store: Store, name: str) -> objects.Tenant:
+    table = store.table(objects.Tenant)
+    tenant = table.unique("name", name)
+    if tenant is None:
+        hint = did_you_mean(name, (each.meta.name for each in table))
+        raise Refused(f"there is no tenant {name[:64]!r}{hint}; `fairway tenant ls` lists them", Kind.NOT_FOUND)
+    return tenant
+
+
 def find_services(store: Store, target: str, app: str = "") -> list[objects.Service]:
     """Services by NAME, APP/NAME, `container_name` or id; all of `app` (or of the cluster) where `target` is empty."""
     services = [s for s in nameable(store).table(objects.Service) if not app or s.app == app]

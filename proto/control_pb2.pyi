@@ -99,7 +99,11 @@ from proto.permissions_pb2 import DisallowRequest as DisallowRequest
 from proto.permissions_pb2 import HostPermissions as HostPermissions
 from proto.permissions_pb2 import ListPermissionsReply as ListPermissionsReply
 from proto.permissions_pb2 import ListPermissionsRequest as ListPermissionsRequest
+from proto.permissions_pb2 import PERMISSION_SCOPE_ALL as PERMISSION_SCOPE_ALL
+from proto.permissions_pb2 import PERMISSION_SCOPE_DELEGATED as PERMISSION_SCOPE_DELEGATED
+from proto.permissions_pb2 import PERMISSION_SCOPE_TENANT as PERMISSION_SCOPE_TENANT
 from proto.permissions_pb2 import Permission as Permission
+from proto.permissions_pb2 import PermissionScope as PermissionScope
 from proto.permissions_pb2 import PermissionView as PermissionView
 from proto.policy_api_pb2 import ApplyPoliciesReply as ApplyPoliciesReply
 from proto.policy_api_pb2 import ApplyPoliciesRequest as ApplyPoliciesRequest

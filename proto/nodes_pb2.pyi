@@ -29,7 +29,11 @@ from proto.permissions_pb2 import DisallowRequest as DisallowRequest
 from proto.permissions_pb2 import HostPermissions as HostPermissions
 from proto.permissions_pb2 import ListPermissionsReply as ListPermissionsReply
 from proto.permissions_pb2 import ListPermissionsRequest as ListPermissionsRequest
+from proto.permissions_pb2 import PERMISSION_SCOPE_ALL as PERMISSION_SCOPE_ALL
+from proto.permissions_pb2 import PERMISSION_SCOPE_DELEGATED as PERMISSION_SCOPE_DELEGATED
+from proto.permissions_pb2 import PERMISSION_SCOPE_TENANT as PERMISSION_SCOPE_TENANT
 from proto.permissions_pb2 import Permission as Permission
+from proto.permissions_pb2 import PermissionScope as PermissionScope
 from proto.permissions_pb2 import PermissionView as PermissionView
 import builtins as _builtins
 import sys
@@ -430,7 +434,6 @@ class Tenant(_message.Message):
     POOLS_FIELD_NUMBER: _builtins.int
     CSI_PLUGINS_FIELD_NUMBER: _builtins.int
     CSI_PARAMETERS_FIELD_NUMBER: _builtins.int
-    SHARES_FIELD_NUMBER: _builtins.int
     HOST_CONSTRAINTS_FIELD_NUMBER: _builtins.int
     EXCLUSIVE_HOSTS_FIELD_NUMBER: _builtins.int
     PRIORITY_MAX_FIELD_NUMBER: _builtins.int
@@ -439,6 +442,7 @@ class Tenant(_message.Message):
     PROCESSES_MAX_FIELD_NUMBER: _builtins.int
     REALTIME_PRIORITY_MAX_FIELD_NUMBER: _builtins.int
     LOCKED_MEMORY_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    DRAIN_WAIT_MS_MAX_FIELD_NUMBER: _builtins.int
     APP_DOMAINS_FIELD_NUMBER: _builtins.int
     description: _builtins.str
     isolated: _builtins.bool
@@ -456,6 +460,8 @@ class Tenant(_message.Message):
     realtime_priority_max: _builtins.int
     locked_memory_bytes_max: _builtins.int
     """of one process; 0: 64 MiB"""
+    drain_wait_ms_max: _builtins.int
+    """after which a drain stops its tasks, whatever their budgets; 0: an hour"""
     @_builtins.property
     def meta(self) -> Global___Meta: ...
     @_builtins.property
@@ -486,17 +492,13 @@ class Tenant(_message.Message):
 
     @_builtins.property
     def pools(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """for its volumes, block devices included; empty: the default pool"""
+        """for its volumes, block devices included, besides the default pool"""
 
     @_builtins.property
     def csi_plugins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def csi_parameters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """"KEY" with any value, or "KEY=VALUE" """
-
-    @_builtins.property
-    def shares(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """NFS and CIFS: "SERVER:/PATH", with all below it"""
 
     @_builtins.property
     def host_constraints(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -521,7 +523,6 @@ class Tenant(_message.Message):
         pools: _abc.Iterable[_builtins.str] | None = ...,
         csi_plugins: _abc.Iterable[_builtins.str] | None = ...,
         csi_parameters: _abc.Iterable[_builtins.str] | None = ...,
-        shares: _abc.Iterable[_builtins.str] | None = ...,
         host_constraints: _abc.Iterable[_builtins.str] | None = ...,
         exclusive_hosts: _builtins.bool = ...,
         priority_max: _builtins.int = ...,
@@ -530,11 +531,12 @@ class Tenant(_message.Message):
         processes_max: _builtins.int = ...,
         realtime_priority_max: _builtins.int = ...,
         locked_memory_bytes_max: _builtins.int = ...,
+        drain_wait_ms_max: _builtins.int = ...,
         app_domains: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "app_domains", b"app_domains", "cpu_limit_default_millis", b"cpu_limit_default_millis", "csi_parameters", b"csi_parameters", "csi_plugins", b"csi_plugins", "description", b"description", "domains", b"domains", "exclusive_hosts", b"exclusive_hosts", "host_constraints", b"host_constraints", "isolated", b"isolated", "issuers", b"issuers", "locked_memory_bytes_max", b"locked_memory_bytes_max", "memory_limit_default_bytes", b"memory_limit_default_bytes", "meta", b"meta", "pools", b"pools", "port_ranges", b"port_ranges", "priority_max", b"priority_max", "processes_max", b"processes_max", "quota", b"quota", "realtime_priority_max", b"realtime_priority_max", "registries", b"registries", "shares", b"shares"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "app_domains", b"app_domains", "cpu_limit_default_millis", b"cpu_limit_default_millis", "csi_parameters", b"csi_parameters", "csi_plugins", b"csi_plugins", "description", b"description", "domains", b"domains", "drain_wait_ms_max", b"drain_wait_ms_max", "exclusive_hosts", b"exclusive_hosts", "host_constraints", b"host_constraints", "isolated", b"isolated", "issuers", b"issuers", "locked_memory_bytes_max", b"locked_memory_bytes_max", "memory_limit_default_bytes", b"memory_limit_default_bytes", "meta", b"meta", "pools", b"pools", "port_ranges", b"port_ranges", "priority_max", b"priority_max", "processes_max", b"processes_max", "quota", b"quota", "realtime_priority_max", b"realtime_priority_max", "registries", b"registries"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -564,6 +566,8 @@ class Node(_message.Message):
     AWAITED_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     MISSED_FIELD_NUMBER: _builtins.int
     CORDONS_FIELD_NUMBER: _builtins.int
+    CLOSED_TO_FIELD_NUMBER: _builtins.int
+    RESERVED_FOR_FIELD_NUMBER: _builtins.int
     PUBLIC_KEY_FIELD_NUMBER: _builtins.int
     WRAPPED_CLUSTER_KEY_FIELD_NUMBER: _builtins.int
     role: Global___NodeRole.ValueType
@@ -613,6 +617,16 @@ class Node(_message.Message):
     def cordons(self) -> _containers.RepeatedCompositeFieldContainer[Global___Cordon]:
         """who has set its availability, which is that of the strictest"""
 
+    @_builtins.property
+    def closed_to(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The leader derives these from the host pools of tenants; they need feature level 6.
+        tenants whose pool it is not in
+        """
+
+    @_builtins.property
+    def reserved_for(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """tenants whose exclusive pool it is in"""
+
     def __init__(
         self,
         *,
@@ -636,12 +650,14 @@ class Node(_message.Message):
         awaited_until_unix_ms: _builtins.int = ...,
         missed: _builtins.bool = ...,
         cordons: _abc.Iterable[Global___Cordon] | None = ...,
+        closed_to: _abc.Iterable[_builtins.str] | None = ...,
+        reserved_for: _abc.Iterable[_builtins.str] | None = ...,
         public_key: _builtins.bytes = ...,
         wrapped_cluster_key: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "raft_port", b"raft_port", "role", b"role", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "raft_port", b"raft_port", "reserved_for", b"reserved_for", "role", b"role", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

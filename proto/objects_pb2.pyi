@@ -21,6 +21,7 @@ from proto import files_pb2 as _files_pb2
 from proto import health_pb2 as _health_pb2
 from proto import http_pb2 as _http_pb2
 from proto import nodes_pb2 as _nodes_pb2
+from proto import permissions_pb2 as _permissions_pb2
 from proto import policies_pb2 as _policies_pb2
 from proto import precedence_pb2 as _precedence_pb2
 from proto import registries_pb2 as _registries_pb2
@@ -119,7 +120,11 @@ from proto.permissions_pb2 import DisallowRequest as DisallowRequest
 from proto.permissions_pb2 import HostPermissions as HostPermissions
 from proto.permissions_pb2 import ListPermissionsReply as ListPermissionsReply
 from proto.permissions_pb2 import ListPermissionsRequest as ListPermissionsRequest
+from proto.permissions_pb2 import PERMISSION_SCOPE_ALL as PERMISSION_SCOPE_ALL
+from proto.permissions_pb2 import PERMISSION_SCOPE_DELEGATED as PERMISSION_SCOPE_DELEGATED
+from proto.permissions_pb2 import PERMISSION_SCOPE_TENANT as PERMISSION_SCOPE_TENANT
 from proto.permissions_pb2 import Permission as Permission
+from proto.permissions_pb2 import PermissionScope as PermissionScope
 from proto.permissions_pb2 import PermissionView as PermissionView
 from proto.policies_pb2 import Policy as Policy
 from proto.policies_pb2 import PolicyPeer as PolicyPeer
@@ -2056,6 +2061,7 @@ class Task(_message.Message):
     FENCED_FIELD_NUMBER: _builtins.int
     ABSENCE_FIELD_NUMBER: _builtins.int
     ORDER_UNIX_MS_FIELD_NUMBER: _builtins.int
+    PERMISSION_SCOPE_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     service_id: _builtins.str
     service: _builtins.str
@@ -2090,6 +2096,8 @@ class Task(_message.Message):
     """its host's fence has ended it, and another host has its volumes"""
     order_unix_ms: _builtins.int
     """sorts it after older tasks of its service where the clock has gone back; else 0"""
+    permission_scope: _permissions_pb2.PermissionScope.ValueType
+    """set with its host; needs feature level 6"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: SERVICE.SLOT"""
@@ -2148,10 +2156,11 @@ class Task(_message.Message):
         fenced: _builtins.bool = ...,
         absence: Global___Absence | None = ...,
         order_unix_ms: _builtins.int = ...,
+        permission_scope: _permissions_pb2.PermissionScope.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "preempted", b"preempted", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "preempted", b"preempted", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "status", b"status", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "status", b"status", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__interrupted: _TypeAlias = _typing.Literal["interrupted"]  # noqa: Y015
     _WhichOneofArgType__interrupted: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted"]  # noqa: Y015

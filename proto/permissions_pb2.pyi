@@ -19,6 +19,30 @@ else:
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class _PermissionScope:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _PermissionScopeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_PermissionScope.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    PERMISSION_SCOPE_ALL: _PermissionScope.ValueType  # 0
+    """those of the host's fairwayd.toml too"""
+    PERMISSION_SCOPE_TENANT: _PermissionScope.ValueType  # 1
+    """those that name its tenant"""
+    PERMISSION_SCOPE_DELEGATED: _PermissionScope.ValueType  # 2
+    """of these, the delegated ones"""
+
+class PermissionScope(_PermissionScope, metaclass=_PermissionScopeEnumTypeWrapper):
+    """which permissions count for a task; all but the first turn every limit on"""
+
+PERMISSION_SCOPE_ALL: PermissionScope.ValueType  # 0
+"""those of the host's fairwayd.toml too"""
+PERMISSION_SCOPE_TENANT: PermissionScope.ValueType  # 1
+"""those that name its tenant"""
+PERMISSION_SCOPE_DELEGATED: PermissionScope.ValueType  # 2
+"""of these, the delegated ones"""
+Global___PermissionScope: _TypeAlias = PermissionScope  # noqa: Y015
+
 @_typing.final
 class Permission(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
@@ -80,6 +104,7 @@ class Permission(_message.Message):
     LIMIT_FIELD_NUMBER: _builtins.int
     ACTOR_FIELD_NUMBER: _builtins.int
     SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
+    DELEGATED_FIELD_NUMBER: _builtins.int
     kind: Global___Permission.Kind.ValueType
     value: _builtins.str
     """only of the kinds that say so"""
@@ -92,12 +117,14 @@ class Permission(_message.Message):
     service: _builtins.str
     """of the app; empty: for all of them"""
     tenant: _builtins.str
-    """of the app"""
+    """of the app; without one it needs feature level 6. Empty: all that are not isolated"""
     limit: _builtins.bool
     """Capabilities, unconfined profiles and receivers of logs are allowed unless such an entry says that only those are that others name."""
     actor: _builtins.str
     """who allowed it"""
     since_unix_ms: _builtins.int
+    delegated: _builtins.bool
+    """also for whoever may deploy or exec in `tenant`, rather than for admins only"""
     def __init__(
         self,
         *,
@@ -111,10 +138,11 @@ class Permission(_message.Message):
         limit: _builtins.bool = ...,
         actor: _builtins.str = ...,
         since_unix_ms: _builtins.int = ...,
+        delegated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "kind", b"kind", "limit", b"limit", "node_id", b"node_id", "read_only", b"read_only", "service", b"service", "since_unix_ms", b"since_unix_ms", "tenant", b"tenant", "value", b"value"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "delegated", b"delegated", "kind", b"kind", "limit", b"limit", "node_id", b"node_id", "read_only", b"read_only", "service", b"service", "since_unix_ms", b"since_unix_ms", "tenant", b"tenant", "value", b"value"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -155,7 +183,11 @@ class AllowRequest(_message.Message):
 
     PERMISSION_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
+    ADMINS_ONLY_FIELD_NUMBER: _builtins.int
     node: _builtins.str
+    """name or id; empty: every host"""
+    admins_only: _builtins.bool
+    """not delegated, although the call names a tenant"""
     @_builtins.property
     def permission(self) -> Global___Permission: ...
     def __init__(
@@ -163,10 +195,11 @@ class AllowRequest(_message.Message):
         *,
         permission: Global___Permission | None = ...,
         node: _builtins.str = ...,
+        admins_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["permission", b"permission"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "permission", b"permission"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["admins_only", b"admins_only", "node", b"node", "permission", b"permission"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -95,6 +95,7 @@ class ContainerRequest:
     shim_group: str = ""  # containers of one group share a shim process; empty: a shim of its own
     devices: tuple[Device, ...] = ()
     allowed_devices: tuple[Path, ...] = ()  # that spec.devices may name, besides those of RuntimeSettings
+    configured_devices: bool = True  # False: without those of RuntimeSettings
     cdi_devices: tuple[str, ...] = ()  # "vendor.com/class=name", of this host's CDI specifications
     environment: Mapping[str, str] = field(default_factory=dict)  # below spec.environment, above the image's
     joined: Joins | None = None  # None: it has namespaces of its own

@@ -179,7 +179,10 @@ class Runtime:
         if spec.privileged:
             request = dataclasses.replace(request, devices=await trio.to_thread.run_sync(devices.of_host))
         elif spec.devices:
-            allowed = (*self._settings.allowed_devices, *request.allowed_devices)
+            allowed = (
+                *(self._settings.allowed_devices if request.configured_devices else ()),
+                *request.allowed_devices,
+            )
             found = await trio.to_thread.run_sync(devices.resolve, spec.devices, allowed)
             request = dataclasses.replace(request, devices=found)
         held = joining.held(request, self._settings.run_folder / "staged", self.first_process)

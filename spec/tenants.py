@@ -5,11 +5,13 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
+from proto.objects_pb2 import Tenant
 from spec.app import app_name_problem
 from spec.forms import NAME
-from spec.kinds import Flag, Integer, Scaled, Size, Text, Texts, read_by, text_of
+from spec.kinds import Duration, Flag, Integer, Scaled, Size, Text, Texts, read_by, text_of
 from spec.placement import CONSTRAINT, PRIORITY_MAX
 from spec.registries import registry_name
 from spec.resources import MEMORY_BYTES_MIN, Cores
@@ -20,6 +22,7 @@ from spec.words import cpu_text
 
 PROCESSES_DEFAULT = 4096
 LOCKED_MEMORY_BYTES_DEFAULT = 64 << 20
+DRAIN_WAIT_MS_DEFAULT = 3_600_000
 
 _LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
 
@@ -31,6 +34,19 @@ def port_range(text: str) -> range:
     if not 1 <= first <= last <= 65_535:
         raise ValueError(f"{text!r} is not a port or a range of ports like 9000-9099")
     return range(first, last + 1)
+
+
+def ceilings_of(tenant: Tenant) -> dict[str, int]:
+    """By the NAME in its options --max-NAME."""
+    return {
+        "processes": tenant.processes_max or PROCESSES_DEFAULT,
+        "rtprio": tenant.realtime_priority_max,
+        "memlock": tenant.locked_memory_bytes_max or LOCKED_MEMORY_BYTES_DEFAULT,
+    }
+
+
+def drain_wait_ms(tenant: Tenant) -> int:
+    return tenant.drain_wait_ms_max or DRAIN_WAIT_MS_DEFAULT
 
 
 def _ports(text: str) -> str:
@@ -71,14 +87,6 @@ def _registry(text: str) -> str:
     return registry_name(host).lower() + (f"/{path}" if path else "")
 
 
-def _share(text: str) -> str:
-    server, colon, path = text.partition(":/")
-    steps = [step for step in path.split("/") if step]
-    if not colon or not re.fullmatch(r"[\w.:\[\]-]+", server) or {".", ".."} & set(steps):
-        raise ValueError(f"{text!r} is not a share like nas.example.com:/exports/shop")
-    return f"{server.lower()}:/{'/'.join(steps)}"
-
-
 class _Normalized(Text):
     """Stored in the one spelling that `normalize` gives, so that grants compare as texts."""
 
@@ -105,12 +113,11 @@ TENANT = Table(
         "registry",
         "registries",
         Texts(_Normalized(_registry)),
-        "registry to pull from, such as ghcr.io or ghcr.io/acme (default: all)",
+        "registry to pull from, such as ghcr.io/acme; local allows loading and building (default: all)",
     ),
-    Field("pool", "pools", _STORAGE_NAMES, "disk pool or block device for volumes (default: the default pool)", "NAME"),
+    Field("pool", "pools", _STORAGE_NAMES, "disk pool or block device, besides the default pool", "NAME"),
     Field("csi-plugin", "csi_plugins", _STORAGE_NAMES, "CSI driver for volumes", "NAME"),
     Field("csi-parameter", "csi_parameters", Texts(), "parameter that CSI volumes may set", "KEY[=VALUE]"),
-    Field("share", "shares", Texts(_Normalized(_share)), "NFS or CIFS share, with all below it", "SERVER:/PATH"),
     Field(
         "hosts",
         "host_constraints",
@@ -137,6 +144,13 @@ TENANT = Table(
     ),
     Field("max-rtprio", "realtime_priority_max", Integer(0, 99), "highest real-time priority (default 0)", "N"),
     Field("max-memlock", "locked_memory_bytes_max", Size(1), "most memory a process may lock (default 64m)", "SIZE"),
+    Field(
+        "max-drain-wait",
+        "drain_wait_ms_max",
+        Duration(1000),
+        "how long its tasks may hold up a drain (default 1h)",
+        "DURATION",
+    ),
 )
 
 QUOTA = Table(
@@ -157,3 +171,19 @@ QUOTA = Table(
     Field("calls", "calls_per_second", Integer(1, 1_000_000), "API calls a second per identity (default 100)", "N"),
     Field("streams", "streams", Integer(1, 1_000_000), "open streams per identity (default 128)", "N"),
 )
+
+SETTINGS = Table(*TENANT.fields, *(replace(field, target=f"quota.{field.target}") for field in QUOTA.fields))
+# What is kept from other tenants, or applies only behind the walls of an isolated one.
+_KEYS_OF_ISOLATED = (
+    "domain app-domain port-range address issuer registry hosts exclusive-hosts "
+    "max-processes max-rtprio max-memlock max-drain-wait"
+)
+OF_ISOLATED = tuple(field for field in TENANT.fields if field.key in _KEYS_OF_ISOLATED.split())
+# Of a new tenant: the cluster has only so many of these, and one tenant could take them all.
+FIRST_QUOTA = {"networks": 256, "services": 1024, "routes": 1000, "files": 1000}
+
+
+def holder_of(tenant: Tenant, field: Field) -> tuple[Any, str]:
+    """The message that has a field of SETTINGS, and its name there."""
+    within, _, name = field.target.rpartition(".")
+    return tenant.quota if within else tenant, name

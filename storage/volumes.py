@@ -68,10 +68,11 @@ class PreparedMount:
 
 @dataclass(frozen=True)
 class AllowedPaths:
-    """Paths of this host that a task may mount, each with all below it, besides those of the host's configuration."""
+    """Paths of this host that a task may mount, each with all below it."""
 
     writable: tuple[Path, ...] = ()
     read_only: tuple[Path, ...] = ()
+    configured: bool = True  # those of the host's configuration too
 
 
 class LocalVolumes:
@@ -197,7 +198,7 @@ class LocalVolumes:
 
     def _bind(self, need: BindNeed, allowed: AllowedPaths) -> PreparedMount | None:
         """None: what a task is to run without, as /etc/timezone on a host that has none: the image's own stays."""
-        writable = (*self._allowed, *allowed.writable)
+        writable = (*(self._allowed if allowed.configured else ()), *allowed.writable)
         read_only = (*map(Path, HARMLESS), *allowed.read_only)
         harmless = is_harmless(need.source)
         try:

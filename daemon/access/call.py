@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import TypeVar
 
 from daemon.access.admission import Access, admit
+from daemon.access.host_powers import check_entry
 from daemon.access.limits import Meter
 from daemon.access.rights import rights_of
 from daemon.access.views import planning_view, reading_view
@@ -17,6 +18,7 @@ from daemon.ids import new_id
 from daemon.leader.writer import Plan, swapped
 from daemon.rpc.caller import Caller
 from daemon.rpc.service import Method
+from proto import objects_pb2 as objects
 from proto.process import clock
 from raft.store import Store
 from raft.transaction import TransactionBuilder
@@ -59,6 +61,11 @@ class Call(VoterContext):
     @cached_property
     def store(self) -> Store:
         return reading_view(self.member.store, self.access)
+
+    def entering(self, task: objects.Task, debug: bool = False) -> objects.Task:
+        """The task, for a call that runs something in it or reads from it. Raises Refused."""
+        check_entry(self.member.store, self.access.rights, task, debug)
+        return task
 
     async def commit(self, plan: Plan[R], request_id: str = "") -> tuple[R, int]:
         """As `Writer.commit`."""

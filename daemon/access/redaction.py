@@ -72,6 +72,8 @@ def for_tenants(store: Store, stored: Any, rights: Rights) -> Any:
         node = deepcopy(stored)
         node.ClearField("conditions")
         node.description.ClearField("listeners")
+        node.closed_to[:] = [each for each in stored.closed_to if rights.has_within(Verb.VIEW, each)]
+        node.reserved_for[:] = [each if rights.has_within(Verb.VIEW, each) else HIDDEN for each in stored.reserved_for]
         return node
     return stored
 

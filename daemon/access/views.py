@@ -7,6 +7,7 @@ from typing import Any
 
 from daemon.access.admission import Access
 from daemon.access.redaction import for_tenants, without_values
+from daemon.state.services import called
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
 from proto.rules.roles import Verb
@@ -38,7 +39,7 @@ def may_use(access: Access, stored: Any) -> bool:
     if isinstance(stored, _FOR_ALL_APPS) and not app_of(stored):
         return rights.has_within(verb, tenant)
     granted = {name for grant in rights.with_verb(verb) if grant.tenant == tenant for name in grant.uses}
-    return verb in (Verb.VIEW, Verb.DEPLOY) and not granted.isdisjoint(_names(stored))
+    return verb in (Verb.VIEW, Verb.DEPLOY) and use_name(stored) in granted - {""}
 
 
 def _in_tenants(access: Access, stored: Any) -> Any:
@@ -60,11 +61,10 @@ def _readable(store: Store, access: Access, stored: Any) -> Any:
     return for_tenants(store, stored, rights) if owner is Owner.SHARED else None
 
 
-def _names(stored: Any) -> set[str]:
-    """As `Grant.uses` may name it."""
+def use_name(stored: Any) -> str:
+    """As `Grant.uses` names it; empty for other kinds."""
     if isinstance(stored, objects.TaskFile):
-        return {f"{'secret' if stored.kind == objects.FILE_KIND_SECRET else 'config'}/{stored.meta.name}"}
+        return f"{'secret' if stored.kind == objects.FILE_KIND_SECRET else 'config'}/{stored.meta.name}"
     if isinstance(stored, objects.Volume | objects.Network):
-        word = "volume" if isinstance(stored, objects.Volume) else "network"
-        return {f"{word}/{stored.shared_name or f'{stored.app}_{stored.meta.name}'}"}
-    return set()
+        return f"{'volume' if isinstance(stored, objects.Volume) else 'network'}/{called(stored)}"
+    return ""

@@ -7,6 +7,7 @@ from typing import Any
 
 from daemon.access.admission import Access
 from daemon.access.views import planning_view
+from daemon.access.walls import check_walls
 from daemon.errors import Kind, Refused
 from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
@@ -18,9 +19,16 @@ _HOLDERS = (objects.Node, objects.Service, objects.Task, objects.Network)  # of 
 
 
 def check_writes(store: Store, access: Access, changes: Iterable[Change]) -> None:
-    """`store`: the whole one. Raises Refused (DENIED)."""
-    if access.is_unlimited:
+    """`store`: the whole one. Raises Refused."""
+    if access.is_unlimited and not any(each.isolated or each.HasField("quota") for each in store.table(objects.Tenant)):
         return
+    changes = list(changes)
+    if not access.is_unlimited:
+        _check_rights(store, access, changes)
+    check_walls(store, access, changes)
+
+
+def _check_rights(store: Store, access: Access, changes: Iterable[Change]) -> None:
     view = planning_view(store, access)
     for change in changes:
         if isinstance(change.before, objects.Lease):

@@ -7,6 +7,7 @@ from pathlib import Path
 from daemon.agent.task_runner import TaskFailure
 from daemon.host.view import HostView
 from daemon.state.permissions import (
+    ANY_SCOPE,
     DEVICE,
     LOG_RECEIVER,
     MOUNT,
@@ -38,11 +39,10 @@ class HostGuard:
             words = " or ".join(f"{ask.words} (`{ask.command(asker)}`)" for ask in lacking)
             raise TaskFailure(f"this host does not let it {words}")
 
-    @property
-    def confined(self) -> bool:
-        """Whether tasks that name no AppArmor profile have Fairway's."""
+    def confined(self, task: objects.Task) -> bool:
+        """Whether the task has Fairway's AppArmor profile if it names none."""
         cluster = self._view.cluster
-        return cluster is not None and confines(cluster)
+        return Asker.of(task).is_strict or (cluster is not None and confines(cluster))
 
     def own_log_receiver(self, task: objects.Task) -> bool:
         """Whether the task's logs are sent even if their receiver turns out to be this host."""
@@ -50,11 +50,11 @@ class HostGuard:
         return not refused([ask], Asker.of(task), task.node_id, self._own, self._permissions())
 
     def mounts(self, task: objects.Task) -> AllowedPaths:
-        """Besides those of the host's configuration."""
         found = self._paths(task, MOUNT)
         return AllowedPaths(
             tuple(path for path, read_only in found if not read_only),
             tuple(path for path, read_only in found if read_only),
+            configured=task.permission_scope == ANY_SCOPE,
         )
 
     def devices(self, task: objects.Task) -> tuple[Path, ...]:

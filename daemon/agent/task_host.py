@@ -191,11 +191,12 @@ class ContainerHost:
             mounts=await self._mounts(task, shipped, opened),
             files=(*files, *await self._secrets.prepare(task, self._folders.files / task.meta.id)),
             allowed_devices=self._guard.devices(task),
+            configured_devices=task.permission_scope == objects.PERMISSION_SCOPE_ALL,
             cdi_devices=tuple(f"{device.kind}={device.name}" for device in task.devices),
             shim_group=shim_group(task),
             environment={},
             joined=joined_by(task),
-            confined=self._guard.confined,
+            confined=self._guard.confined(task),
             own_log_receiver=self._guard.own_log_receiver(task),
             tenant=task.meta.tenant,
         )

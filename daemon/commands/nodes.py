@@ -80,7 +80,7 @@ def _cordon(node: objects.Node, request: control.UpdateNodeRequest, actor: str, 
         owner=actor,
         reason=request.reason or before.reason,
         availability=request.availability,
-        since_unix_ms=before.since_unix_ms or now_unix_ms,
+        since_unix_ms=(before.since_unix_ms if before.availability >= request.availability else 0) or now_unix_ms,
     )
     set_cordon(node, cordon)
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from copy import deepcopy
 
 from daemon.errors import Kind, Refused
-from daemon.lookup import find_node
+from daemon.lookup import find_node, find_tenant
 from daemon.state.permissions import (
     ADDRESS,
     ALL_CAPABILITIES,
@@ -19,15 +19,17 @@ from daemon.state.permissions import (
     LIMITED,
     LOG_RECEIVER,
     MOUNT,
+    PRIVILEGED,
     WITH_VALUE,
     WORDS,
     clean_path,
 )
+from daemon.state.tenants import Strictness, isolated_tenant, isolated_tenants
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Permission, PermissionView
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
-from raft.features import COMPOSE_LEVEL
+from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from runtime.errors import InvalidRequest
@@ -41,30 +43,55 @@ _RECEIVER_EXAMPLES = "unix:///run/fluent.sock, tcp://127.0.0.1:24224 or /etc/ssl
 
 
 def plan_allow(
-    store: Store, request: control.AllowRequest, actor: str, now_unix_ms: int
+    store: Store, request: control.AllowRequest, actor: str, now_unix_ms: int, tenant: str = ""
 ) -> tuple[Permission, TransactionBuilder]:
-    """The permission as it is stored; one that is there already stays as it was. Raises Refused."""
-    wanted = _settled(store, request.permission, request.node)
+    """The permission as it is stored; one that is there already stays as it was. `tenant`: the one that the call
+    names. Raises Refused."""
+    wanted = _settled(store, request.permission, request.node, tenant)
+    knowingly = bool(tenant) or (bool(wanted.tenant) and wanted.tenant in Strictness(store))
+    wanted.delegated = knowingly and not wanted.limit and not request.admins_only
     cluster = _cluster(store)
     same = [each for each in cluster.permissions if _identity(each) == _identity(wanted)]
-    if same and same[0].read_only <= wanted.read_only:
+    if same and not request.admins_only and same[0].read_only <= wanted.read_only:
         return same[0], TransactionBuilder()
     wanted.actor, wanted.since_unix_ms = actor, now_unix_ms
     kept = [each for each in cluster.permissions if _identity(each) != _identity(wanted)]
-    if len(kept) >= PERMISSIONS_MAX:
+    if request.admins_only:  # takes back one that was delegated
+        kept = [each for each in kept if _identity(each)[:-1] != _identity(wanted)[:-1]]
+    builder = with_permissions(store, [*kept, wanted])
+    return wanted, builder.needs(ACCESS_LEVEL) if tenant else builder
+
+
+def delegation_warnings(permission: Permission) -> list[str]:
+    if not permission.delegated:
+        return []
+    where = f"app {permission.app} of tenant {permission.tenant}" if permission.app else f"tenant {permission.tenant}"
+    root = ", and so is root on the host" if permission.kind == PRIVILEGED else ""
+    return [f"everybody who may deploy or exec in {where} gets this too{root}; --admins-only keeps it from them"]
+
+
+def with_permissions(store: Store, permissions: list[Permission]) -> TransactionBuilder:
+    """Replaces the cluster's. Raises Refused (EXHAUSTED)."""
+    if len(permissions) > PERMISSIONS_MAX:
         raise Refused(
             f"the cluster has {PERMISSIONS_MAX} permissions, the maximum: `fairway allow ls` lists them, "
             "`fairway allow rm` takes them back",
             Kind.EXHAUSTED,
         )
-    return wanted, _changed(cluster, [*kept, wanted])
+    after = deepcopy(_cluster(store))
+    del after.permissions[:]
+    after.permissions.extend(permissions)
+    return TransactionBuilder().needs(COMPOSE_LEVEL).update(after)
 
 
-def plan_disallow(store: Store, request: control.DisallowRequest) -> tuple[control.DisallowReply, TransactionBuilder]:
+def plan_disallow(
+    store: Store, request: control.DisallowRequest, tenant: str = ""
+) -> tuple[control.DisallowReply, TransactionBuilder]:
     """What is taken back. Tasks that run go on. Raises Refused (NOT_FOUND) where nothing is like it."""
-    wanted = _settled(store, request.permission, request.node)
+    wanted = _settled(store, request.permission, request.node, tenant)
     cluster = _cluster(store)
-    leaving = [each for each in cluster.permissions if _is_meant(each, wanted)]
+    isolated = isolated_tenants(store)
+    leaving = [each for each in cluster.permissions if _is_meant(each, wanted, isolated)]
     if not leaving:
         what = " ".join(filter(None, [WORDS[wanted.kind], wanted.value]))
         raise Refused(
@@ -74,7 +101,7 @@ def plan_disallow(store: Store, request: control.DisallowRequest) -> tuple[contr
     names = _names(store)
     removed = [PermissionView(permission=each, node=names.get(each.node_id, each.node_id)) for each in leaving]
     kept = [each for each in cluster.permissions if each not in leaving]
-    return control.DisallowReply(removed=removed), _changed(cluster, kept)
+    return control.DisallowReply(removed=removed), with_permissions(store, kept)
 
 
 def without_permissions_on(cluster: objects.Cluster, node_id: str) -> objects.Cluster:
@@ -107,7 +134,7 @@ def _configured(own: objects.HostPermissions) -> Iterator[Permission]:
         yield Permission(kind=HOST_NETWORK)
 
 
-def _settled(store: Store, asked: Permission, node: str) -> Permission:
+def _settled(store: Store, asked: Permission, node: str, tenant: str) -> Permission:
     """As it may be stored."""
     if asked.kind not in WORDS:
         raise Refused("this host's fairwayd does not know the kind of permission; is it of an older version?")
@@ -126,8 +153,12 @@ def _settled(store: Store, asked: Permission, node: str) -> Permission:
         if problem := app_name_problem(name):
             raise Refused(f"{name!r} names no app or service: {problem}")
     found.app, found.service = asked.app, asked.service
-    if asked.app:
+    if tenant:
+        found.tenant = find_tenant(store, tenant).meta.name
+    elif asked.app:
         found.tenant = asked.tenant or DEFAULT_TENANT
+    if asked.kind == ADDRESS and isolated_tenant(store, found.tenant) is not None and not asked.limit:
+        raise Refused(f"an isolated tenant gets addresses with `fairway tenant update {found.tenant} --address CIDR`")
     return found
 
 
@@ -160,18 +191,19 @@ def _is_path(value: str) -> bool:
     return value.startswith("/") or value.partition("://")[0] in REMOTE_FILE_SYSTEMS
 
 
-def _is_meant(permission: Permission, wanted: Permission) -> bool:
-    """What `wanted` leaves open stands for all."""
+def _is_meant(permission: Permission, wanted: Permission, isolated: frozenset[str]) -> bool:
+    """What `wanted` leaves open stands for all, but for isolated tenants."""
     return (
         (permission.kind, permission.value, permission.limit) == (wanted.kind, wanted.value, wanted.limit)
         and wanted.node_id in ("", permission.node_id)
-        and (not wanted.app or (permission.app, permission.tenant) == (wanted.app, wanted.tenant))
+        and (permission.tenant == wanted.tenant if wanted.tenant else permission.tenant not in isolated)
+        and wanted.app in ("", permission.app)
         and wanted.service in ("", permission.service)
     )
 
 
 def _identity(each: Permission) -> tuple[object, ...]:
-    return (each.kind, each.value, each.limit, each.node_id, each.tenant, each.app, each.service)
+    return (each.kind, each.value, each.limit, each.node_id, each.tenant, each.app, each.service, each.delegated)
 
 
 def _cluster(store: Store) -> objects.Cluster:
@@ -180,10 +212,3 @@ def _cluster(store: Store) -> objects.Cluster:
 
 def _names(store: Store) -> dict[str, str]:
     return {node.meta.id: node.meta.name for node in store.table(objects.Node)}
-
-
-def _changed(cluster: objects.Cluster, permissions: list[Permission]) -> TransactionBuilder:
-    after = deepcopy(cluster)
-    del after.permissions[:]
-    after.permissions.extend(permissions)
-    return TransactionBuilder().needs(COMPOSE_LEVEL).update(after)

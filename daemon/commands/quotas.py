@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any
 
 from daemon.errors import Kind, Refused
-from daemon.state.quota import Use, ports_of_tenant, quota_of, used_by_tasks
+from daemon.lookup import find_tenant
+from daemon.state.quota import Use, amount_text, amount_words, quota_of, use_by
 from daemon.state.services import is_job, slots_of
+from daemon.state.usage import usage_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import WORKLOADS_LEVEL
+from raft.features import ACCESS_LEVEL, WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT, app_name_problem
 from spec.problems import At, Findings
 from spec.tenants import QUOTA
-from spec.words import bytes_text, cpu_text
 
 FIELDS = tuple(field.name for field in objects.Quota.DESCRIPTOR.fields)
 
@@ -37,7 +37,8 @@ def plan_set_quota(
     for name in request.unbound:
         if name not in FIELDS:
             raise Refused(f"{name!r} cannot be limited by a quota; use {', '.join(FIELDS)}")
-    builder = TransactionBuilder().needs(WORKLOADS_LEVEL)
+    newer = any(field.number > objects.Quota.VOLUMES_FIELD_NUMBER for field, _ in request.quota.ListFields())
+    builder = TransactionBuilder().needs(ACCESS_LEVEL if newer else WORKLOADS_LEVEL)
     before = store.table(objects.Tenant).unique("name", request.tenant)
     after = objects.Tenant()
     if before is not None:
@@ -57,7 +58,7 @@ def plan_set_quota(
 
 def plan_remove_quota(store: Store, name: str) -> tuple[control.QuotaView, TransactionBuilder]:
     """The quota as it was. Raises Refused (NOT_FOUND)."""
-    before = _find_tenant(store, name)
+    before = find_tenant(store, name)
     if not before.HasField("quota"):
         raise Refused(f"tenant {name} has no quota", Kind.NOT_FOUND)
     after = objects.Tenant()
@@ -68,7 +69,7 @@ def plan_remove_quota(store: Store, name: str) -> tuple[control.QuotaView, Trans
 
 def quota_views(store: Store, name: str) -> list[control.QuotaView]:
     """Of one tenant, or of all by name. Raises Refused (NOT_FOUND)."""
-    tenants = [_find_tenant(store, name)] if name else list(store.table(objects.Tenant))
+    tenants = [find_tenant(store, name)] if name else list(store.table(objects.Tenant))
     return [_view(store, tenant) for tenant in sorted(tenants, key=lambda tenant: tenant.meta.name)]
 
 
@@ -82,20 +83,14 @@ def quota_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:
     nodes = {node.meta.id: node for node in store.table(objects.Node)}
     for service in store.table(objects.Service):
         if service.meta.tenant == tenant and service.app != app.name and not service.removing:
-            asked += _demand(service.spec, nodes)
+            asked = asked.plus(_demand(service.spec, nodes))
     for spec in app.services.values():
-        asked += _demand(spec, nodes)
-    for name, words, amount, allowed in (
-        ("tasks", str, asked.tasks, quota.tasks),
-        ("cpu_reserved_millis", cpu_text, asked.cpu_millis, quota.cpu_reserved_millis),
-        ("memory_reserved_bytes", bytes_text, asked.memory_bytes, quota.memory_reserved_bytes),
-    ):
-        has: Any = name
-        if quota.HasField(has) and amount > allowed:
-            what = {"tasks": "tasks", "cpu_reserved_millis": "reserved", "memory_reserved_bytes": "of memory reserved"}
+        asked = asked.plus(_demand(spec, nodes))
+    for field, allowed in quota.ListFields():
+        if (amount := getattr(asked, field.name, 0)) > allowed:
             yield (
-                f"the apps of tenant {tenant} ask for {words(amount)} {what[name]} with this one, and its quota allows "
-                f"{words(allowed)}: some tasks will be pending"
+                f"the apps of tenant {tenant} ask for {amount_words(field.name, amount)} with this one, and its quota "
+                f"allows {amount_text(field.name, allowed)}: some tasks will be pending"
             )
 
 
@@ -104,25 +99,11 @@ def _demand(spec: objects.ServiceSpec, nodes: dict[str, objects.Node]) -> Use:
     count = len(slots_of(objects.Service(spec=spec), nodes))
     if is_job(spec) and spec.job.parallelism:
         count = min(count, spec.job.parallelism)
-    resources = spec.resources
-    return Use(count, count * resources.cpu_reserved_millis, count * resources.memory_reserved_bytes)
-
-
-def _find_tenant(store: Store, name: str) -> objects.Tenant:
-    tenant = store.table(objects.Tenant).unique("name", name)
-    if tenant is None:
-        raise Refused(f"there is no tenant {name!r}; `fairway quota ls` lists them", Kind.NOT_FOUND)
-    return tenant
+    return Use._make(count * amount for amount in use_by(spec.resources))
 
 
 def _view(store: Store, tenant: objects.Tenant) -> control.QuotaView:
     name = tenant.meta.name
-    use = used_by_tasks(task for task in store.table(objects.Task) if task.meta.tenant == name)
-    used = objects.Quota(
-        tasks=use.tasks,
-        cpu_reserved_millis=use.cpu_millis,
-        memory_reserved_bytes=use.memory_bytes,
-        published_ports=len(ports_of_tenant(store, name)),
-        volumes=sum(volume.meta.tenant == name for volume in store.table(objects.Volume)),
+    return control.QuotaView(
+        tenant=name, quota=tenant.quota if tenant.HasField("quota") else None, used=usage_of(store, name)
     )
-    return control.QuotaView(tenant=name, quota=tenant.quota if tenant.HasField("quota") else None, used=used)

@@ -19,6 +19,7 @@ from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from raft.view import whole
 from spec.app import DEFAULT_TENANT
 from spec.files import content_problem, file_name_problem
 from spec.http.files import all_files
@@ -138,7 +139,7 @@ def _created(
     new_id: str,
     app: str,
 ) -> objects.TaskFile:
-    if len(store.table(objects.TaskFile)) >= FILES_MAX:
+    if len(whole(store).table(objects.TaskFile)) >= FILES_MAX:
         raise Refused(f"the cluster has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
     made = deepcopy(prepared)
     made.meta.id, made.app = new_id, app

@@ -10,6 +10,7 @@ from daemon.state.claims import needs_claim, storage_of
 from daemon.state.draft import Draft
 from daemon.state.quota import check_volumes
 from daemon.state.storage_changes import require
+from daemon.state.tenants import host_refusal
 from daemon.state.volumes import bind, check_found, check_unused
 from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
@@ -71,7 +72,9 @@ def _host_for(draft: Draft, volume: objects.Volume) -> str:
     ready = {
         node.meta.id: node
         for node in store.table(objects.Node)
-        if node.state == objects.NODE_STATE_READY and node.availability == objects.AVAILABILITY_ACTIVE
+        if node.state == objects.NODE_STATE_READY
+        and node.availability == objects.AVAILABILITY_ACTIVE
+        and not host_refusal(node, volume.meta.tenant)
     }
     if not ready:
         raise Refused("no host takes new volumes now; `fairway node ls` shows them", Kind.NOT_POSSIBLE)

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from daemon.errors import Kind, Refused
 from daemon.state.services import Part, called, has_own_volumes
 from daemon.state.tasks import named_volumes
+from daemon.state.tenants import tenant_option
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
+from raft.view import nameable
 from spec.words import names_text
 
 NAMES_SHOWN_MAX = 10
@@ -40,7 +42,7 @@ def settle_external(store: Store, tenant: str, app: control.AppSpec) -> None:
         for name in sorted({name for spec in services for name in named_volumes(spec)})
         if name in app.volumes and app.volumes[name].external
     }
-    _check_there(tenant, ("network", networks, asked_networks), ("volume", volumes, asked_volumes))
+    _check_there(store, tenant, ("network", objects.Network, asked_networks), ("volume", objects.Volume, asked_volumes))
     found = {name: _found(networks, tenant, "network", name, wanted) for name, wanted in asked_networks.items()}
     held = {name: _found(volumes, tenant, "volume", name, wanted) for name, wanted in asked_volumes.items()}
     for name, volume in held.items():
@@ -68,12 +70,12 @@ def _settle_service(
         spec.external_volumes[volume] = volumes[volume].meta.id
 
 
-def _check_there(tenant: str, *kinds: tuple[str, Iterable[Part], Mapping[str, str]]) -> None:
+def _check_there(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mapping[str, str]]) -> None:
     """Raises Refused with all that no app has, and the commands that create it."""
     problems, commands = [], []
-    for what, parts, asked in kinds:
-        known = sorted(called(part) for part in parts if part.meta.tenant == tenant)
-        missing = {name: wanted for name, wanted in asked.items() if wanted not in known}
+    for what, kind, asked in kinds:
+        present, known = (_called(each.table(kind), tenant) for each in (store, nameable(store)))
+        missing = {name: wanted for name, wanted in asked.items() if wanted not in present}
         if not missing:
             continue
         more = f" and {len(known) - NAMES_SHOWN_MAX} more" if len(known) > NAMES_SHOWN_MAX else ""
@@ -82,7 +84,7 @@ def _check_there(tenant: str, *kinds: tuple[str, Iterable[Part], Mapping[str, st
         (first, *others) = missing.values()
         lacking = "are external, and no app has them" if others else f"is external, and no app has a {what} {first!r}"
         problems.append(f"{keys} {lacking} ({there})")
-        commands.append(f"  fairway {what} create {' '.join(dict.fromkeys(missing.values()))}")
+        commands.append(f"  fairway {what} create {' '.join(dict.fromkeys(missing.values()))}{tenant_option(tenant)}")
     if problems:
         raise Refused(
             "\n".join([*problems, "to create it outside any app, and deploy again:", *commands])
@@ -90,6 +92,10 @@ def _check_there(tenant: str, *kinds: tuple[str, Iterable[Part], Mapping[str, st
             "another",
             Kind.NOT_FOUND,
         )
+
+
+def _called(parts: Iterable[Any], tenant: str) -> list[str]:
+    return sorted(called(part) for part in parts if part.meta.tenant == tenant)
 
 
 def _found(parts: Iterable[AnyPart], tenant: str, what: str, name: str, wanted: str) -> AnyPart:

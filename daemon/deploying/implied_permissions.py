@@ -23,17 +23,22 @@ from daemon.state.permissions import (
     permissions_of,
     refused_on,
 )
+from daemon.state.tenants import host_refusal, isolated_tenant
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules import log_receivers
 from proto.rules.addresses import address_in
 from raft.store import Store
-from spec.app import DEFAULT_TENANT
 from spec.sharing import owner_of_tasks
+from spec.tenants import LOCKED_MEMORY_BYTES_DEFAULT, ceilings_of
 
 PIDS_MAX = 32_768  # without a permission
 # Ulimit -> the highest value that needs no permission, and the capability that has the same effect.
-_ULIMITS_MAX = {"rtprio": (0, "SYS_NICE"), "nice": (20, "SYS_NICE"), "memlock": (64 << 20, "IPC_LOCK")}
+_ULIMITS_MAX = {
+    "rtprio": (0, "SYS_NICE"),
+    "nice": (20, "SYS_NICE"),
+    "memlock": (LOCKED_MEMORY_BYTES_DEFAULT, "IPC_LOCK"),
+}
 
 Specs = Mapping[str, objects.ServiceSpec]
 
@@ -46,11 +51,13 @@ class Lacking:
 
 def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacking]:
     """What is not allowed on every host that may run the service."""
-    asked = _implied(store, app.services[name], app.services)
+    tenant = isolated_tenant(store, app.tenant)
+    asked = implied_asks(store, tenant, app.services[name], app.services)
     if not asked:
         return []
-    asker, permissions = Asker(app.tenant or DEFAULT_TENANT, app.name, name), permissions_of(store)
+    asker, permissions = Asker.deploying(store, app.tenant, app.name, name), permissions_of(store)
     nodes = list(store.table(objects.Node))
+    nodes = [node for node in nodes if not host_refusal(node, asker.tenant)] or nodes
     for each in filter(app.services.__contains__, (name, owner_of_tasks(app.services[name])[1])):
         own, wanted = asks(app.services[each].container), constraints.parse_all(app.services[each].constraints)
         nodes = [
@@ -60,23 +67,24 @@ def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacki
             and not refused_on(node, own, replace(asker, service=each), permissions)
         ] or nodes
     lacking = {ask for node in nodes for ask in refused_on(node, asked, asker, permissions)}
-    deployed = _deployed(store, asker)
-    had = _implied(store, deployed[name], deployed) if name in deployed and not is_strict(store) else []
+    deployed = deployed_specs(store, asker)
+    tolerant = name in deployed and not is_strict(store) and not asker.is_strict
+    had = implied_asks(store, tenant, deployed[name], deployed) if tolerant else []
     return [Lacking(ask, ask in had) for ask in asked if ask in lacking]
 
 
 def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Of a deploy that is not refused."""
-    asker = Asker(app.tenant or DEFAULT_TENANT, app.name, name)
     for each in implied_lacking(store, app, name):
+        asker = Asker.deploying(store, app.tenant, app.name, name)
         yield f"it wants to {each.ask.words}; a new service would need `{each.ask.command(asker)}`"
 
 
 def check_debug(store: Store, task: objects.Task) -> None:
     """A container for debugging joins the task's namespaces and can trace its processes. Raises Refused (DENIED)."""
     asker, container = Asker.of(task), task.spec.container
-    deployed = _deployed(store, asker)
-    asked = [*_reachable(container), *_joined(container, deployed)] if is_strict(store) else []
+    deployed = deployed_specs(store, asker)
+    asked = [*_reachable(container), *_joined(container, deployed)] if is_strict(store) or asker.is_strict else []
     owner = deployed.get(container.sharing.processes, task.spec).container
     if owner.host_processes and not container.privileged:
         asked.append(Ask(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
@@ -86,15 +94,15 @@ def check_debug(store: Store, task: objects.Task) -> None:
         raise Refused(f"the task's host does not let a container for debugging {words}", Kind.DENIED)
 
 
-def _deployed(store: Store, asker: Asker) -> Specs:
+def deployed_specs(store: Store, asker: Asker) -> Specs:
     services = store.table(objects.Service).by("app", (asker.tenant, asker.app))
     return {each.meta.name: each.spec for each in services if not each.removing}
 
 
-def _implied(store: Store, spec: objects.ServiceSpec, others: Specs) -> list[Ask]:
-    """Each once, and without those that it names."""
+def implied_asks(store: Store, tenant: objects.Tenant | None, spec: objects.ServiceSpec, others: Specs) -> list[Ask]:
+    """Each once, and without those that it names. `tenant`: None where it is not isolated."""
     container = spec.container
-    found = [*_joined(container, others), *(() if container.privileged else _high_limits(spec))]
+    found = [*_joined(container, others), *(() if container.privileged else _high_limits(spec, tenant))]
     receiver = log_receivers.receiver_of(container.logging)
     if receiver is not None and (address := address_in(receiver.host)) is not None:
         owned = (each for node in store.table(objects.Node) for each in (node.address, *node.description.addresses))
@@ -121,9 +129,20 @@ def _reachable(container: objects.ContainerSpec) -> list[Ask]:
     return [ask for ask in asks(container) if ask.kind != LOG_RECEIVER]
 
 
-def _high_limits(spec: objects.ServiceSpec) -> Iterator[Ask]:
+def _high_limits(spec: objects.ServiceSpec, tenant: objects.Tenant | None) -> Iterator[Ask]:
+    """An isolated tenant has ceilings of its own."""
+    ceilings = {} if tenant is None else ceilings_of(tenant)
+
+    def beyond(name: str, value: int, highest: int, capability: str, why: str) -> Iterator[Ask]:
+        if not 0 <= value <= ceilings.get(name, highest):
+            yield Ask(
+                CAPABILITY, capability, why=why, ceiling=f"--max-{name} {value}" * (name in ceilings and value > 0)
+            )
+
     for limit in spec.container.ulimits:
-        if limit.name in _ULIMITS_MAX and not 0 <= limit.hard <= _ULIMITS_MAX[limit.name][0]:
-            yield Ask(CAPABILITY, _ULIMITS_MAX[limit.name][1], why=f"for the ulimit {limit.name}={limit.hard}")
-    if not 0 <= spec.resources.pids_limit <= PIDS_MAX:
-        yield Ask(CAPABILITY, "SYS_RESOURCE", why=f"for more than {PIDS_MAX} processes")
+        if limit.name in _ULIMITS_MAX:
+            yield from beyond(
+                limit.name, limit.hard, *_ULIMITS_MAX[limit.name], f"for the ulimit {limit.name}={limit.hard}"
+            )
+    why = f"for more than {ceilings.get('processes', PIDS_MAX)} processes"
+    yield from beyond("processes", spec.resources.pids_limit, PIDS_MAX, "SYS_RESOURCE", why)

@@ -42,9 +42,9 @@ def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
     """A service keeps the addresses that it has: neither an upgrade nor a new limit may block its next deploy."""
     problems, commands = [], []
     for name in sorted(app.services):
-        asker = Asker(tenant, app.name, name)
+        asker = Asker.deploying(store, tenant, app.name, name)
         limits = (each for each in permissions_of(store) if each.kind == ADDRESS and each.limit)
-        if not is_strict(store) and not any(applies(each, asker, "") for each in limits):
+        if not is_strict(store) and not asker.is_strict and not any(applies(each, asker, "") for each in limits):
             continue
         deployed = store.table(objects.Service).unique("name", (tenant, app.name, name))
         for ask in _not_allowed(store, asker, app.services[name]):

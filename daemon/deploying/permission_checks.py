@@ -24,6 +24,7 @@ from daemon.state.permissions import (
     permissions_of,
     refused_on,
 )
+from daemon.state.tenants import Strictness, host_refusal
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.container_rules import UNCONFINED
@@ -45,7 +46,7 @@ def check_permissions(store: Store, app: control.AppSpec) -> None:
     allowing: list[tuple[Ask, Asker, str]] = []
     for name in sorted(app.services):
         spec = app.services[name]
-        asker = Asker(app.tenant or DEFAULT_TENANT, app.name, name)
+        asker = Asker.deploying(store, app.tenant, app.name, name)
         node, lacking = _best(nodes, spec, asker, permissions)
         for ask in lacking:
             missing.append(f"service {name} wants to {ask.words}")
@@ -77,6 +78,8 @@ def settle_confinement(store: Store, app: control.AppSpec) -> control.AppSpec:
     unconfined = [name for name, spec in app.services.items() if spec.container.apparmor_profile == UNCONFINED]
     if not unconfined or any(confines(cluster) for cluster in store.table(objects.Cluster)):
         return app
+    if (app.tenant or DEFAULT_TENANT) in Strictness(store):
+        return app
     settled = control.AppSpec()
     settled.CopyFrom(app)
     for name in unconfined:
@@ -92,6 +95,7 @@ def _best(
     if not asked or not nodes:
         return "", []
     wanted = constraints.parse_all(spec.constraints)
+    nodes = [node for node in nodes if not host_refusal(node, asker.tenant)] or nodes
     possible = [node for node in nodes if constraints.first_refusal(wanted, node) is None] or nodes
     found = []
     for node in possible:
@@ -105,7 +109,7 @@ def _best(
 def unlimited_warnings(store: Store, spec: objects.ServiceSpec, asker: Asker) -> Iterator[str]:
     """What reaches into the host, and is granted only because no operator has decided about it."""
     asked = [ask for ask in asks(spec.container) if ask.kind in LIMITED]
-    if not asked:
+    if not asked or asker.is_strict:
         return
     decided = {each.kind for each in permissions_of(store) if applies(each, asker, each.node_id)}
     for ask in asked:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from copy import deepcopy
 
 from google.protobuf.message import Message
 
@@ -12,6 +13,7 @@ from daemon.state.images import Scopes, find_image
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
+from spec.tenants import PROCESSES_DEFAULT
 
 _NUMBER = re.compile(r"[-_.][0-9]+$")
 # Of a service: only the leader fills these in. Others, such as the ids of files, it overwrites at every deploy.
@@ -51,9 +53,9 @@ def settle_replicas(before: objects.Service | None, spec: objects.ServiceSpec) -
 
 
 def settled_app(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
-    """The app without what only the leader may fill in, and with the numbers of tasks that its services are to have;
-    itself where there is nothing to settle."""
-    app = _without_settled_fields(app)
+    """The app without what only the leader may fill in, and with the numbers of tasks and the limits that its
+    services are to have; itself where there is nothing to settle."""
+    app = _with_default_limits(store, _without_settled_fields(app), tenant)
     if not any(spec.HasField("autoscale") for spec in app.services.values()):
         return app
     known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
@@ -62,6 +64,23 @@ def settled_app(store: Store, app: control.AppSpec, tenant: str) -> control.AppS
     for name in sorted(settled.services):
         settle_replicas(known.get(name), settled.services[name])
     return settled
+
+
+def _with_default_limits(store: Store, app: control.AppSpec, name: str) -> control.AppSpec:
+    """A default is never below what the service reserves, which would make it invalid."""
+    tenant = store.table(objects.Tenant).unique("name", name) or objects.Tenant()
+    cpu, memory = tenant.cpu_limit_default_millis, tenant.memory_limit_default_bytes
+    processes = tenant.processes_max if tenant.processes_max < PROCESSES_DEFAULT else 0
+    if not (cpu or memory or processes):
+        return app
+    limited = deepcopy(app)
+    for resources in (spec.resources for spec in limited.services.values()):
+        if cpu and not resources.cpu_limit_millis:
+            resources.cpu_limit_millis = max(cpu, resources.cpu_reserved_millis)
+        if memory and not resources.memory_limit_bytes:
+            resources.memory_limit_bytes = max(memory, resources.memory_reserved_bytes)
+        resources.pids_limit = resources.pids_limit or processes
+    return limited
 
 
 def settle_external_links(store: Store, tenant: str, app: control.AppSpec) -> None:

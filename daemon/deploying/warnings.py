@@ -93,7 +93,7 @@ def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     if spec.policy.HasField("ingress") and any(not route.allow_from for route in spec.http.routes):
         yield "its network policy does not apply to its routes; limit their clients with allow_from"
     yield from permission_warnings(spec)
-    yield from unlimited_warnings(store, spec, Asker(app.tenant or DEFAULT_TENANT, app.name, name))
+    yield from unlimited_warnings(store, spec, Asker.deploying(store, app.tenant, app.name, name))
     yield from implied_warnings(store, app, name)
     yield from _of_budget(spec)
     yield from _of_dependencies(app, spec)

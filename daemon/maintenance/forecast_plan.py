@@ -21,9 +21,11 @@ from daemon.state.images import image_of_digest, replaced_image, scopes_for
 from daemon.state.permissions import permissions_of
 from daemon.state.services import follows_hosts, is_job, volume_of
 from daemon.state.tasks import alive, has_local_data, named_volumes, serving
+from daemon.state.tenants import isolated_tenant, isolated_tenants, name_in_cluster
 from proto import objects_pb2 as objects
 from raft.store import Store
-from spec.words import names_text
+from spec.tenants import drain_wait_ms
+from spec.words import duration_text, names_text
 
 
 class Fate(enum.Enum):
@@ -47,7 +49,9 @@ class Forecaster:
         self._store = store
         self._nodes = nodes
         self._tasks = store.table(objects.Task)
-        self._scheduler = Scheduler(nodes.values(), self._tasks, now_unix_ms, permissions_of(store))
+        self._scheduler = Scheduler(
+            nodes.values(), self._tasks, now_unix_ms, permissions_of(store), isolated_tenants(store)
+        )
         self._standings = {
             service.meta.id: standing_of(service, self._tasks.by("service", service.meta.id), nodes)
             for service in store.table(objects.Service)
@@ -65,7 +69,7 @@ class Forecaster:
             if fate is Fate.MOVES:
                 found.moved_count += 1
             elif fate is Fate.STUCK and not allow_downtime:
-                words = f"{task.app}/{task.meta.name} cannot move: {why}; --allow-downtime stops it"
+                words = f"{name_in_cluster(task)} cannot move: {why}; --allow-downtime stops it"
                 found.obstacles.append(Obstacle(words))
             else:
                 stopped.setdefault(task.service_id, []).append(task)
@@ -89,7 +93,7 @@ class Forecaster:
     def _interrupt(
         self, found: Forecast, service: objects.Service, tasks: list[objects.Task], fate: Fate, why: str
     ) -> None:
-        name, standing = f"{service.app}/{service.meta.name}", self._standings[service.meta.id]
+        name, standing = name_in_cluster(service), self._standings[service.meta.id]
         if is_job(service.spec):
             found.interruptions.append(f"job {name} is stopped and starts again")
             return
@@ -101,7 +105,10 @@ class Forecaster:
                 f"the disruption budget of {name} ({budget_text(service.spec.disruption_budget)}) "
                 f"{'can never' if never else 'cannot now'} be met: {lost} of {standing.available} ready tasks must stop"
             )
-            found.obstacles.append(Obstacle(f"{words}, since {why}", never))
+            if (tenant := isolated_tenant(self._store, service.meta.tenant)) is None:
+                found.obstacles.append(Obstacle(f"{words}, since {why}", never))
+            else:
+                found.interruptions.append(f"{words}; they are stopped after {duration_text(drain_wait_ms(tenant))}")
             return
         left = standing.available - lost
         state = f"runs with {left} of {standing.wanted} tasks" if left > 0 else "is down"

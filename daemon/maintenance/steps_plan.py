@@ -20,6 +20,7 @@ from daemon.state.draft import Draft
 from daemon.state.images import on_its_way
 from daemon.state.services import is_job, slots_of
 from daemon.state.tasks import alive, done_well, gone, serving, settled, wanted
+from daemon.state.tenants import name_in_cluster
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, ProgramStatus, VerifyHostReply
@@ -212,7 +213,7 @@ class Visit:
             if not successors and service is not None:
                 why = refusal(service, tasks, self.nodes, task)
             if why:
-                return Outcome(f"{task.app}/{task.meta.name} stays for now: {why}")
+                return Outcome(f"{name_in_cluster(task)} stays for now: {why}")
         if not left:
             held = self.draft.store.table(objects.Volume).by("node", self.host.node_id)
             return Outcome("its volumes are moving") if any(each.HasField("move") for each in held) else None

@@ -9,10 +9,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from daemon.orchestration.placement.candidate import resolve_image
+from daemon.orchestration.placement.host_pools import settle_host_pools
 from daemon.orchestration.placement.queue import place_pending
 from daemon.orchestration.placement.volumes import VolumePlacement
 from daemon.orchestration.services.absences import plan_absences
-from daemon.orchestration.services.drain import stop_tied_tasks
+from daemon.orchestration.services.drain import stop_overdue_tasks, stop_tied_tasks
 from daemon.orchestration.services.floating import place_floating_addresses
 from daemon.orchestration.services.jobs import plan_job
 from daemon.orchestration.services.removal import (
@@ -46,6 +47,7 @@ def plan(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> Plan:
     """Looks at the whole store; the cost grows with the tasks in it, not with those that change."""
     draft = Draft(store, now_unix_ms, new_id)
     nodes = {node.meta.id: node for node in store.table(objects.Node)}
+    settle_host_pools(draft, nodes)
     plan_absences(draft, nodes)
     for stored in sorted(store.table(objects.Service), key=_turn):
         if draft.full:
@@ -59,6 +61,7 @@ def plan(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> Plan:
             plan_service(draft, resolve_image(draft, service), nodes)
     VolumePlacement(draft, nodes).plan()
     stop_tied_tasks(draft, nodes)
+    stop_overdue_tasks(draft, nodes)
     remove_orphans(draft, nodes)
     remove_volumes(draft)
     remove_empty_apps(draft)

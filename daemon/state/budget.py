@@ -170,7 +170,7 @@ def _slots(
         node.network.ordinal
         for node in nodes.values()
         if (node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING)
-        and constraints.first_refusal(needed, node) is None
+        and constraints.misfit(needed, service.meta.tenant, node) is None
     }
     return missing.union(slots)
 

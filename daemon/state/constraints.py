@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from daemon.errors import Refused
+from daemon.state.tenants import host_refusal
+from proto import objects_pb2 as objects
 from spec import constraints
 from spec.constraints import LABEL_PREFIX, Constraint, first_refusal, values_of
 
-__all__ = ["LABEL_PREFIX", "Constraint", "first_refusal", "parse", "parse_all", "values_of"]
+__all__ = ["LABEL_PREFIX", "Constraint", "first_refusal", "misfit", "parse", "parse_all", "values_of"]
 
 
 def parse(text: str) -> Constraint:
@@ -22,3 +24,8 @@ def parse(text: str) -> Constraint:
 def parse_all(texts: Iterable[str]) -> list[Constraint]:
     """Raises Refused for the first that cannot be read."""
     return [parse(text) for text in texts]
+
+
+def misfit(needed: Iterable[Constraint], tenant: str, node: objects.Node) -> str | None:
+    """As `first_refusal`, with the host pools of tenants."""
+    return f"is {why}" if (why := host_refusal(node, tenant)) else first_refusal(needed, node)

@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 from daemon.state.leases import LeasePool
 from daemon.state.pools import Pools
 from daemon.state.tasks import age_key, resumable
+from daemon.state.tenants import Strictness
 from proto import objects_pb2 as objects
 from raft.schema import KINDS, meta_of
 from raft.store import Store
@@ -48,7 +49,19 @@ class Draft:
         """What the volumes of all tenants have reserved. Who places one counts it here."""
         others = () if whole(self.store) is self.store else whole(self.store).table(objects.Volume)
         own = self.store.table(objects.Volume)
-        return Pools(chain(self.volumes(), (volume for volume in others if volume.meta.id not in own)))
+        granted = {each.meta.name: each.pools for each in whole(self.store).table(objects.Tenant) if each.isolated}
+        return Pools(chain(self.volumes(), (volume for volume in others if volume.meta.id not in own)), granted)
+
+    @cached_property
+    def strictness(self) -> Strictness:
+        return Strictness(self.store)
+
+    def tasks_of_all_tenants(self) -> Iterator[objects.Task]:
+        """As `tasks`, with those that a view hides: they take room on the hosts too."""
+        yield from self.tasks()
+        if whole(self.store) is not self.store:
+            own = self.store.table(objects.Task)
+            yield from (task for task in whole(self.store).table(objects.Task) if task.meta.id not in own)
 
     @cached_property
     def resumable_tasks(self) -> dict[tuple[str, int, int], list[objects.Task]]:

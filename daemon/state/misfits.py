@@ -1,4 +1,4 @@
-"""Tasks on hosts that no longer fit their constraints: a label was changed, or a host's role. Pure."""
+"""Tasks on hosts that no longer fit their constraints: a label was changed, a host's role, or a tenant's pool. Pure."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ def misplaced(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) 
     to its end does so."""
     known: dict[tuple[str, ...], str | None] = {}
     for task in tasks:
-        if not task.spec.constraints or not assigned(task) or not alive(task):
-            continue
         node = nodes.get(task.node_id)
-        if node is None or follows_hosts(task.spec) or is_job(task.spec):
+        if node is None or not (task.spec.constraints or node.closed_to or node.reserved_for):
             continue
-        key = (task.node_id, *task.spec.constraints)
+        if not assigned(task) or not alive(task) or follows_hosts(task.spec) or is_job(task.spec):
+            continue
+        key = (task.node_id, task.meta.tenant, *task.spec.constraints)
         if key not in known:
-            known[key] = constraints.first_refusal(constraints.parse_all(task.spec.constraints), node)
+            known[key] = constraints.misfit(constraints.parse_all(task.spec.constraints), task.meta.tenant, node)
         if why := known[key]:
             yield task, f"{node.meta.name} {why}"
 
@@ -37,6 +37,6 @@ def _fits_another(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool
     return any(
         node.state == objects.NODE_STATE_READY
         and node.availability == objects.AVAILABILITY_ACTIVE
-        and constraints.first_refusal(needed, node) is None
+        and constraints.misfit(needed, task.meta.tenant, node) is None
         for node in nodes.values()
     )

@@ -1,7 +1,8 @@
 """What a task asks of its host beyond what every container has, and whether operators allow it. Pure.
 
 The leader asks before a deploy and before it places a task, the host before it starts one. What the host's own
-fairwayd.toml allows adds to what `fairway allow` has stored in the cluster.
+fairwayd.toml allows adds to what `fairway allow` has stored in the cluster, but not for isolated tenants and limited
+callers: they get only what was allowed for their tenant by name.
 """
 
 from __future__ import annotations
@@ -9,16 +10,18 @@ from __future__ import annotations
 import ipaddress
 import posixpath
 import shlex
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 
 from daemon.state.services import ONCE_SUFFIX
+from daemon.state.tenants import Strictness
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Permission
 from proto.rules import log_receivers
 from raft.store import Store
 from runtime.errors import InvalidRequest
 from runtime.oci.capabilities import DEFAULT, normalise
+from spec.app import DEFAULT_TENANT
 from spec.volumes.remotes import remote_names
 from storage.bind_mounts import is_docker_socket, is_harmless
 
@@ -28,6 +31,8 @@ MOUNT, DEVICE = Permission.KIND_MOUNT, Permission.KIND_DEVICE
 CAPABILITY, UNCONFINED = Permission.KIND_CAPABILITY, Permission.KIND_UNCONFINED
 LOG_RECEIVER, ADDRESS = Permission.KIND_LOG_RECEIVER, Permission.KIND_ADDRESS
 ALL_CAPABILITIES = "ALL"
+ANY_SCOPE, TENANT_SCOPE = objects.PERMISSION_SCOPE_ALL, objects.PERMISSION_SCOPE_TENANT
+DELEGATED_SCOPE = objects.PERMISSION_SCOPE_DELEGATED
 PATHS = (MOUNT, DEVICE)  # kinds whose value is a path
 WITH_VALUE = (*PATHS, CAPABILITY, LOG_RECEIVER, ADDRESS)
 LIMITED = (CAPABILITY, UNCONFINED, LOG_RECEIVER)  # allowed unless an operator says that only some are
@@ -53,13 +58,29 @@ class Asker:
     tenant: str
     app: str
     service: str
+    scope: objects.PermissionScope.ValueType = ANY_SCOPE
+    strict: bool = False  # every limit is on, also with ANY_SCOPE
 
     @classmethod
     def of(cls, task: objects.Task) -> Asker:
-        service = task.service
-        if task.spec.job.once:  # of `fairway run`, which may what the service may
-            service = service.rpartition(ONCE_SUFFIX)[0]
-        return cls(task.meta.tenant, task.app, service)
+        return cls(task.meta.tenant, task.app, permitted_as(task.service, task.spec), task.permission_scope)
+
+    @classmethod
+    def deploying(cls, store: Store, tenant: str, app: str, service: str) -> Asker:
+        """As a deploy judges it, whoever deploys. daemon/access/host_powers.py asks more of limited callers."""
+        strictness, tenant = Strictness(store), tenant or DEFAULT_TENANT
+        return cls(
+            tenant, app, service, TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE, tenant in strictness
+        )
+
+    @property
+    def is_strict(self) -> bool:
+        return self.strict or self.scope != ANY_SCOPE
+
+
+def permitted_as(name: str, spec: objects.ServiceSpec) -> str:
+    """The job of `fairway run` may do what its service may."""
+    return name.rpartition(ONCE_SUFFIX)[0] if spec.job.once else name
 
 
 @dataclass(frozen=True)
@@ -70,6 +91,7 @@ class Ask:
     value: str = ""
     writable: bool = False  # of a mount
     why: str = field(default="", compare=False)  # where the service does not name it: "by joining db"
+    ceiling: str = field(default="", compare=False)  # the option of `fairway tenant update` that allows it too
 
     @property
     def words(self) -> str:
@@ -89,6 +111,8 @@ class Ask:
 
     def command(self, asker: Asker, node: str = "") -> str:
         """What allows it, ready to be pasted into a shell."""
+        if self.ceiling:
+            return f"fairway tenant update {asker.tenant} {self.ceiling}"
         target = f"{asker.app}/{asker.service}"
         parts = ["fairway", "allow", WORDS[self.kind]]
         if self.kind in PATHS:
@@ -99,6 +123,8 @@ class Ask:
             parts += [shlex.quote(self.value), "--app", target]
         else:
             parts.append(target)
+        if asker.is_strict or asker.tenant != DEFAULT_TENANT:
+            parts += ["--tenant", asker.tenant]
         return " ".join([*parts, *(["--node", node] if node else [])])
 
 
@@ -177,7 +203,8 @@ def refused(
     """What of `asked` a host does not allow. `own`: by its configuration; None: the host does not tell, and judges
     itself what it could allow."""
     here = [each for each in permissions if applies(each, asker, node_id)]
-    return [ask for ask in asked if not _allowed(ask, own, here)]
+    own = own if asker.scope == ANY_SCOPE else objects.HostPermissions()
+    return [ask for ask in asked if not _allowed(ask, own, here, asker.is_strict)]
 
 
 def refused_on(node: objects.Node, asked: Iterable[Ask], asker: Asker, permissions: Iterable[Permission]) -> list[Ask]:
@@ -190,14 +217,39 @@ def applies(permission: Permission, asker: Asker, node_id: str) -> bool:
     """Whether it is about tasks of that service on that host."""
     return (
         permission.node_id in ("", node_id)
-        and (not permission.app or (permission.app, permission.tenant) == (asker.app, asker.tenant))
+        and (permission.tenant == asker.tenant if permission.tenant else asker.scope == ANY_SCOPE)
+        and (permission.delegated or asker.scope != DELEGATED_SCOPE)
+        and permission.app in ("", asker.app)
         and permission.service in ("", asker.service)
     )
 
 
-def _allowed(ask: Ask, own: objects.HostPermissions | None, here: list[Permission]) -> bool:
+def scope_on(
+    node_id: str, task: objects.Task, strictness: Strictness, permissions: Sequence[Permission]
+) -> objects.PermissionScope.ValueType:
+    """Of a task that gets this host. If limited callers can reach it, the host must follow its links only to paths
+    that they may have."""
+    tenant = task.meta.tenant
+    if tenant not in strictness and not any(each.delegated for each in permissions):
+        return ANY_SCOPE
+    asked, delegated = reachable_asks(task.spec.container), replace(Asker.of(task), scope=DELEGATED_SCOPE)
+    if (asked or tenant in strictness) and not refused(asked, delegated, node_id, None, permissions):
+        return DELEGATED_SCOPE
+    return TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE
+
+
+def reachable_asks(spec: objects.ContainerSpec) -> tuple[Ask, ...]:
+    """With Docker's socket, which a task gets where it is allowed and does without elsewhere."""
+    binds = (mount for mount in spec.mounts if mount.kind == objects.Mount.KIND_BIND)
+    sockets = (
+        Ask(MOUNT, clean_path(each.source), not each.read_only) for each in binds if is_docker_socket(each.source)
+    )
+    return (*asks(spec), *sockets)
+
+
+def _allowed(ask: Ask, own: objects.HostPermissions | None, here: list[Permission], strict: bool) -> bool:
     same = [each for each in here if each.kind == ask.kind]
-    if ask.kind in LIMITED and not any(each.limit for each in same):
+    if ask.kind in LIMITED and not strict and not any(each.limit for each in same):
         return True
     if any(not each.limit and _covers(each, ask) for each in same):
         return True

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
 
 from daemon.state.claims import copy_on, is_lost
-from daemon.state.reasons import Refusal
+from daemon.state.reasons import Refusal, pool_refusal
+from daemon.state.tenants import host_refusal
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Pool, Storage
 from spec.volumes.storage import BLOCK, CSI, DEFAULT_POOL, IMAGE, MEMORY, XFS, reservations
@@ -16,7 +17,9 @@ Place = tuple[str, str]  # node id, and pool or CSI driver
 
 
 class Pools:
-    def __init__(self, volumes: Iterable[Volume]) -> None:
+    def __init__(self, volumes: Iterable[Volume], granted: Mapping[str, Collection[str]] | None = None) -> None:
+        """`granted`: by isolated tenant, the pools that it may use besides the default one."""
+        self._granted = granted or {}
         self._bytes: Counter[Place] = Counter()
         self._counts: Counter[Place] = Counter()
         self._left: set[tuple[str, str]] = set()  # node id, volume id: data that the host has yet to set aside
@@ -69,6 +72,8 @@ class Pools:
             if not any(pool.name == copy.pool and not pool.problem for pool in has.pools):
                 return _has(f"a pool {copy.pool} that fails", "look at the disk of {host}")
             return copy.pool
+        if node_id != volume.node_id and (why := host_refusal(node, volume.meta.tenant)):
+            return pool_refusal(why)
         if asked.driver == MEMORY:
             return ""
         if asked.driver == CSI:
@@ -78,6 +83,11 @@ class Pools:
         fitting = [pool for pool in has.pools if _fits(pool, asked)]
         if not fitting:
             return _has(f"no working {_words(asked)}", "add one to storage.pools in {host}'s fairwayd.toml")
+        if (granted := self._granted.get(volume.meta.tenant)) is not None:
+            fitting = [pool for pool in fitting if pool.name == DEFAULT_POOL or pool.name in granted]
+        if not fitting:
+            remedy = f"`fairway tenant update {volume.meta.tenant} --pool NAME`"
+            return _has(f"no {_words(asked)} that tenant {volume.meta.tenant} may use", remedy)
         roomy = [pool for pool in fitting if self.left_bytes(node_id, pool) >= max(asked.size_bytes, 1)]
         if not roomy:
             room = bytes_text(asked.size_bytes) if asked.size_bytes else "room"

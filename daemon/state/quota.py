@@ -8,41 +8,58 @@ is in use stops nothing, and nothing more is placed.
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Iterable
-from dataclasses import dataclass
+from functools import reduce
+from typing import Any, NamedTuple
 
 from daemon.errors import Kind, Refused
 from daemon.state.draft import Draft
-from daemon.state.tasks import assigned, ended
+from daemon.state.services import has_own_volumes
+from daemon.state.tasks import assigned, ended, named_volumes
 from proto import objects_pb2 as objects
 from raft.store import Store
-from spec.words import bytes_text, cpu_text, plural
+from spec.tenants import QUOTA
+from spec.words import plural
 
 MIB = 1 << 20
+_FIELDS = {field.target: field for field in QUOTA.fields}
+_NOUNS = {
+    "tasks": "task",
+    "cpu_reserved_millis": "to be reserved",
+    "memory_reserved_bytes": "of memory to be reserved",
+    "cpu_limit_millis": "in limits",
+    "memory_limit_bytes": "in memory limits",
+    "devices": "device",
+    "disk_bytes": "of volumes",
+    "networks": "network",
+    "services": "service",
+    "routes": "route",
+    "files": "secret or config version",
+    "image_bytes": "of images",
+}
 Key = tuple[str, int, int, int]  # service, slot, run, and of a blue/green change the version
 
 
-@dataclass(frozen=True)
-class Use:
-    """Of a tenant, or of a slot."""
+class Use(NamedTuple):
+    """Of a tenant, or of a slot; by the names of the fields of Quota."""
 
     tasks: int = 0
-    cpu_millis: int = 0
-    memory_bytes: int = 0
+    cpu_reserved_millis: int = 0
+    memory_reserved_bytes: int = 0
+    cpu_limit_millis: int = 0
+    memory_limit_bytes: int = 0
+    devices: int = 0
 
-    def __add__(self, other: Use) -> Use:
-        return Use(self.tasks + other.tasks, self.cpu_millis + other.cpu_millis, self.memory_bytes + other.memory_bytes)
+    def plus(self, other: Use) -> Use:
+        return Use._make(map(operator.add, self, other))
 
     def beyond(self, other: Use) -> Use:
         """What this is more than `other`."""
-        return Use(self.tasks - other.tasks, self.cpu_millis - other.cpu_millis, self.memory_bytes - other.memory_bytes)
+        return Use._make(map(operator.sub, self, other))
 
     def or_more(self, other: Use) -> Use:
-        return Use(
-            max(self.tasks, other.tasks),
-            max(self.cpu_millis, other.cpu_millis),
-            max(self.memory_bytes, other.memory_bytes),
-        )
+        return Use._make(map(max, self, other))
 
 
 NOTHING = Use()
@@ -87,7 +104,7 @@ class Quotas:
         larger = slot.or_more(use_of(task))
         self._log.append((tenant, key, slot, used))
         self._slots[key] = larger
-        self._used[tenant] = used + larger.beyond(slot)
+        self._used[tenant] = used.plus(larger.beyond(slot))
 
     def undo(self, taken_count: int) -> None:
         """As it was when so many were taken."""
@@ -98,8 +115,20 @@ class Quotas:
 
 def use_of(task: objects.Task) -> Use:
     """Of one task."""
-    resources = task.spec.resources
-    return Use(1, resources.cpu_reserved_millis, resources.memory_reserved_bytes)
+    asked = use_by(task.spec.resources)
+    return asked._replace(devices=len(task.devices)) if task.devices else asked
+
+
+def use_by(resources: objects.Resources) -> Use:
+    """Of one task that is yet to be placed. A request for all of a host's devices counts as one."""
+    return Use(
+        1,
+        resources.cpu_reserved_millis,
+        resources.memory_reserved_bytes,
+        resources.cpu_limit_millis,
+        resources.memory_limit_bytes,
+        sum(each.count or len(each.names) or 1 for each in resources.devices),
+    )
 
 
 def used_by_tasks(tasks: Iterable[objects.Task]) -> Use:
@@ -108,7 +137,7 @@ def used_by_tasks(tasks: Iterable[objects.Task]) -> Use:
     for task in tasks:
         if assigned(task) and not ended(task):
             slots[_key(task)] = slots.get(_key(task), NOTHING).or_more(use_of(task))
-    return sum(slots.values(), NOTHING)
+    return reduce(Use.plus, slots.values(), NOTHING)
 
 
 def quota_of(store: Store, tenant: str) -> objects.Quota:
@@ -147,13 +176,32 @@ def check_volumes(store: Store, tenant: str, more: int) -> None:
             raise Refused(volumes_words(tenant, quota.volumes, used, more), Kind.EXHAUSTED)
 
 
-def own_volume_refusal(draft: Draft, tenant: str) -> str:
+def own_volume_refusal(draft: Draft, template: objects.Volume) -> str:
     """Why a slot must not get a volume of its own, as the plan stands so far; empty where it may."""
+    tenant = template.meta.tenant
     quota = quota_of(draft.store, tenant)
-    if not quota.HasField("volumes"):
+    if not quota.HasField("volumes") and not quota.HasField("disk_bytes"):
         return ""
-    used = sum(volume.meta.tenant == tenant for volume in draft.volumes())
-    return volumes_words(tenant, quota.volumes, used, 1) if used >= quota.volumes else ""
+    volumes = [volume for volume in draft.volumes() if volume.meta.tenant == tenant]
+    if quota.HasField("volumes") and len(volumes) >= quota.volumes:
+        return volumes_words(tenant, quota.volumes, len(volumes), 1)
+    used = disk_bytes(volumes, draft.store.table(objects.Service))
+    return excess(tenant, quota, "disk_bytes", used, used + disk_bytes([template], ()))
+
+
+def disk_bytes(volumes: Iterable[objects.Volume], services: Iterable[objects.Service]) -> int:
+    """Sizes with copies. A volume of which each slot gets its own takes no room itself."""
+    templates = {
+        (service.meta.tenant, service.app, name)
+        for service in services
+        if has_own_volumes(service.spec)
+        for name in named_volumes(service.spec)
+    }
+    return sum(
+        each.storage.size_bytes * (1 + each.storage.copies)
+        for each in volumes
+        if each.node_id or (each.meta.tenant, each.app, each.meta.name) not in templates
+    )
 
 
 def volumes_words(tenant: str, allowed: int, used: int, more: int) -> str:
@@ -163,26 +211,35 @@ def volumes_words(tenant: str, allowed: int, used: int, more: int) -> str:
     )
 
 
+def excess(tenant: str, quota: objects.Quota, name: Any, used: int, after: int) -> str:
+    """Why the use of a field of the quota must not grow from `used` to `after`; empty where it may."""
+    if after <= used or not quota.HasField(name) or after <= getattr(quota, name):
+        return ""
+    field = _FIELDS[name]
+    words, allowed = field.kind.words, amount_words(name, getattr(quota, name))
+    if name.endswith(("_bytes", "_millis")):
+        state = f"{words(used)} is in use, and it takes {words(after - used)}"
+        enough = f"{-(-after // MIB)}M" if name.endswith("_bytes") else f"{after / 1000:g}"
+    else:
+        state, enough = f"{used} are in use", str(after)
+    return f"{_allows(tenant, allowed)} {state}; {_remedy(tenant, f'--{field.key} {enough}')}"
+
+
+def amount_words(name: str, amount: int) -> str:
+    """Of a field of Quota: "3 tasks"."""
+    if name.endswith(("_bytes", "_millis")):
+        return f"{amount_text(name, amount)} {_NOUNS[name]}"
+    return plural(amount, _NOUNS[name])
+
+
+def amount_text(name: str, amount: int) -> str:
+    return _FIELDS[name].kind.words(amount)
+
+
 def _task_problems(tenant: str, quota: objects.Quota, used: Use, more: Use) -> Iterable[str]:
     """`more`: what would be used besides."""
-    if more.tasks and quota.HasField("tasks") and used.tasks + more.tasks > quota.tasks:
-        yield (
-            f"{_allows(tenant, plural(quota.tasks, 'task'))} {used.tasks} are in use; "
-            f"{_remedy(tenant, f'--tasks {used.tasks + more.tasks}')}"
-        )
-    cpu = used.cpu_millis + more.cpu_millis
-    if more.cpu_millis and quota.HasField("cpu_reserved_millis") and cpu > quota.cpu_reserved_millis:
-        yield (
-            f"{_allows(tenant, cpu_text(quota.cpu_reserved_millis) + ' to be reserved')} {cpu_text(used.cpu_millis)} "
-            f"is in use, and it takes {cpu_text(more.cpu_millis)}; {_remedy(tenant, f'--cpu {cpu / 1000:g}')}"
-        )
-    memory = used.memory_bytes + more.memory_bytes
-    if more.memory_bytes and quota.HasField("memory_reserved_bytes") and memory > quota.memory_reserved_bytes:
-        yield (
-            f"{_allows(tenant, bytes_text(quota.memory_reserved_bytes) + ' of memory to be reserved')} "
-            f"{bytes_text(used.memory_bytes)} is in use, and it takes {bytes_text(more.memory_bytes)}; "
-            f"{_remedy(tenant, f'--memory {-(-memory // MIB)}M')}"
-        )
+    amounts = zip(Use._fields, used, more, strict=True)
+    return filter(None, (excess(tenant, quota, name, now, now + added) for name, now, added in amounts))
 
 
 def _key(task: objects.Task) -> Key:

@@ -49,3 +49,8 @@ class Refusal:
 def is_words(words: str, remedy: str) -> Refusal:
     """ "is down", "are down" """
     return Refusal(words, f"is {words}", f"are {words}", remedy)
+
+
+def pool_refusal(words: str) -> Refusal:
+    """`words`: of `host_refusal` in daemon/state/tenants.py."""
+    return is_words(words, "an admin changes the labels of {host}, or the hosts of the tenant")

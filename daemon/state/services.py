@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from daemon.state import constraints
+from daemon.state.constraints import misfit
 from daemon.state.tasks import alive, assigned, done_well, wanted
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -51,7 +52,7 @@ def slots_of(
     return {
         node.network.ordinal
         for node in nodes.values()
-        if constraints.first_refusal(needed, node) is None and _may_have(node, node.network.ordinal in there)
+        if misfit(needed, service.meta.tenant, node) is None and _may_have(node, node.network.ordinal in there)
     }
 
 
@@ -86,7 +87,7 @@ def left_out(service: objects.Service, slot: int, nodes: Mapping[str, objects.No
     for node in nodes.values():
         if node.network.ordinal != slot:
             continue
-        why = constraints.first_refusal(constraints.parse_all(service.spec.constraints), node)
+        why = misfit(constraints.parse_all(service.spec.constraints), service.meta.tenant, node)
         if why is not None:
             return f"{node.meta.name} {why}"
         if node.availability == objects.AVAILABILITY_DRAINING:

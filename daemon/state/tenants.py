@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from proto import objects_pb2 as objects
+from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant
+from proto.oidc_pb2 import OidcRule
+from proto.rules.roles import ROLES, Verb, role_name
 from raft.store import Store
 from raft.view import whole
 from spec.app import DEFAULT_TENANT
@@ -39,3 +43,50 @@ def other_isolated_tenants(store: Store, name: str) -> list[objects.Tenant]:
 def grant_hint(tenant: str, option: str, value: object) -> str:
     """`option`: a key of spec/tenants.py."""
     return f"an admin allows it with `fairway tenant update {tenant} --{option} {shlex.quote(str(value))}`"
+
+
+def grants_in(store: Store) -> Iterator[Sequence[Grant]]:
+    """Of each account, and of each rule by which an OIDC provider gives accounts."""
+    yield from (account.grants for account in whole(store).table(Account) if not account.revoked_unix_ms)
+    yield from ([rule.grant] for rule in whole(store).table(OidcRule))
+
+
+def deployed_to(grants: Sequence[Grant]) -> set[str]:
+    """Tenants in which a limited caller with these grants may deploy; "" stands for all."""
+    if any(grant.role == ROLE_ADMIN and not grant.tenant for grant in grants):
+        return set()
+    return {grant.tenant for grant in grants if Verb.DEPLOY in ROLES.get(role_name(grant.role), ())}
+
+
+class Strictness:
+    """Which tenants are strict: the isolated ones, and those in which a limited caller may deploy or exec."""
+
+    def __init__(self, store: Store) -> None:
+        self.isolated = isolated_tenants(store)
+        self._delegated = {name for grants in grants_in(store) for name in deployed_to(grants)}
+
+    def __contains__(self, tenant: str) -> bool:
+        return tenant in self.isolated or not self._delegated.isdisjoint(("", tenant))
+
+
+def host_refusal(node: objects.Node, tenant: str) -> str:
+    """Why the host takes no tasks or volumes of the tenant, to follow "it is"; empty where it does."""
+    if tenant in node.closed_to:
+        return f"outside the host pool of tenant {tenant}"
+    return "reserved for another tenant" if node.reserved_for and tenant not in node.reserved_for else ""
+
+
+def name_in_cluster(stored: Any) -> str:
+    """Of a service, task or volume, for those who look at all tenants."""
+    name, tenant = f"{stored.app}/{stored.meta.name}".lstrip("/"), tenant_of(stored)
+    return name if tenant == DEFAULT_TENANT else f"{name} (tenant {tenant})"
+
+
+def name_for(tenant: str, task: objects.Task) -> str:
+    """Of a task, in a message that `tenant` reads."""
+    return f"{task.app}/{task.meta.name}" if task.meta.tenant == tenant else "a task of another tenant"
+
+
+def tenant_option(tenant: str) -> str:
+    """To append to a command in a hint."""
+    return "" if tenant in ("", DEFAULT_TENANT) else f" --tenant {tenant}"

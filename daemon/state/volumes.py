@@ -16,6 +16,7 @@ from daemon.state.draft import Draft
 from daemon.state.quota import own_volume_refusal
 from daemon.state.services import follows_hosts, has_own_volumes
 from daemon.state.tasks import gone, named_volumes
+from daemon.state.tenants import host_refusal
 from proto import objects_pb2 as objects
 from raft.features import DATA_LEVEL
 from raft.store import Store
@@ -47,7 +48,7 @@ def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, o
         template = table.unique("name", (task.meta.tenant, task.app, template_name))
         if template is None:
             return None
-        if why := own_volume_refusal(draft, task.meta.tenant):
+        if why := own_volume_refusal(draft, template):
             raise Refused(why, Kind.EXHAUSTED)
         meta = objects.Meta(id=draft.new_id(), name=name, tenant=template.meta.tenant, labels=template.meta.labels)
         meta.created_unix_ms, meta.format = draft.now_unix_ms, template.meta.format
@@ -65,6 +66,8 @@ def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
     """Gives a volume its first host, in place. Raises Refused (NOT_POSSIBLE)."""
     if volume.search.restored:
         check_found(volume)
+    if why := host_refusal(node, volume.meta.tenant):
+        raise Refused(f"volume {full_name(volume)}: {node.meta.name} is {why}", Kind.NOT_POSSIBLE)
     if not needs_claim(volume):
         volume.node_id, volume.problem = node.meta.id, ""
         volume.fresh = node.description.feature_level >= DATA_LEVEL  # an older host would never say that it is made

@@ -117,7 +117,7 @@ class ControlTaskAccess:
         return reply
 
     async def copy_from(self, request: control.CopyFromRequest, call: Call, send: Send) -> None:
-        task = _running_task(call.store, request.target)
+        task = call.entering(_running_task(call.store, request.target))
         request.task_id = task.meta.id
         await call.pass_on(task.node_id, "CopyFrom", request, send)
 
@@ -125,7 +125,7 @@ class ControlTaskAccess:
         first: control.CopyToRequest | None = await receive()
         if first is None or not first.HasField("start"):
             raise Refused("the first message of a copy must contain its target")
-        task = _running_task(call.store, first.start.target)
+        task = call.entering(_running_task(call.store, first.start.target))
         first.start.task_id = task.meta.id
         reply: control.CopyToReply = await call.pass_on(task.node_id, "CopyTo", begun(first, receive))
         return reply
@@ -134,7 +134,7 @@ class ControlTaskAccess:
         first: control.ForwardInput | None = await receive()
         if first is None or not first.HasField("start"):
             raise Refused("the first message of a forwarded connection must contain its target")
-        task = _running_task(call.store, first.start.target)
+        task = call.entering(_running_task(call.store, first.start.target))
         first.start.task_id, first.start.address = task.meta.id, task.address
 
         async def named(output: control.ForwardOutput) -> None:

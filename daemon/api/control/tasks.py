@@ -63,7 +63,7 @@ class ControlTasks:
             raise Refused("the first message of an exec must contain the command")
         store, start = call.store, first.start
         task = (_attachable if start.attach else lookup.running_task)(store, start.task_id)
-        start.task_id = task.meta.id
+        start.task_id = call.entering(task, start.HasField("debug")).meta.id
         if start.HasField("debug"):
             check_debug(store, task)
             start.debug.image_digest = one_matching(store, start.debug.image).manifest_digest

@@ -92,7 +92,9 @@ class Balance:
     def __init__(self, draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
         self._draft = draft
         self._nodes = nodes
-        self._scheduler = Scheduler(nodes.values(), draft.tasks(), draft.now_unix_ms, permissions_of(draft.store))
+        self._scheduler = Scheduler(
+            nodes.values(), draft.tasks(), draft.now_unix_ms, permissions_of(draft.store), draft.strictness.isolated
+        )
         self._tasks: dict[str, list[objects.Task]] = {}
         self._loads: Numbers | None = None  # of all hosts, until a move is made
 

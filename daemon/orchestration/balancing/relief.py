@@ -17,6 +17,7 @@ from daemon.state.draft import Draft
 from daemon.state.migration import begin_move
 from daemon.state.permissions import permissions_of
 from daemon.state.tasks import age_key, wanted
+from daemon.state.tenants import isolated_tenants
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
@@ -51,7 +52,7 @@ def plan_relief(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> Tr
     tasks = list(draft.tasks())
     if sum(under_way(draft, task) for task in tasks) >= AT_ONCE_MAX:
         return TransactionBuilder()
-    scheduler = Scheduler(nodes.values(), tasks, now_unix_ms, permissions_of(store))
+    scheduler = Scheduler(nodes.values(), tasks, now_unix_ms, permissions_of(store), isolated_tenants(store))
     for source in leaving:
         if _move_one(draft, source, nodes, scheduler):
             draft.edit(cluster).rebalancing.moved_unix_ms = now_unix_ms

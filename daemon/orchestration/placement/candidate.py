@@ -12,6 +12,7 @@ from daemon.state.cordons import comes_back
 from daemon.state.draft import Draft
 from daemon.state.handover import home_of, inherited, waits_for_holder, waits_to_inherit
 from daemon.state.images import find_image, image_of_digest, missing_image, replaced_image, scopes_for
+from daemon.state.permissions import permissions_of, scope_on
 from daemon.state.services import follows_hosts, host_of_slot, is_ordered, network_of
 from daemon.state.tasks import assigned, gone, named_volumes, resumable, serving, wanted
 from daemon.state.volumes import bind, leave_host, off_lost_hosts, volume_of
@@ -120,6 +121,7 @@ def assign(
     edited = draft.edit(task)
     edited.node_id = node.meta.id
     edited.address = address
+    edited.permission_scope = scope_on(node.meta.id, task, draft.strictness, permissions_of(draft.store))
     edited.devices.extend(devices)
     edited.shares_with = candidate.shares_with
     edited.inherits = inherited(draft, task, node.meta.id)

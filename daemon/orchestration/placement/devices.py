@@ -23,7 +23,7 @@ _NUMBERS = re.compile(r"(\d+)")
 @dataclass(frozen=True)
 class Holder:
     task_id: str
-    task: str  # "shop/train.1"
+    task: objects.Task
     shared: bool
 
 
@@ -64,7 +64,7 @@ class DeviceStock:
             known = here.by_name.get((device.kind, device.name))
             # Its files may be named otherwise by now: then it is both what it was and what it is.
             for unit in dict.fromkeys([*device.units, *(known.units if known is not None else ())]):
-                holder = Holder(task.meta.id, f"{task.app}/{task.meta.name}", device.shared)
+                holder = Holder(task.meta.id, task, device.shared)
                 here.holders.setdefault(unit, []).append(holder)
 
     def release(self, task_id: str) -> None:

@@ -22,6 +22,7 @@ from daemon.state.tasks import age_key, assigned, ended, named_volumes, wanted
 from proto import objects_pb2 as objects
 from proto import why_pb2
 from raft.store import Store
+from raft.view import whole
 from spec.words import duration_text, names_text
 
 PENDING_EXAMINED_MAX = 50  # tasks of one question; what is left is counted
@@ -31,6 +32,8 @@ HOSTS_TOLD_MAX = 200  # of one task; those with the least against them first
 def why(store: Store, request: why_pb2.WhyRequest, now_unix_ms: int) -> why_pb2.WhyReply:
     """Of a task, or of all wanted tasks of a service; those with the same answer are one. Refused: there is none."""
     found = [task for task in lookup.find_tasks(store, request.target) if wanted(task)]
+    store = whole(store)  # the tasks of all tenants take room; the reasons name only those of the task's own
+    found = [store.get(objects.Task, task.meta.id) or task for task in found]
     found.sort(key=lambda task: (task.app, task.service, task.slot, task.generation))
     nodes = {node.meta.id: node for node in store.table(objects.Node)}
     draft = Draft(store, now_unix_ms, lambda: "unused")

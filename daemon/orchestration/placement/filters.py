@@ -19,8 +19,9 @@ from daemon.orchestration.placement.hosts import Flags, Hosts, Numbers
 from daemon.state import constraints
 from daemon.state.host_listeners import listens
 from daemon.state.leases import HostPort, port_text
-from daemon.state.permissions import Ask, Asker, asks, refused
-from daemon.state.reasons import DEVICES_HELD, PORT_TAKEN, Hindrances, Refusal, is_words
+from daemon.state.permissions import ANY_SCOPE, TENANT_SCOPE, Ask, Asker, asks, refused
+from daemon.state.reasons import DEVICES_HELD, PORT_TAKEN, Hindrances, Refusal, is_words, pool_refusal
+from daemon.state.tenants import host_refusal, name_for
 from net.features import HOST_NETWORK, SCTP
 from proto import objects_pb2 as objects
 from proto.rules.container_rules import RUNC, UNCONFINED
@@ -95,6 +96,14 @@ def fixed_filters(
     if image.architecture:
         filters += _architecture_filters(hosts, image.architecture)
     return [one for one in filters if one.refuses.any()]
+
+
+def pool_filters(hosts: Hosts, tenant: str) -> Iterator[Filter]:
+    """The hosts that are not for the tenant."""
+    column, reasons = hosts.column(f"pool of {tenant}", partial(host_refusal, tenant=tenant))
+    for number, why in enumerate(reasons):
+        if why:
+            yield Filter(pool_refusal(why), column == number)
 
 
 def listener_filters(hosts: Hosts, ports: Sequence[HostPort]) -> list[Filter]:
@@ -242,7 +251,7 @@ DEVICES_SHOWN_MAX = 4
 HOLDERS_SHOWN_MAX = 3
 
 
-def device_filters(hosts: Hosts, requests: Requests) -> Iterator[Filter]:
+def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Filter]:
     """Those that no end of tasks would help first. Nothing where nothing is asked for."""
     if not requests:
         return
@@ -264,7 +273,7 @@ def device_filters(hosts: Hosts, requests: Requests) -> Iterator[Filter]:
         held[row] = not lacking[row] and hosts.devices.allot(row, requests) is None
     words = f"have {_asked(requests)} left, as tasks hold them"
     refusal = Refusal("devices held", f"does not {words}", f"do not {words}", _REMEDY, hindrance=DEVICES_HELD)
-    yield Filter(refusal, held, room=True, told=lambda row: _told(hosts, row, requests, refusal))
+    yield Filter(refusal, held, room=True, told=lambda row: _told(hosts, row, requests, refusal, tenant))
 
 
 _REMEDY = "stop a task that uses one, request fewer, or add another to {host}"
@@ -287,10 +296,10 @@ def _asked(requests: Requests) -> str:
     return " and ".join(dict.fromkeys(request_words(request) for request in requests))
 
 
-def _told(hosts: Hosts, row: int, requests: Requests, refusal: Refusal) -> Refusal:
-    """With who holds what on that host."""
+def _told(hosts: Hosts, row: int, requests: Requests, refusal: Refusal, tenant: str) -> Refusal:
+    """With who holds what on that host, as far as the tenant may know."""
     found = [
-        f"{name} by {names_text([holder.task for holder in holders], 'tasks', HOLDERS_SHOWN_MAX)}"
+        f"{name} by {names_text([name_for(tenant, holder.task) for holder in holders], 'tasks', HOLDERS_SHOWN_MAX)}"
         for name, holders in hosts.devices.holders_of(row, requests)
     ]
     more = [f"{len(found) - DEVICES_SHOWN_MAX} more"] if len(found) > DEVICES_SHOWN_MAX else []
@@ -316,12 +325,14 @@ def runtime_filters(hosts: Hosts, container: objects.ContainerSpec) -> Iterator[
 # Which hosts do not allow what a task asks of them.
 
 
-def permission_filters(hosts: Hosts, task: objects.Task, permissions: Sequence[objects.Permission]) -> Iterator[Filter]:
+def permission_filters(
+    hosts: Hosts, task: objects.Task, permissions: Sequence[objects.Permission], isolated: bool
+) -> Iterator[Filter]:
     """One for each thing that some host does not allow; none for tasks that ask for nothing."""
     asked = asks(task.spec.container)
     if not asked:
         return
-    asker = Asker.of(task)
+    asker = replace(Asker.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
     lacking: dict[Ask, list[int]] = {}
     for row, node in enumerate(hosts.nodes):
         own = node.description.permissions if node.description.HasField("permissions") else None

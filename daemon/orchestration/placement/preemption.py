@@ -204,7 +204,11 @@ class Preemption:
             for each in self._there_now().on(row)
             if each.priority <= level
             and not self._ends(each)
-            and not (near and each.task.app == task.app and each.task.service in near)
+            and not (
+                near
+                and (each.task.meta.tenant, each.task.app) == (task.meta.tenant, task.app)
+                and each.task.service in near
+            )
         ]
         found.sort(key=self._kept_key)
         taken: dict[str, int] = {}

@@ -5,8 +5,10 @@ What counts is what the service says now, not when a task of it was made: anothe
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import count
 
 from daemon.state.tasks import age_key
 from proto import objects_pb2 as objects
@@ -25,7 +27,13 @@ class Unit:
 class Precedences:
     """Of all services, as `find` gives them by id."""
 
-    def __init__(self, find: Callable[[str], objects.Service | None], services: Iterable[objects.Service]) -> None:
+    def __init__(
+        self,
+        find: Callable[[str], objects.Service | None],
+        services: Iterable[objects.Service],
+        tenants: Iterable[objects.Tenant] = (),
+    ) -> None:
+        self._ceilings = {tenant.meta.name: tenant.priority_max for tenant in tenants if tenant.isolated}
         self._find = find
         self._known: dict[str, objects.Precedence] = {}
         self._services = services
@@ -35,8 +43,16 @@ class Precedences:
         known = self._known.get(task.service_id)
         if known is None:
             service = self._find(task.service_id)
-            known = self._known[task.service_id] = service.spec.precedence if service is not None else NONE
+            known = self._known[task.service_id] = self._capped(service) if service is not None else NONE
         return known
+
+    def _capped(self, service: objects.Service) -> objects.Precedence:
+        """A ceiling that was lowered holds at once."""
+        asked = service.spec.precedence
+        ceiling = self._ceilings.get(service.meta.tenant, asked.priority)
+        if asked.priority <= ceiling:
+            return asked
+        return objects.Precedence(priority=ceiling, never_preempts=asked.never_preempts, group=asked.group)
 
     def priority(self, task: objects.Task) -> int:
         return self.of(task).priority
@@ -45,19 +61,25 @@ class Precedences:
     def lowest(self) -> int:
         """Nothing has a lower priority than this."""
         if self._lowest is None:
-            self._lowest = min((service.spec.precedence.priority for service in self._services), default=0)
+            self._lowest = min((self._capped(service).priority for service in self._services), default=0)
         return self._lowest
 
     def units(self, pending: Iterable[objects.Task]) -> list[Unit]:
-        """In the order in which they are placed: the highest priority first, then the oldest."""
+        """In the order in which they are placed: the highest priority first; then tenants take turns, each with its
+        oldest."""
         groups: dict[tuple[str, ...], list[objects.Task]] = {}
         for task in sorted(pending, key=age_key):
             group = self.of(task).group
             key = (task.meta.tenant, task.app, group) if group else (task.meta.id,)
             groups.setdefault(key, []).append(task)
         units = [self._unit(tasks) for tasks in groups.values()]
-        units.sort(key=lambda unit: -unit.precedence.priority)  # stable: those of a priority stay in their order
-        return units
+        turns: defaultdict[tuple[int, str], Iterator[int]] = defaultdict(count)
+
+        def place(unit: Unit) -> tuple[int, int]:
+            priority = unit.precedence.priority
+            return -priority, next(turns[priority, unit.tasks[0].meta.tenant])
+
+        return sorted(units, key=place)
 
     def _unit(self, tasks: list[objects.Task]) -> Unit:
         if len(tasks) > 1:

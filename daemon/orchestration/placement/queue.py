@@ -6,6 +6,7 @@ nowhere, so two groups never wait for each other. Its tasks that wait for their 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -25,11 +26,13 @@ from daemon.state.quota import Quotas
 from daemon.state.reasons import Hindrances
 from daemon.state.task_steps import stop_task
 from daemon.state.tasks import assigned, ended, serving, wanted
+from daemon.state.tenants import isolated_tenants, name_for
 from proto import objects_pb2 as objects
 from spec.placement import GROUP_TASKS_MAX
 from spec.words import names_text
 
 STARTING_A_HOST_MAX = 50  # however many hosts are lost at once, those that are left are not overrun
+STARTING_SHARE_MIN = 0.1  # of that, which a tenant gets however many tasks the others are starting
 STARTING_MS_MAX = 60_000  # what takes longer holds up nobody else
 TURN_MS = 1_000
 VICTIMS_PER_PASS_MAX = 64  # beyond, no further unit preempts in this plan
@@ -40,19 +43,22 @@ def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
     """Assigns what can be assigned; what cannot carries the reason in `status.message`."""
     turns = Turns(draft, nodes)
     starts_max = STARTING_A_HOST_MAX * sum(map(_takes_tasks, nodes.values()))
-    starting = sum(_starting(task, draft.now_unix_ms) for task in turns.tasks) if turns.units else 0
+    starting = Counter(
+        task.meta.tenant for task in (turns.tasks if turns.units else ()) if _starting(task, draft.now_unix_ms)
+    )
     for unit in turns.units:
+        tenant = unit.tasks[0].meta.tenant
         if draft.full or (len(unit.tasks) > 1 and not draft.has_room(_size_bytes(unit))):
             draft.wake_at(draft.now_unix_ms)
             return
-        if starting >= starts_max > 0:
+        if starting.total() >= starts_max > 0 and starting[tenant] >= starts_max * STARTING_SHARE_MIN:
             draft.wake_at(draft.now_unix_ms + TURN_MS)
             words = f"waits for its turn: {STARTING_A_HOST_MAX} tasks are already starting on each host"
             Attempt(reasons=_reasons(unit, unit.tasks[0], words)).into(draft, turns.precedences)
             continue
         found = turns.attempt(unit)
         found.into(draft, turns.precedences)
-        starting += len(found.placed)
+        starting[tenant] += len(found.placed)
 
 
 @dataclass
@@ -89,7 +95,9 @@ class Turns:
         self._draft = draft
         self._nodes = nodes
         self.tasks = tasks = list(draft.tasks())
-        self.precedences = Precedences(self._service, draft.store.table(objects.Service))
+        self.precedences = Precedences(
+            self._service, draft.store.table(objects.Service), draft.store.table(objects.Tenant)
+        )
         pending = [task for task in tasks if _due(draft, task) and self._service(task.service_id) is not None]
         self.units = self.precedences.units(pending)
         self.scheduler = Scheduler(
@@ -97,6 +105,7 @@ class Turns:
             tasks if pending else (),
             draft.now_unix_ms,
             permissions_of(draft.store),
+            isolated_tenants(draft.store),
         )
         self._preemption = Preemption(self.scheduler, tasks, self.precedences, self._spare)
         self._quotas = Quotas(draft.store.table(objects.Tenant), tasks if pending else ())
@@ -256,7 +265,7 @@ def _due(draft: Draft, task: objects.Task) -> bool:
 
 def _preempt(draft: Draft, victim: objects.Task, task: objects.Task, precedences: Precedences) -> None:
     priority, own = precedences.priority(task), precedences.priority(victim)
-    name = f"{task.app}/{task.meta.name}"
+    name = name_for(victim.meta.tenant, task)
     stop_task(draft, victim, f"makes room for {name}, whose priority is {priority}; its own is {own}")
     edited = draft.edit(victim)
     edited.preempted.task_id, edited.preempted.task = task.meta.id, name
@@ -290,7 +299,7 @@ def _reasons(unit: Unit, failed: objects.Task, reason: str) -> dict[str, str]:
 def ends_for(room: Room) -> list[str]:
     """Names of the tasks whose end makes that room."""
     for_it = [task for task in room.ending if task.preempted.task_id == room.task.meta.id]
-    return sorted(f"{task.app}/{task.meta.name}" for task in [*room.victims, *(for_it or room.ending)])
+    return sorted(name_for(room.task.meta.tenant, task) for task in [*room.victims, *(for_it or room.ending)])
 
 
 def _waits(room: Room) -> str:

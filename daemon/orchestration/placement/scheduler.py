@@ -11,7 +11,7 @@ reserved. Ties go by name, so every run decides the same.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -26,6 +26,7 @@ from daemon.orchestration.placement.filters import (
     listener_filters,
     needs_of,
     permission_filters,
+    pool_filters,
     room_filters,
     runtime_filters,
     volume_filters,
@@ -87,8 +88,10 @@ class Scheduler:
         tasks: Iterable[objects.Task],
         now_unix_ms: int = 0,
         permissions: Sequence[objects.Permission] = (),
+        isolated: Container[str] = (),
     ) -> None:
-        self._permissions = permissions
+        """`isolated`: the names of those tenants."""
+        self._permissions, self._isolated = permissions, isolated
         self._failed_since_unix_ms = now_unix_ms - FAILURE_WINDOW_MS
         self.hosts = Hosts(nodes)
         self._services: dict[str, ServiceTasks] = {}
@@ -282,10 +285,11 @@ class Scheduler:
         known = self._fixed.get(key)
         if known is None:
             wanted_constraints = constraints.parse_all(task.spec.constraints)
-            filters = fixed_filters(self.hosts, wanted_constraints, candidate.image, needs_of(task.spec))
+            filters = [*pool_filters(self.hosts, task.meta.tenant)]
+            filters += fixed_filters(self.hosts, wanted_constraints, candidate.image, needs_of(task.spec))
             filters += runtime_filters(self.hosts, task.spec.container)
             filters += listener_filters(self.hosts, self.ports_of(task))
-            filters += permission_filters(self.hosts, task, self._permissions)
+            filters += permission_filters(self.hosts, task, self._permissions, task.meta.tenant in self._isolated)
             filters += volume_filters(self.hosts, candidate.barred)
             allowed = np.ones(self.hosts.count, dtype=np.bool_)
             for one in filters:
@@ -311,7 +315,7 @@ class Scheduler:
         """Those that placing other tasks changes."""
         resources = task.spec.resources
         cpu, memory = resources.cpu_reserved_millis, resources.memory_reserved_bytes
-        devices = device_filters(self.hosts, resources.devices)
+        devices = device_filters(self.hosts, resources.devices, task.meta.tenant)
         return [*rules.filters(), *devices, *room_filters(self.hosts, cpu, memory, self.ports_of(task))]
 
     def _tied_place(self, task: objects.Task, fixed: Fixed, host: int) -> int | None:

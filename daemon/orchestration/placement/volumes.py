@@ -75,7 +75,13 @@ class VolumePlacement:
     @cached_property
     def _scheduler(self) -> Scheduler:
         draft = self._draft
-        return Scheduler(self._nodes.values(), draft.tasks(), draft.now_unix_ms, permissions_of(draft.store))
+        return Scheduler(
+            self._nodes.values(),
+            draft.tasks_of_all_tenants(),
+            draft.now_unix_ms,
+            permissions_of(draft.store),
+            draft.strictness.isolated,
+        )
 
     def _candidates(self, group: Group) -> Iterator[Candidate]:
         for task in filter(alive, group.tasks):

@@ -16,10 +16,14 @@ from daemon.state.cordons import comes_back, cordons_of
 from daemon.state.draft import Draft
 from daemon.state.leases import host_ports
 from daemon.state.reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, Hindrances, hindered_by
-from daemon.state.task_steps import stop_and_follow
+from daemon.state.services import follows_hosts
+from daemon.state.task_steps import stop_and_follow, stop_task
 from daemon.state.tasks import age_key, alive, assigned, has_local_data, named_volumes
+from daemon.state.tenants import isolated_tenant
 from daemon.state.volumes import uses
 from proto import objects_pb2 as objects
+from spec.tenants import drain_wait_ms
+from spec.words import duration_text
 
 
 def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
@@ -41,8 +45,32 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
             if service is None or service.removing or draft.full or not may_disrupt(draft, task, nodes):
                 continue
             if not any(uses(task, volume) for volume in moving):  # else it stops when most of their data have moved
-                inherits = (task.inherits or task.meta.id) if comes_back(node) and has_local_data(task) else ""
-                stop_and_follow(draft, task, f"drain of {node.meta.name}", inherits)
+                stop_and_follow(draft, task, f"drain of {node.meta.name}", _inherits(task, node))
+
+
+def stop_overdue_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
+    """An isolated tenant holds up a drain only for so long, whether by a budget or by a replacement that never gets
+    ready."""
+    for node in nodes.values():
+        began = [each.since_unix_ms for each in cordons_of(node) if each.availability == objects.AVAILABILITY_DRAINING]
+        if not any(began) or node.state == objects.NODE_STATE_DOWN:
+            continue
+        for stored in sorted(draft.store.table(objects.Task).by("node", node.meta.id), key=age_key):
+            task, tenant = draft.get(objects.Task, stored.meta.id), isolated_tenant(draft.store, stored.meta.tenant)
+            if task is None or tenant is None or not alive(task) or draft.full:
+                continue
+            wait_ms = drain_wait_ms(tenant)
+            why = f"drain of {node.meta.name}, which has waited {duration_text(wait_ms)} for it"
+            if draft.now_unix_ms < (due_unix_ms := min(filter(None, began)) + wait_ms):
+                draft.wake_at(due_unix_ms)
+            elif follows_hosts(task.spec):
+                stop_task(draft, task, why)
+            else:
+                stop_and_follow(draft, task, why, _inherits(task, node))
+
+
+def _inherits(task: objects.Task, node: objects.Node) -> str:
+    return (task.inherits or task.meta.id) if comes_back(node) and has_local_data(task) else ""
 
 
 def waits_for_data(task: objects.Task, node: objects.Node) -> bool:

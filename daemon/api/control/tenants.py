@@ -1,0 +1,57 @@
+"""The control API's methods about tenants."""
+
+from __future__ import annotations
+
+from daemon.access.call import Call
+from daemon.errors import Kind, Refused
+from daemon.leader.writer import Plan
+from daemon.tenancy.lifecycle import (
+    plan_create_tenant,
+    plan_remove_tenant,
+    plan_update_tenant,
+    tenant_views,
+)
+from proto import objects_pb2 as objects
+from proto import tenants_api_pb2 as api
+from raft.features import ACCESS_LEVEL
+
+
+class ControlTenants:
+    """Runs on the leader, but for `check_tenants`."""
+
+    async def create_tenant(self, request: api.SetTenantRequest, call: Call) -> api.SetTenantReply:
+        if call.has_committed(request.request_id):  # to refuse it because it exists would be untrue
+            return api.SetTenantReply(tenant=tenant_views(await call.current_store(), request.name)[0])
+        return await _set(
+            call, request, lambda store, now, ids: plan_create_tenant(store, request, call.actor, now, ids)
+        )
+
+    async def update_tenant(self, request: api.SetTenantRequest, call: Call) -> api.SetTenantReply:
+        return await _set(call, request, lambda store, _now, _id: plan_update_tenant(store, request))
+
+    async def list_tenants(self, request: api.ListTenantsRequest, call: Call) -> api.ListTenantsReply:
+        return api.ListTenantsReply(tenants=tenant_views(await call.current_store(), request.name))
+
+    async def remove_tenant(self, request: api.RemoveTenantRequest, call: Call) -> api.RemoveTenantReply:
+        if request.plan_only:
+            return await call.dry_run(lambda store, _now, _id: plan_remove_tenant(store, request.name))
+        return (await call.commit(lambda store, _now, _id: plan_remove_tenant(store, request.name)))[0]
+
+    async def check_tenants(self, _request: api.CheckTenantsRequest, call: Call) -> api.CheckTenantsReply:
+        _require_level(call)
+        return api.CheckTenantsReply()
+
+
+async def _set(call: Call, request: api.SetTenantRequest, plan: Plan[api.SetTenantReply]) -> api.SetTenantReply:
+    await call.current_store()
+    _require_level(call)
+    return await call.dry_run(plan) if request.plan_only else (await call.commit(plan, request.request_id))[0]
+
+
+def _require_level(call: Call) -> None:
+    if not any(cluster.feature_level >= ACCESS_LEVEL for cluster in call.store.table(objects.Cluster)):
+        raise Refused(
+            f"tenants need feature level {ACCESS_LEVEL}: upgrade fairway on the hosts that run an older build "
+            "(`fairway node ls -o wide` shows them)",
+            Kind.NOT_POSSIBLE,
+        )

@@ -1,0 +1,23 @@
+"""Notes in each node which tenants it is for, so that every planner can tell from the node alone. Pure."""
+
+from __future__ import annotations
+
+from daemon.state import constraints
+from daemon.state.draft import Draft
+from proto import objects_pb2 as objects
+
+
+def settle_host_pools(draft: Draft, nodes: dict[str, objects.Node]) -> None:
+    """Puts the changed nodes into `nodes` too."""
+    tenants = sorted(draft.store.table(objects.Tenant), key=lambda tenant: tenant.meta.name)
+    pools = [(each, constraints.parse_all(each.host_constraints)) for each in tenants if each.host_constraints]
+    for node_id, node in nodes.items():
+        closed_to, reserved_for = [], []
+        for tenant, needed in pools:
+            if constraints.first_refusal(needed, node) is not None:
+                closed_to.append(tenant.meta.name)
+            elif tenant.exclusive_hosts:
+                reserved_for.append(tenant.meta.name)
+        if node.closed_to != closed_to or node.reserved_for != reserved_for:
+            edited = nodes[node_id] = draft.edit(node)
+            edited.closed_to[:], edited.reserved_for[:] = closed_to, reserved_for

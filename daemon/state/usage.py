@@ -1,0 +1,106 @@
+"""What a tenant uses of its quota, and whether a change stays within it. quota.py does that for the scheduler. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, TypeVar
+
+from google.protobuf.message import Message
+
+from daemon.errors import Kind, Refused
+from daemon.state.quota import disk_bytes, excess, ports_of_tenant, used_by_tasks
+from daemon.state.tenants import tenant_of
+from proto import objects_pb2 as objects
+from raft.store import Change, Store
+from raft.view import whole
+from spec.http.service import hosts_of
+from spec.volumes.storage import full_name
+
+M = TypeVar("M", bound=Message)
+
+
+class Holdings:
+    """The objects of one tenant, as they will be after `changes`."""
+
+    def __init__(self, store: Store, tenant: str, changes: Sequence[Change] = ()) -> None:
+        self._store, self._tenant, self._changes = whole(store), tenant, changes
+
+    def all(self, kind: type[M]) -> list[M]:
+        changed: dict[str, Any] = {
+            each.id: each.after for each in self._changes if isinstance(each.after or each.before, kind)
+        }
+        kept: list[Any] = [each for each in self._store.table(kind) if each.meta.id not in changed]  # type: ignore[attr-defined]
+        return [each for each in (*kept, *changed.values()) if each is not None and tenant_of(each) == self._tenant]
+
+
+def _routes(held: Holdings) -> int:
+    services = (each for each in held.all(objects.Service) if not each.removing)
+    return sum(len(hosts_of(route)) for service in services for route in service.spec.http.routes)
+
+
+def _image_bytes(held: Holdings) -> int:
+    return sum({image.manifest_digest: image.size_bytes for image in held.all(objects.Image)}.values())
+
+
+# Field of Quota -> the kind whose changes can raise it, and how it is counted.
+_COUNTED: dict[str, tuple[type[Message], Callable[[Holdings], int]]] = {
+    "disk_bytes": (objects.Volume, lambda held: disk_bytes(held.all(objects.Volume), held.all(objects.Service))),
+    "networks": (objects.Network, lambda held: len(held.all(objects.Network))),
+    "services": (objects.Service, lambda held: sum(not each.removing for each in held.all(objects.Service))),
+    "routes": (objects.Service, _routes),
+    "files": (objects.TaskFile, lambda held: len(held.all(objects.TaskFile))),
+    "image_bytes": (objects.Image, _image_bytes),
+}
+
+
+def usage_of(store: Store, tenant: str) -> objects.Quota:
+    held = Holdings(store, tenant)
+    return objects.Quota(
+        **used_by_tasks(held.all(objects.Task))._asdict(),
+        **{name: count(held) for name, (_, count) in _COUNTED.items()},
+        published_ports=len(ports_of_tenant(whole(store), tenant)),
+        volumes=len(held.all(objects.Volume)),
+    )
+
+
+def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change]) -> None:
+    """Of changes to the tenant's objects. What is over the quota already may stay, and shrink. Raises Refused."""
+    name, quota = tenant.meta.name, tenant.quota
+    for change in changes:
+        for problem in _uncountable(tenant, change.before, change.after):
+            raise Refused(problem, Kind.EXHAUSTED)
+    before, after = Holdings(store, name), Holdings(store, name, changes)
+    for field, _ in quota.ListFields():
+        kind, count = _COUNTED.get(field.name, (None, None))
+        if kind is None or count is None or not any(isinstance(change.after, kind) for change in changes):
+            continue
+        if problem := excess(name, quota, field.name, count(before), count(after)):
+            raise Refused(problem, Kind.EXHAUSTED)
+
+
+def _uncountable(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[str]:
+    """Without a limit or a size it could take any amount, and would count as nothing."""
+    name, quota = tenant.meta.name, tenant.quota
+    unsized = isinstance(after, objects.Volume) and not after.storage.size_bytes
+    if unsized and quota.HasField("disk_bytes") and (before is None or before.storage.size_bytes):
+        yield (
+            f"tenant {name} has a disk quota, so volume {full_name(after)} needs a size: use `driver: image` with "
+            "`x-fairway: {size: 1g}`, or `fairway volume create --driver image --size 1g`"
+        )
+    if not isinstance(after, objects.Service):
+        return
+    spec = after.spec
+    if before is not None and before.spec.resources == spec.resources and before.spec.replicas >= spec.replicas:
+        return
+    service, resources = f"service {after.app}/{after.meta.name}", spec.resources
+    for what, key, limited, limit in (
+        ("CPU", "cpus", quota.HasField("cpu_limit_millis"), resources.cpu_limit_millis),
+        ("memory", "memory", quota.HasField("memory_limit_bytes"), resources.memory_limit_bytes),
+    ):
+        if limited and not limit:
+            yield (
+                f"tenant {name} has a quota of {what} limits, so {service} needs one: set "
+                f"deploy.resources.limits.{key}, or ask an admin for a default (--default-{what.lower()})"
+            )
+    if quota.HasField("devices") and any(not each.count and not each.names for each in resources.devices):
+        yield f"tenant {name} has a quota of GPUs, so {service} must ask for a number of them rather than for all"

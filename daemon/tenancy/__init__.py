@@ -1,0 +1,1 @@
+"""Creating, adopting, changing and removing tenants. daemon/access/ enforces what they are granted."""
