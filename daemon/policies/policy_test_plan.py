@@ -112,7 +112,7 @@ def party_of_service(store: Store, service: objects.Service) -> Party:
     label = f"{service.app}/{service.meta.name}"
     if found is None:
         raise Refused(f"{label} has no network, or is being removed", Kind.NOT_POSSIBLE)
-    return Party(TASK, f"a task of {label}", label, found, found.networks)
+    return Party(TASK, f"a task of {service.meta.id}", label, found, found.networks)
 
 
 def _by_address(store: Store, address: str) -> Party:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -296,6 +297,19 @@ def test_one_asker_cannot_take_all_questions(monkeypatch: pytest.MonkeyPatch) ->
             assert there.counters.dns_refused_count == 15
             there.first.reply = addresses("203.0.113.7")
             assert address_of(await there.ask("example.com", "10.112.1.12")) == "203.0.113.7"
+
+    run(body)
+
+
+def test_the_tasks_of_an_isolated_tenant_count_as_one_asker(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body() -> None:
+        monkeypatch.setattr(dns_upstream, "QUESTIONS_PER_ASKER_MAX", 5)
+        async with setting(silence) as there, trio.open_nursery() as nursery:
+            for number in range(20):
+                passed = replace(question(f"name{number}.example.com"), isolated_tenant="red")
+                nursery.start_soon(there.upstream.ask, passed, f"10.112.1.{number}")
+            await trio.testing.wait_all_tasks_blocked(0.02)
+            assert there.counters.dns_refused_count == 15
 
     run(body)
 
