@@ -24,6 +24,7 @@ from daemon.identity.own_renewal import renew_from_disk
 from daemon.identity.tls import NodeTls
 from daemon.leader.leadership import Leadership
 from daemon.machine import Machine
+from daemon.rotation.resealing import check_seals
 from daemon.rpc.peers import Peers
 from daemon.rpc.service import CONTROL, HOST, methods_of
 from daemon.volumes.disks import unmount_all
@@ -108,7 +109,12 @@ class ClusterHost:
                         break
                 await member.propose(first, FIRST_LEADERSHIP_S_MAX)
         leadership = Leadership(
-            member, identity.node_id, config.timing, config.garbage.image_keep_days, self._machine.sockets
+            member,
+            identity.node_id,
+            config.timing,
+            config.garbage.image_keep_days,
+            self._machine.sockets,
+            partial(check_seals, identity),
         )
         return VoterContext(config, identity, member, leadership, peers, partial(self._places.leader_of, member))
 

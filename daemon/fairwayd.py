@@ -233,7 +233,7 @@ class Fairwayd:
         """For who calls by the API port."""
         parts = self._require_parts()
         leads = parts.voter is not None and parts.voter.leadership.current is not None
-        return Standing(parts.identity.cluster_id, partial(_known_node, parts, leads), leads)
+        return Standing(parts.identity.cluster_id, partial(_known_node, parts, leads), leads, trust=parts.trust)
 
     def _require_parts(self) -> Parts:
         if self.parts is None and self._belongs:

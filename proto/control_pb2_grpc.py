@@ -20,6 +20,7 @@ from proto import objects_pb2 as proto_dot_objects__pb2
 from proto import permissions_pb2 as proto_dot_permissions__pb2
 from proto import policy_api_pb2 as proto_dot_policy__api__pb2
 from proto import registries_pb2 as proto_dot_registries__pb2
+from proto import rotation_pb2 as proto_dot_rotation__pb2
 from proto import route_ca_pb2 as proto_dot_route__ca__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
 from proto import standalone_pb2 as proto_dot_standalone__pb2
@@ -906,6 +907,16 @@ class ControlStub:
                 request_serializer=proto_dot_doctor__pb2.ReadMetricsRequest.SerializeToString,
                 response_deserializer=proto_dot_doctor__pb2.ReadMetricsReply.FromString,
                 _registered_method=True)
+        self.StartRotation = channel.unary_unary(
+                '/fairway.v1.Control/StartRotation',
+                request_serializer=proto_dot_rotation__pb2.StartRotationRequest.SerializeToString,
+                response_deserializer=proto_dot_rotation__pb2.StartRotationReply.FromString,
+                _registered_method=True)
+        self.GetRotation = channel.unary_unary(
+                '/fairway.v1.Control/GetRotation',
+                request_serializer=proto_dot_rotation__pb2.GetRotationRequest.SerializeToString,
+                response_deserializer=proto_dot_rotation__pb2.GetRotationReply.FromString,
+                _registered_method=True)
         self.GetEncryption = channel.unary_unary(
                 '/fairway.v1.Control/GetEncryption',
                 request_serializer=proto_dot_encryption__pb2.GetEncryptionRequest.SerializeToString,
@@ -1431,6 +1442,19 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def StartRotation(self, request, context):
+        """Replaces the CA, the cluster key or both. The leader then goes through the phases by itself.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetRotation(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetEncryption(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1913,6 +1937,16 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ReadMetrics,
                     request_deserializer=proto_dot_doctor__pb2.ReadMetricsRequest.FromString,
                     response_serializer=proto_dot_doctor__pb2.ReadMetricsReply.SerializeToString,
+            ),
+            'StartRotation': grpc.unary_unary_rpc_method_handler(
+                    servicer.StartRotation,
+                    request_deserializer=proto_dot_rotation__pb2.StartRotationRequest.FromString,
+                    response_serializer=proto_dot_rotation__pb2.StartRotationReply.SerializeToString,
+            ),
+            'GetRotation': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRotation,
+                    request_deserializer=proto_dot_rotation__pb2.GetRotationRequest.FromString,
+                    response_serializer=proto_dot_rotation__pb2.GetRotationReply.SerializeToString,
             ),
             'GetEncryption': grpc.unary_unary_rpc_method_handler(
                     servicer.GetEncryption,
@@ -3653,6 +3687,60 @@ class Control:
             '/fairway.v1.Control/ReadMetrics',
             proto_dot_doctor__pb2.ReadMetricsRequest.SerializeToString,
             proto_dot_doctor__pb2.ReadMetricsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StartRotation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/StartRotation',
+            proto_dot_rotation__pb2.StartRotationRequest.SerializeToString,
+            proto_dot_rotation__pb2.StartRotationReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRotation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/GetRotation',
+            proto_dot_rotation__pb2.GetRotationRequest.SerializeToString,
+            proto_dot_rotation__pb2.GetRotationReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -24,6 +24,7 @@ from proto import objects_pb2 as _objects_pb2
 from proto import permissions_pb2 as _permissions_pb2
 from proto import policy_api_pb2 as _policy_api_pb2
 from proto import registries_pb2 as _registries_pb2
+from proto import rotation_pb2 as _rotation_pb2
 from proto import route_ca_pb2 as _route_ca_pb2
 from proto import shipped_pb2 as _shipped_pb2
 from proto import standalone_pb2 as _standalone_pb2
@@ -412,6 +413,9 @@ class ControlStub:
     """Answered by whichever voter is asked, also without a majority."""
     TracePath: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.TracePathRequest, _doctor_pb2.TracePathReply]
     ReadMetrics: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.ReadMetricsRequest, _doctor_pb2.ReadMetricsReply]
+    StartRotation: _grpc.UnaryUnaryMultiCallable[_rotation_pb2.StartRotationRequest, _rotation_pb2.StartRotationReply]
+    """Replaces the CA, the cluster key or both. The leader then goes through the phases by itself."""
+    GetRotation: _grpc.UnaryUnaryMultiCallable[_rotation_pb2.GetRotationRequest, _rotation_pb2.GetRotationReply]
     GetEncryption: _grpc.UnaryUnaryMultiCallable[_encryption_pb2.GetEncryptionRequest, _encryption_pb2.EncryptionReply]
     UpdateEncryption: _grpc.UnaryUnaryMultiCallable[_encryption_pb2.UpdateEncryptionRequest, _encryption_pb2.EncryptionReply]
     """Says what is wanted; the cluster gets there step by step, and no connection is lost."""
@@ -537,6 +541,9 @@ class ControlAsyncStub(ControlStub):
     """Answered by whichever voter is asked, also without a majority."""
     TracePath: _aio.UnaryUnaryMultiCallable[_doctor_pb2.TracePathRequest, _doctor_pb2.TracePathReply]  # type: ignore[assignment]
     ReadMetrics: _aio.UnaryUnaryMultiCallable[_doctor_pb2.ReadMetricsRequest, _doctor_pb2.ReadMetricsReply]  # type: ignore[assignment]
+    StartRotation: _aio.UnaryUnaryMultiCallable[_rotation_pb2.StartRotationRequest, _rotation_pb2.StartRotationReply]  # type: ignore[assignment]
+    """Replaces the CA, the cluster key or both. The leader then goes through the phases by itself."""
+    GetRotation: _aio.UnaryUnaryMultiCallable[_rotation_pb2.GetRotationRequest, _rotation_pb2.GetRotationReply]  # type: ignore[assignment]
     GetEncryption: _aio.UnaryUnaryMultiCallable[_encryption_pb2.GetEncryptionRequest, _encryption_pb2.EncryptionReply]  # type: ignore[assignment]
     UpdateEncryption: _aio.UnaryUnaryMultiCallable[_encryption_pb2.UpdateEncryptionRequest, _encryption_pb2.EncryptionReply]  # type: ignore[assignment]
     """Says what is wanted; the cluster gets there step by step, and no connection is lost."""
@@ -1013,6 +1020,21 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _doctor_pb2.ReadMetricsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_doctor_pb2.ReadMetricsReply, _abc.Awaitable[_doctor_pb2.ReadMetricsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def StartRotation(
+        self,
+        request: _rotation_pb2.StartRotationRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_rotation_pb2.StartRotationReply, _abc.Awaitable[_rotation_pb2.StartRotationReply]]:
+        """Replaces the CA, the cluster key or both. The leader then goes through the phases by itself."""
+
+    @_abc_1.abstractmethod
+    def GetRotation(
+        self,
+        request: _rotation_pb2.GetRotationRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_rotation_pb2.GetRotationReply, _abc.Awaitable[_rotation_pb2.GetRotationReply]]: ...
 
     @_abc_1.abstractmethod
     def GetEncryption(

@@ -1388,6 +1388,7 @@ class JoinReply(_message.Message):
     CLUSTER_KEY_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    REMOVED_FIELD_NUMBER: _builtins.int
     error: _builtins.str
     """empty: joined"""
     node_id: _builtins.str
@@ -1398,6 +1399,8 @@ class JoinReply(_message.Message):
     """raft starts on this host"""
     cluster_key: _builtins.bytes
     """unseals the CA's key; voters only"""
+    removed: _builtins.bool
+    """by the leader, to a request without a token: the host is no node any more"""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[_nodes_pb2.Node]:
         """whom to talk to"""
@@ -1418,10 +1421,11 @@ class JoinReply(_message.Message):
         cluster_key: _builtins.bytes = ...,
         nodes: _abc.Iterable[_nodes_pb2.Node] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        removed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cluster_id", b"cluster_id", "cluster_key", b"cluster_key", "cluster_name", b"cluster_name", "error", b"error", "node_id", b"node_id", "nodes", b"nodes", "voter", b"voter", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cluster_id", b"cluster_id", "cluster_key", b"cluster_key", "cluster_name", b"cluster_name", "error", b"error", "node_id", b"node_id", "nodes", b"nodes", "removed", b"removed", "voter", b"voter", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

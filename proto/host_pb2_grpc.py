@@ -11,6 +11,7 @@ from proto import host_pb2 as proto_dot_host__pb2
 from proto import http_pb2 as proto_dot_http__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
 from proto import maintenance_pb2 as proto_dot_maintenance__pb2
+from proto import rotation_pb2 as proto_dot_rotation__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
 from proto import storage_pb2 as proto_dot_storage__pb2
 from proto import volume_data_pb2 as proto_dot_volume__data__pb2
@@ -63,6 +64,11 @@ class HostStub:
                 '/fairway.v1.Host/RenewCertificate',
                 request_serializer=proto_dot_host__pb2.RenewCertificateRequest.SerializeToString,
                 response_deserializer=proto_dot_host__pb2.RenewCertificateReply.FromString,
+                _registered_method=True)
+        self.CheckRotation = channel.unary_unary(
+                '/fairway.v1.Host/CheckRotation',
+                request_serializer=proto_dot_rotation__pb2.CheckRotationRequest.SerializeToString,
+                response_deserializer=proto_dot_rotation__pb2.CheckRotationReply.FromString,
                 _registered_method=True)
         self.LeaveCluster = channel.unary_unary(
                 '/fairway.v1.Host/LeaveCluster',
@@ -263,6 +269,13 @@ class HostServicer:
 
     def RenewCertificate(self, request, context):
         """Signs a new certificate for the key of the caller's current one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckRotation(self, request, context):
+        """Whether the callee has done its part of a phase of a rotation.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -517,6 +530,11 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.RenewCertificate,
                     request_deserializer=proto_dot_host__pb2.RenewCertificateRequest.FromString,
                     response_serializer=proto_dot_host__pb2.RenewCertificateReply.SerializeToString,
+            ),
+            'CheckRotation': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckRotation,
+                    request_deserializer=proto_dot_rotation__pb2.CheckRotationRequest.FromString,
+                    response_serializer=proto_dot_rotation__pb2.CheckRotationReply.SerializeToString,
             ),
             'LeaveCluster': grpc.unary_unary_rpc_method_handler(
                     servicer.LeaveCluster,
@@ -797,6 +815,33 @@ class Host:
             '/fairway.v1.Host/RenewCertificate',
             proto_dot_host__pb2.RenewCertificateRequest.SerializeToString,
             proto_dot_host__pb2.RenewCertificateReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckRotation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/CheckRotation',
+            proto_dot_rotation__pb2.CheckRotationRequest.SerializeToString,
+            proto_dot_rotation__pb2.CheckRotationReply.FromString,
             options,
             channel_credentials,
             insecure,

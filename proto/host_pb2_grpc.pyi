@@ -15,6 +15,7 @@ from proto import host_pb2 as _host_pb2
 from proto import http_pb2 as _http_pb2
 from proto import leaving_pb2 as _leaving_pb2
 from proto import maintenance_pb2 as _maintenance_pb2
+from proto import rotation_pb2 as _rotation_pb2
 from proto import shipped_pb2 as _shipped_pb2
 from proto import storage_pb2 as _storage_pb2
 from proto import volume_data_pb2 as _volume_data_pb2
@@ -92,6 +93,8 @@ class HostStub:
     """The caller leads, and has another address now: the session with it goes on there."""
     RenewCertificate: _grpc.UnaryUnaryMultiCallable[_host_pb2.RenewCertificateRequest, _host_pb2.RenewCertificateReply]
     """Signs a new certificate for the key of the caller's current one."""
+    CheckRotation: _grpc.UnaryUnaryMultiCallable[_rotation_pb2.CheckRotationRequest, _rotation_pb2.CheckRotationReply]
+    """Whether the callee has done its part of a phase of a rotation."""
     LeaveCluster: _grpc.UnaryUnaryMultiCallable[_leaving_pb2.LeaveRequest, _leaving_pb2.LeaveReply]
     """To the leader: removes the calling host from the cluster."""
     ReadBlob: _grpc.UnaryStreamMultiCallable[_host_pb2.ReadBlobRequest, _host_pb2.ReadBlobReply]
@@ -164,6 +167,8 @@ class HostAsyncStub(HostStub):
     """The caller leads, and has another address now: the session with it goes on there."""
     RenewCertificate: _aio.UnaryUnaryMultiCallable[_host_pb2.RenewCertificateRequest, _host_pb2.RenewCertificateReply]  # type: ignore[assignment]
     """Signs a new certificate for the key of the caller's current one."""
+    CheckRotation: _aio.UnaryUnaryMultiCallable[_rotation_pb2.CheckRotationRequest, _rotation_pb2.CheckRotationReply]  # type: ignore[assignment]
+    """Whether the callee has done its part of a phase of a rotation."""
     LeaveCluster: _aio.UnaryUnaryMultiCallable[_leaving_pb2.LeaveRequest, _leaving_pb2.LeaveReply]  # type: ignore[assignment]
     """To the leader: removes the calling host from the cluster."""
     ReadBlob: _aio.UnaryStreamMultiCallable[_host_pb2.ReadBlobRequest, _host_pb2.ReadBlobReply]  # type: ignore[assignment]
@@ -257,6 +262,14 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_host_pb2.RenewCertificateReply, _abc.Awaitable[_host_pb2.RenewCertificateReply]]:
         """Signs a new certificate for the key of the caller's current one."""
+
+    @_abc_1.abstractmethod
+    def CheckRotation(
+        self,
+        request: _rotation_pb2.CheckRotationRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_rotation_pb2.CheckRotationReply, _abc.Awaitable[_rotation_pb2.CheckRotationReply]]:
+        """Whether the callee has done its part of a phase of a rotation."""
 
     @_abc_1.abstractmethod
     def LeaveCluster(

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/rotation.proto\x12\nfairway.v1\"J\n\tAuthority\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x12\x13\n\x0b\x65ndorsement\x18\x02 \x01(\x0c\x12\x0f\n\x07trusted\x18\x03 \x01(\x08\"\xfc\x02\n\x08Rotation\x12\x0e\n\x06number\x18\x01 \x01(\r\x12)\n\x05phase\x18\x02 \x01(\x0e\x32\x1a.fairway.v1.Rotation.Phase\x12\n\n\x02\x63\x61\x18\x03 \x01(\x08\x12\x0b\n\x03key\x18\x04 \x01(\x08\x12\x17\n\x0fstarted_unix_ms\x18\x05 \x01(\x03\x12\x1b\n\x13phase_since_unix_ms\x18\x06 \x01(\x03\x12\x12\n\nrequest_id\x18\x07 \x01(\t\x12\x1b\n\x13operator_key_sha256\x18\x08 \x01(\x0c\x12\x18\n\x10skipped_node_ids\x18\t \x03(\t\x12\x1b\n\x13\x63\x61_replaced_unix_ms\x18\n \x01(\x03\x12\x1c\n\x14key_replaced_unix_ms\x18\x0b \x01(\x03\"`\n\x05Phase\x12\x15\n\x11PHASE_UNSPECIFIED\x10\x00\x12\x0f\n\x0bPHASE_TRUST\x10\x01\x12\x0f\n\x0bPHASE_RENEW\x10\x02\x12\x0e\n\nPHASE_DROP\x10\x03\x12\x0e\n\nPHASE_DONE\x10\x04\"u\n\x14StartRotationRequest\x12\n\n\x02\x63\x61\x18\x01 \x01(\x08\x12\x0b\n\x03key\x18\x02 \x01(\x08\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x1c\n\x14operator_request_pem\x18\x04 \x01(\x0c\x12\x12\n\nskip_nodes\x18\x05 \x03(\t\"\x83\x01\n\x12StartRotationReply\x12&\n\x08rotation\x18\x01 \x01(\x0b\x32\x14.fairway.v1.Rotation\x12\x13\n\x0bwas_running\x18\x02 \x01(\x08\x12 \n\x18operator_certificate_pem\x18\x03 \x01(\x0c\x12\x0e\n\x06\x63\x61_pem\x18\x04 \x01(\x0c\"%\n\x12GetRotationRequest\x12\x0f\n\x07\x65xposed\x18\x01 \x01(\x08\"\x9f\x01\n\x10GetRotationReply\x12&\n\x08rotation\x18\x01 \x01(\x0b\x32\x14.fairway.v1.Rotation\x12\x13\n\x0bwaiting_for\x18\x02 \x03(\t\x12\x14\n\x0c\x61\x62sent_nodes\x18\x03 \x03(\t\x12$\n\x07\x65xposed\x18\x04 \x03(\x0b\x32\x13.fairway.v1.Exposed\x12\x12\n\ncluster_id\x18\x05 \x01(\t\"E\n\x07\x45xposed\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\r\x12\r\n\x05names\x18\x03 \x03(\t\x12\x0e\n\x06remedy\x18\x04 \x01(\t\"Q\n\x14\x43heckRotationRequest\x12\x0e\n\x06number\x18\x01 \x01(\r\x12)\n\x05phase\x18\x02 \x01(\x0e\x32\x1a.fairway.v1.Rotation.Phase\"%\n\x12\x43heckRotationReply\x12\x0f\n\x07pending\x18\x01 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/rotation.proto\x12\nfairway.v1\"J\n\tAuthority\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x12\x13\n\x0b\x65ndorsement\x18\x02 \x01(\x0c\x12\x0f\n\x07trusted\x18\x03 \x01(\x08\"\x8c\x03\n\x08Rotation\x12\x0e\n\x06number\x18\x01 \x01(\r\x12)\n\x05phase\x18\x02 \x01(\x0e\x32\x1a.fairway.v1.Rotation.Phase\x12\n\n\x02\x63\x61\x18\x03 \x01(\x08\x12\x0b\n\x03key\x18\x04 \x01(\x08\x12\x17\n\x0fstarted_unix_ms\x18\x05 \x01(\x03\x12\x1b\n\x13phase_since_unix_ms\x18\x06 \x01(\x03\x12\x12\n\nrequest_id\x18\x07 \x01(\t\x12\x1b\n\x13operator_key_sha256\x18\x08 \x01(\x0c\x12\x18\n\x10skipped_node_ids\x18\t \x03(\t\x12\x1b\n\x13\x63\x61_replaced_unix_ms\x18\n \x01(\x03\x12\x1c\n\x14key_replaced_unix_ms\x18\x0b \x01(\x03\x12\x0e\n\x06stolen\x18\x0c \x01(\x08\"`\n\x05Phase\x12\x15\n\x11PHASE_UNSPECIFIED\x10\x00\x12\x0f\n\x0bPHASE_TRUST\x10\x01\x12\x0f\n\x0bPHASE_RENEW\x10\x02\x12\x0e\n\nPHASE_DROP\x10\x03\x12\x0e\n\nPHASE_DONE\x10\x04\"\x85\x01\n\x14StartRotationRequest\x12\n\n\x02\x63\x61\x18\x01 \x01(\x08\x12\x0b\n\x03key\x18\x02 \x01(\x08\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x1c\n\x14operator_request_pem\x18\x04 \x01(\x0c\x12\x12\n\nskip_nodes\x18\x05 \x03(\t\x12\x0e\n\x06stolen\x18\x06 \x01(\x08\"\x83\x01\n\x12StartRotationReply\x12&\n\x08rotation\x18\x01 \x01(\x0b\x32\x14.fairway.v1.Rotation\x12\x13\n\x0bwas_running\x18\x02 \x01(\x08\x12 \n\x18operator_certificate_pem\x18\x03 \x01(\x0c\x12\x0e\n\x06\x63\x61_pem\x18\x04 \x01(\x0c\"%\n\x12GetRotationRequest\x12\x0f\n\x07\x65xposed\x18\x01 \x01(\x08\"\x9f\x01\n\x10GetRotationReply\x12&\n\x08rotation\x18\x01 \x01(\x0b\x32\x14.fairway.v1.Rotation\x12\x13\n\x0bwaiting_for\x18\x02 \x03(\t\x12\x14\n\x0c\x61\x62sent_nodes\x18\x03 \x03(\t\x12$\n\x07\x65xposed\x18\x04 \x03(\x0b\x32\x13.fairway.v1.Exposed\x12\x12\n\ncluster_id\x18\x05 \x01(\t\"E\n\x07\x45xposed\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\r\x12\r\n\x05names\x18\x03 \x03(\t\x12\x0e\n\x06remedy\x18\x04 \x01(\t\"Q\n\x14\x43heckRotationRequest\x12\x0e\n\x06number\x18\x01 \x01(\r\x12)\n\x05phase\x18\x02 \x01(\x0e\x32\x1a.fairway.v1.Rotation.Phase\"%\n\x12\x43heckRotationReply\x12\x0f\n\x07pending\x18\x01 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,21 +34,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_AUTHORITY']._serialized_start=36
   _globals['_AUTHORITY']._serialized_end=110
   _globals['_ROTATION']._serialized_start=113
-  _globals['_ROTATION']._serialized_end=493
-  _globals['_ROTATION_PHASE']._serialized_start=397
-  _globals['_ROTATION_PHASE']._serialized_end=493
-  _globals['_STARTROTATIONREQUEST']._serialized_start=495
-  _globals['_STARTROTATIONREQUEST']._serialized_end=612
-  _globals['_STARTROTATIONREPLY']._serialized_start=615
-  _globals['_STARTROTATIONREPLY']._serialized_end=746
-  _globals['_GETROTATIONREQUEST']._serialized_start=748
-  _globals['_GETROTATIONREQUEST']._serialized_end=785
-  _globals['_GETROTATIONREPLY']._serialized_start=788
-  _globals['_GETROTATIONREPLY']._serialized_end=947
-  _globals['_EXPOSED']._serialized_start=949
-  _globals['_EXPOSED']._serialized_end=1018
-  _globals['_CHECKROTATIONREQUEST']._serialized_start=1020
-  _globals['_CHECKROTATIONREQUEST']._serialized_end=1101
-  _globals['_CHECKROTATIONREPLY']._serialized_start=1103
-  _globals['_CHECKROTATIONREPLY']._serialized_end=1140
+  _globals['_ROTATION']._serialized_end=509
+  _globals['_ROTATION_PHASE']._serialized_start=413
+  _globals['_ROTATION_PHASE']._serialized_end=509
+  _globals['_STARTROTATIONREQUEST']._serialized_start=512
+  _globals['_STARTROTATIONREQUEST']._serialized_end=645
+  _globals['_STARTROTATIONREPLY']._serialized_start=648
+  _globals['_STARTROTATIONREPLY']._serialized_end=779
+  _globals['_GETROTATIONREQUEST']._serialized_start=781
+  _globals['_GETROTATIONREQUEST']._serialized_end=818
+  _globals['_GETROTATIONREPLY']._serialized_start=821
+  _globals['_GETROTATIONREPLY']._serialized_end=980
+  _globals['_EXPOSED']._serialized_start=982
+  _globals['_EXPOSED']._serialized_end=1051
+  _globals['_CHECKROTATIONREQUEST']._serialized_start=1053
+  _globals['_CHECKROTATIONREQUEST']._serialized_end=1134
+  _globals['_CHECKROTATIONREPLY']._serialized_start=1136
+  _globals['_CHECKROTATIONREPLY']._serialized_end=1173
 # @@protoc_insertion_point(module_scope)

@@ -91,6 +91,7 @@ class Rotation(_message.Message):
     SKIPPED_NODE_IDS_FIELD_NUMBER: _builtins.int
     CA_REPLACED_UNIX_MS_FIELD_NUMBER: _builtins.int
     KEY_REPLACED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    STOLEN_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """counts rotations"""
     phase: Global___Rotation.Phase.ValueType
@@ -105,6 +106,7 @@ class Rotation(_message.Message):
     ca_replaced_unix_ms: _builtins.int
     """by this rotation or an earlier one; 0: never"""
     key_replaced_unix_ms: _builtins.int
+    stolen: _builtins.bool
     @_builtins.property
     def skipped_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """that it does not wait for"""
@@ -123,10 +125,11 @@ class Rotation(_message.Message):
         skipped_node_ids: _abc.Iterable[_builtins.str] | None = ...,
         ca_replaced_unix_ms: _builtins.int = ...,
         key_replaced_unix_ms: _builtins.int = ...,
+        stolen: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca", b"ca", "ca_replaced_unix_ms", b"ca_replaced_unix_ms", "key", b"key", "key_replaced_unix_ms", b"key_replaced_unix_ms", "number", b"number", "operator_key_sha256", b"operator_key_sha256", "phase", b"phase", "phase_since_unix_ms", b"phase_since_unix_ms", "request_id", b"request_id", "skipped_node_ids", b"skipped_node_ids", "started_unix_ms", b"started_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca", b"ca", "ca_replaced_unix_ms", b"ca_replaced_unix_ms", "key", b"key", "key_replaced_unix_ms", b"key_replaced_unix_ms", "number", b"number", "operator_key_sha256", b"operator_key_sha256", "phase", b"phase", "phase_since_unix_ms", b"phase_since_unix_ms", "request_id", b"request_id", "skipped_node_ids", b"skipped_node_ids", "started_unix_ms", b"started_unix_ms", "stolen", b"stolen"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -141,11 +144,14 @@ class StartRotationRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     OPERATOR_REQUEST_PEM_FIELD_NUMBER: _builtins.int
     SKIP_NODES_FIELD_NUMBER: _builtins.int
+    STOLEN_FIELD_NUMBER: _builtins.int
     ca: _builtins.bool
     key: _builtins.bool
     request_id: _builtins.str
     operator_request_pem: _builtins.bytes
     """with `ca`: a certificate request for the key that the caller's context gets"""
+    stolen: _builtins.bool
+    """with `ca` and `key`: also replace the CA of routes, and forget the operators' keys"""
     @_builtins.property
     def skip_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """names or ids; also for a rotation that is running"""
@@ -158,10 +164,11 @@ class StartRotationRequest(_message.Message):
         request_id: _builtins.str = ...,
         operator_request_pem: _builtins.bytes = ...,
         skip_nodes: _abc.Iterable[_builtins.str] | None = ...,
+        stolen: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca", b"ca", "key", b"key", "operator_request_pem", b"operator_request_pem", "request_id", b"request_id", "skip_nodes", b"skip_nodes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca", b"ca", "key", b"key", "operator_request_pem", b"operator_request_pem", "request_id", b"request_id", "skip_nodes", b"skip_nodes", "stolen", b"stolen"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

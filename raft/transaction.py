@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 
 from google.protobuf.message import Message
 
@@ -76,10 +76,12 @@ class TransactionBuilder:
                 self._add(operation)
         return self.needs(other._level)
 
-    def changes(self, get: Callable[[type[Message], str], Message | None]) -> Iterator[Change]:
+    def changes(
+        self, get: Callable[[type[Message], str], Message | None], tables: Container[str] | None = None
+    ) -> Iterator[Change]:
         """What it writes, each object beside the one that is stored now; `get` is `Store.get`."""
         for operation in self._operations.values():
-            kind = kind_of_table(operation.table)
+            kind = kind_of_table(operation.table) if tables is None or operation.table in tables else None
             if kind is not None and not operation.check_only:
                 after = kind.message.FromString(operation.object) if operation.object else None
                 yield Change(operation.table, operation.id, get(kind.message, operation.id), after)

@@ -10,7 +10,7 @@ import trio
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity import new_admins
-from daemon.identity.authority import cluster_of, open_authority
+from daemon.identity.authority import cluster_of, open_newest_authority
 from daemon.identity.keys import requested_key
 from daemon.identity.places import voter_addresses
 from daemon.rpc.caller import CALLER_KEY, LOCAL_ROOT
@@ -18,6 +18,7 @@ from daemon.rpc.errors import refusal
 from daemon.rpc.relay import relay
 from daemon.rpc.service import CONTROL, Method
 from proto.contexts_pb2 import CreateContextReply, CreateContextRequest, RecordAdminRequest
+from proto.formats.authorities import bundle_of
 from proto.process import beat, clock
 from raft.cluster_level import level_of
 from raft.features import ACCESS_LEVEL
@@ -34,12 +35,12 @@ async def create_context(voter: VoterContext, request: CreateContextRequest) -> 
     except ValueError as error:
         raise Refused(f"cannot create a context: {error}") from error
     identity, cluster, now_unix_ms = voter.identity, cluster_of(voter.store), clock.unix_ms()
-    authority = open_authority(cluster, identity.cluster_key)
+    authority = open_newest_authority(cluster, identity.cluster_key)
     name = new_admins.admin_name(request.label or identity.membership.node_name)
     reply = CreateContextReply(
         admin=name,
         certificate_pem=authority.sign_operator(key, cluster.meta.id, name, now_unix_ms),
-        ca_pem=identity.ca_pem,
+        ca_pem=bundle_of(cluster),
         cluster_id=cluster.meta.id,
         cluster_name=cluster.meta.name,
         voter_addresses=voter_addresses(voter.store),

@@ -64,6 +64,10 @@ from daemon.maintenance.leading import Maintainer
 from daemon.maintenance.on_host import HostMaintenance
 from daemon.pulling.blob_sending import BlobSending
 from daemon.pulling.wanted_pulls import WantedPulls
+from daemon.rotation.catching_up import CatchingUp
+from daemon.rotation.control import ControlRotation
+from daemon.rotation.following import Follower
+from daemon.rotation.leading import RotationDriver
 from daemon.upgrade.fetching import PackageFetcher
 from daemon.volumes.importing import VolumeImports
 from daemon.volumes.metrics import volume_metrics
@@ -116,8 +120,39 @@ def joining(parts: Parts) -> Iterator[Feature]:
         return None if node is None else LeaderPlace(node.meta.id, node.address, node.join_port)
 
     registration = Registration(parts.identity, lambda: voter.leading().writer, tunnel_mac)
-    server = JoinServer(parts.identity, registration.register, place, parts.machine.sockets)
+    server = JoinServer(
+        parts.identity,
+        registration.register,
+        place,
+        parts.machine.sockets,
+        authorities=lambda: [each for cluster in voter.store.table(objects.Cluster) for each in cluster.authorities],
+        renew_alone=partial(registration.renew_alone, voter.store),
+    )
     yield Feature(starts=[partial(server.run, parts.config.join.listen_address, parts.config.join.port)])
+
+
+def rotation(parts: Parts) -> Iterator[Feature]:
+    identity, peers, voter, session = parts.identity, parts.peers, parts.voter, parts.link.connection
+
+    def reconnect() -> None:
+        if voter is not None:
+            voter.member.moved(parts.places.own_address())
+
+    follower = Follower(identity, parts.view, parts.trust, peers, parts.renewal, reconnect, parts.proxy.follows)
+    sockets, port = parts.machine.sockets, parts.config.join.port
+    catching_up = CatchingUp(identity, follower, peers, sockets, port, lambda: session.connected, parts.agent.removed)
+    yield Feature(
+        side_loops={"trusted CAs": follower.follow_cas, "missed rotations": catching_up.run},
+        followers=[follower.changed],
+        host_handlers=[follower],
+    )
+    if voter is not None:
+        driver = RotationDriver(voter)
+        yield Feature(
+            side_loops={"cluster key": partial(follower.follow_key, voter.store)},
+            leader_loops=[driver.loop()],
+            control_handlers=[ControlRotation(driver)],
+        )
 
 
 def description(parts: Parts) -> Iterator[Feature]:
@@ -271,6 +306,7 @@ def backups(parts: Parts) -> Iterator[Feature]:
 
 FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     membership,
+    rotation,
     description,
     tasks,
     apps,

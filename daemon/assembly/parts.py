@@ -47,6 +47,7 @@ from daemon.joining.join_client import renew_by_join_port
 from daemon.machine import Machine
 from daemon.pulling.pulls import ImagePulls
 from daemon.rpc.peers import Peers
+from daemon.rpc.trust import Trust
 from daemon.volumes.keeper import VolumeKeeper
 from daemon.volumes.presence import Presence
 from daemon.volumes.role import Host
@@ -72,6 +73,7 @@ class Parts:
         self.config, self.machine, self.identity = config, machine, identity
         self.view, self.places, self.peers, self.voter = view, places, peers, voter
         self.reports = reports = Reports()
+        self.trust = Trust(identity)
         self.metrics = Registry()
         self.events = EventLog()
         self.attachments = Attachments()

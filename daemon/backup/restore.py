@@ -12,7 +12,7 @@ from daemon.commands.nodes import plan_remove_node
 from daemon.config.sections import Config
 from daemon.errors import Kind, Refused
 from daemon.identity import keys, new_admins
-from daemon.identity.authority import cluster_of, open_authority
+from daemon.identity.authority import cluster_of, open_authority, open_newest_authority
 from daemon.identity.certificates import (
     CertificateAuthority,
     certificate_der,
@@ -29,6 +29,7 @@ from daemon.joining.join_plan import host_network
 from daemon.state.leases import LeasePool
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.formats.authorities import bundle_of
 from proto.formats.backup_file import BackupBroken, check_author
 from proto.formats.passphrase import WrongPassphrase, unsealed
 from proto.process.sockets import Sockets
@@ -112,8 +113,8 @@ def restored(
     plan = restore_plan(store, header, node, replaced)
     _add_node(store, node, tunnel_mac, now_unix_ms)
     membership = Membership(cluster.meta.id, cluster.meta.name, node.meta.id, name, True, address)
-    identity = Identity(config.identity_folder, membership, key, certificate, authority.certificate, cluster_key)
-    reply = _reply(authority, cluster, now_unix_ms)
+    identity = Identity(config.identity_folder, membership, key, certificate, bundle_of(cluster), cluster_key)
+    reply = _reply(open_newest_authority(cluster, cluster_key), cluster, now_unix_ms)
     reply.node_id, reply.address = node.meta.id, place_text(address, config.api.port)
     reply.plan.CopyFrom(plan)
     return Restored(config, identity, store, snapshot, reply, now_unix_ms)
@@ -165,7 +166,7 @@ def _reply(authority: CertificateAuthority, cluster: objects.Cluster, now_unix_m
     return control.RestoreReply(
         operator_certificate_pem=operator.operator_certificate_pem,
         operator_private_key_pem=operator.operator_private_key_pem,
-        ca_certificate_pem=operator.ca_certificate_pem,
+        ca_certificate_pem=bundle_of(cluster),
         cluster_name=cluster.meta.name,
         cluster_id=cluster.meta.id,
     )

@@ -13,6 +13,7 @@ from daemon.errors import Kind, Refused
 from daemon.host.description import fairway_version
 from daemon.identity.authority import cluster_of
 from daemon.identity.identity import Identity
+from daemon.identity.key_wrapping import cluster_key_for
 from proto.backup_pb2 import BackupHeader, BackupSeal
 from proto.formats.passphrase import KEY_BYTES, sealed
 from raft.backup import backup_of
@@ -37,7 +38,7 @@ async def backup_pieces(
         created_unix_ms=now_unix_ms,
         fairway_version=fairway_version(),
         node_id=identity.node_id,
-        seal=sealed(seal, key, identity.cluster_key, cluster.meta.id, authenticates=True),
+        seal=sealed(seal, key, cluster_key_for(member.store, identity), cluster.meta.id, authenticates=True),
     )
     # The first piece lists the store, which is this thread's; the others only read objects that nobody alters.
     wanted, paths = wanted_files(member.store), dict[str, Path]()

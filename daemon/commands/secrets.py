@@ -8,7 +8,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 
 from daemon.errors import Kind, Refused
-from daemon.identity.file_sealing import same_content
+from daemon.identity.file_sealing import FINGERPRINT_BYTES, same_content
 from daemon.orchestration.services.revisions import start_rollout
 from daemon.orchestration.services.secrets import newest_of, versions_of
 from daemon.state.files import kind_word
@@ -142,7 +142,7 @@ def _created(
     if len(whole(store).table(objects.TaskFile)) >= FILES_MAX:
         raise Refused(f"the cluster has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
     made = deepcopy(prepared)
-    made.meta.id, made.app = new_id, app
+    made.meta.id, made.app, made.fingerprint = new_id, app, prepared.fingerprint[:FINGERPRINT_BYTES]
     made.version = newest.version + 1 if newest is not None else 1
     builder.create(made)
     return made

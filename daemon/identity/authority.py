@@ -6,21 +6,37 @@ from daemon.errors import Kind, Refused
 from daemon.identity.certificates import CertificateAuthority
 from daemon.identity.sealing import CONTEXT_CA_KEY, SealBroken, seal, unseal
 from proto import objects_pb2 as objects
+from proto.rotation_pb2 import Rotation
 from raft.store import Store
 
 
 def sealed_ca_key(authority: CertificateAuthority, cluster_id: str, cluster_key: bytes) -> bytes:
     """For Cluster.ca_private_key_sealed."""
-    return seal(cluster_key, authority.key_pem(), _context(cluster_id))
+    return seal(cluster_key, authority.key_pem(), ca_context(cluster_id))
 
 
 def open_authority(cluster: objects.Cluster, cluster_key: bytes | None) -> CertificateAuthority:
     """The CA with its key. Raises Refused on a host without the cluster key, or with a wrong one."""
+    return _open(cluster.meta.id, cluster.ca_certificate_pem, cluster.ca_private_key_sealed, cluster_key)
+
+
+def open_newest_authority(cluster: objects.Cluster, cluster_key: bytes | None) -> CertificateAuthority:
+    """The same, but the CA that outlasts a running rotation: for certificates that nothing would renew in time."""
+    if not cluster.next_ca_private_key_sealed:
+        return open_authority(cluster, cluster_key)
+    certificate_pem = cluster.authorities[-1].certificate_pem
+    return _open(cluster.meta.id, certificate_pem, cluster.next_ca_private_key_sealed, cluster_key)
+
+
+def is_replacing_ca(cluster: objects.Cluster) -> bool:
+    return cluster.rotation.ca and cluster.rotation.phase != Rotation.PHASE_DONE
+
+
+def _open(cluster_id: str, certificate_pem: bytes, sealed: bytes, cluster_key: bytes | None) -> CertificateAuthority:
     if cluster_key is None:
         raise Refused("this host has no cluster key: only voters sign certificates", Kind.NOT_POSSIBLE)
     try:
-        key_pem = unseal(cluster_key, cluster.ca_private_key_sealed, _context(cluster.meta.id))
-        return CertificateAuthority.from_pem(cluster.ca_certificate_pem, key_pem)
+        return CertificateAuthority.from_pem(certificate_pem, unseal(cluster_key, sealed, ca_context(cluster_id)))
     except (SealBroken, ValueError) as error:
         raise Refused(f"the cluster's CA cannot sign on this host: {error}", Kind.NOT_POSSIBLE) from error
 
@@ -33,5 +49,5 @@ def cluster_of(store: Store) -> objects.Cluster:
     return cluster
 
 
-def _context(cluster_id: str) -> str:
+def ca_context(cluster_id: str) -> str:
     return f"{CONTEXT_CA_KEY}/{cluster_id}"

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import datetime
 import enum
-import hashlib
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -226,11 +225,6 @@ def certificate_pem(certificate: x509.Certificate) -> bytes:
 
 def certificate_der(certificate: x509.Certificate) -> bytes:
     return certificate.public_bytes(serialization.Encoding.DER)
-
-
-def ca_fingerprint(ca: x509.Certificate) -> bytes:
-    """SHA-256 of the certificate's DER: what a join token carries."""
-    return hashlib.sha256(certificate_der(ca)).digest()
 
 
 def node_server_name(node_id: str) -> str:

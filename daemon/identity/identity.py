@@ -1,6 +1,7 @@
 """Who this host is: key, certificate, the cluster's CA and key, and whom to talk to after a restart.
 
 Files of the folder: node.key, cluster.key (voters) and cluster.json with mode 0600, node.crt, ca.crt.
+During a rotation, ca.crt holds two CAs and cluster.key two keys.
 cluster.json is written last: without it the host belongs to no cluster.
 """
 
@@ -14,6 +15,7 @@ from pathlib import Path
 from cryptography import x509
 
 from daemon.identity import certificates, keys
+from proto.formats.authorities import issuer_among
 from proto.process import durable
 
 KNOWN_NODES_MAX = 64  # a host keeps the places of this many voters
@@ -54,7 +56,7 @@ class Membership:
 class Identity:
     """The identity of a host that belongs to a cluster.
 
-    Only `renew` and `remember` change it; both are durable when they return. TLS contexts and credentials
+    Each method that changes it replaces one file, and is durable when it returns. TLS contexts and credentials
     are in daemon/identity/tls.py.
     """
 
@@ -64,20 +66,21 @@ class Identity:
         membership: Membership,
         key: keys.PrivateKey,
         certificate: x509.Certificate,
-        ca_certificate: x509.Certificate,
+        ca_pem: bytes,
         cluster_key: bytes | None,
     ) -> None:
-        """Raises ValueError where the parts do not belong together."""
+        """`ca_pem`: the CAs to trust, oldest first. Raises ValueError where the parts do not belong together."""
         if membership.voter != (cluster_key is not None):
             raise ValueError("a voter has the cluster's key, and nobody else has")
         self.folder = folder
         self.membership = membership
         self.key = key
-        self.ca_certificate = ca_certificate
+        self.authorities = x509.load_pem_x509_certificates(ca_pem)
+        self.ca_pem = ca_pem
         self.cluster_key = cluster_key
         self._require_own(certificate)
         self.certificate = certificate
-        self.generation = 0  # counts renewals since the daemon started
+        self.generation = 0  # counts changes of the certificate and the CAs since the daemon started
 
     @property
     def cluster_id(self) -> str:
@@ -96,8 +99,13 @@ class Identity:
         return self.folder / _CERTIFICATE_FILE
 
     @property
-    def ca_pem(self) -> bytes:
-        return certificates.certificate_pem(self.ca_certificate)
+    def ca_certificate(self) -> x509.Certificate:
+        """The newest."""
+        return self.authorities[-1]
+
+    def issuer_of(self, certificate: x509.Certificate) -> x509.Certificate | None:
+        """None: no CA that is trusted now."""
+        return issuer_among(certificate, self.authorities)
 
     @classmethod
     def load(cls, folder: Path) -> Identity | None:
@@ -115,7 +123,7 @@ class Identity:
                 membership,
                 keys.load_private_key((folder / _KEY_FILE).read_bytes()),
                 certificates.load_certificate((folder / _CERTIFICATE_FILE).read_bytes()),
-                certificates.load_certificate((folder / _CA_FILE).read_bytes()),
+                (folder / _CA_FILE).read_bytes(),
                 cluster_key,
             )
         except (OSError, ValueError) as error:
@@ -145,12 +153,23 @@ class Identity:
         Raises OSError where it cannot be written.
         """
         certificate = certificates.load_certificate(certificate_pem)
-        certificates.check_issued_by(certificate, self.ca_certificate, now_unix_ms)
+        certificates.check_issued_by(certificate, self.issuer_of(certificate) or self.ca_certificate, now_unix_ms)
         self._require_own(certificate)
         # The key never changes, so that one rename is the whole swap.
         durable.write(self.certificate_path, certificate_pem, 0o644)
         self.certificate = certificate
         self.generation += 1
+
+    def trust(self, ca_pem: bytes) -> None:
+        """From the next handshake on, even if the file cannot be written. Raises ValueError, OSError."""
+        self.authorities, self.ca_pem = x509.load_pem_x509_certificates(ca_pem), ca_pem
+        self.generation += 1
+        durable.write(self.folder / _CA_FILE, ca_pem, 0o644)
+
+    def use_cluster_key(self, cluster_key: bytes) -> None:
+        """At once, even if the file cannot be written. Raises OSError."""
+        self.cluster_key = cluster_key
+        durable.write(self.folder / _CLUSTER_KEY_FILE, cluster_key, 0o600)
 
     def remember(self, nodes: Sequence[KnownNode], node_name: str | None = None) -> None:
         """Keeps the places of voters (at most KNOWN_NODES_MAX) and the host's name. Raises OSError."""

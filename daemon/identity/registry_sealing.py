@@ -12,17 +12,25 @@ CONTEXT = "fairway/registry"
 
 def sealed_password(identity: Identity, registry: str, password: bytes) -> bytes:
     """Raises Refused on a host without the cluster key."""
-    return seal(_key(identity), password, f"{CONTEXT}/{identity.cluster_id}/{registry}")
+    return seal(_key(identity), password, _context(identity.cluster_id, registry))
 
 
 def opened_password(identity: Identity, registry: objects.Registry) -> str:
     """Raises Refused on a host without the cluster key, or with a wrong one."""
     name = registry.meta.name
     try:
-        plain = unseal(_key(identity), registry.sealed_password, f"{CONTEXT}/{identity.cluster_id}/{name}")
+        plain = unseal(_key(identity), registry.sealed_password, registry_context(identity.cluster_id, registry))
     except SealBroken as error:
         raise Refused(f"the password for registry {name} cannot be opened: {error}", Kind.NOT_POSSIBLE) from error
     return plain.decode(errors="surrogateescape")
+
+
+def registry_context(cluster_id: str, registry: objects.Registry) -> str:
+    return _context(cluster_id, registry.meta.name)
+
+
+def _context(cluster_id: str, name: str) -> str:
+    return f"{CONTEXT}/{cluster_id}/{name}"
 
 
 def _key(identity: Identity) -> bytes:

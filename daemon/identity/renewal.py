@@ -54,7 +54,7 @@ class Renewal:
             if wait_ms > 0 and begins <= self.now_unix_ms():
                 await trio.sleep(min(wait_ms, SLEEP_MS_MAX) / 1000)
                 continue
-            error = await self._renew()
+            error = await self.renew()
             if error is None:
                 failures, jitter = 0, self.random()
                 continue
@@ -63,7 +63,8 @@ class Renewal:
             left_ms = expires - self.now_unix_ms()
             await trio.sleep(retry_wait_ms(failures, left_ms, self.random()) / 1000)
 
-    async def _renew(self) -> Exception | None:
+    async def renew(self) -> Exception | None:
+        """One try; returns what went wrong."""
         request = host_pb2.RenewCertificateRequest(request_pem=certificate_request_pem(self.identity.key))
         try:
             with trio.fail_after(ASK_MS_MAX / 1000):
@@ -71,10 +72,10 @@ class Renewal:
             before = validity_unix_ms(self.identity.certificate)
             self.identity.renew(reply.certificate_pem, self.now_unix_ms())
             self.problem = ""
+            self.renewed()
             if validity_unix_ms(self.identity.certificate)[1] <= before[1] and before[0] <= self.now_unix_ms():
                 # A leader whose clock is behind: asking again at once would only give the same.
                 return ValueError("the new certificate is valid no longer than the old; compare the clocks")
-            self.renewed()
         except Exception as error:
             return error
         logger.info("the certificate of this host was renewed")

@@ -1,7 +1,11 @@
-"""Secrets in the store: sealed under the cluster key, which only voters hold, and only on disk."""
+"""Secrets in the store: sealed under the cluster key, which only voters hold.
+
+During a rotation the cluster key is two keys, one after the other. The first seals, and both open.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import secrets
 
 from cryptography.exceptions import InvalidTag
@@ -24,6 +28,10 @@ def new_key() -> bytes:
     return secrets.token_bytes(KEY_BYTES)
 
 
+def keys_in(cluster_key: bytes) -> list[bytes]:
+    return [cluster_key[start : start + KEY_BYTES] for start in range(0, len(cluster_key), KEY_BYTES)]
+
+
 def seal(key: bytes, plaintext: bytes, context: str) -> bytes:
     """AES-256-GCM: format byte 1, nonce of 12 bytes, ciphertext with its tag of 16 bytes.
 
@@ -31,7 +39,7 @@ def seal(key: bytes, plaintext: bytes, context: str) -> bytes:
     another's place. The nonce is random: a key serves fewer than 2^32 seals by far.
     """
     nonce = secrets.token_bytes(_NONCE_BYTES)
-    return _FORMAT + nonce + AESGCM(key).encrypt(nonce, plaintext, context.encode())
+    return _FORMAT + nonce + AESGCM(key[:KEY_BYTES]).encrypt(nonce, plaintext, context.encode())
 
 
 def unseal(key: bytes, sealed: bytes, context: str) -> bytes:
@@ -39,7 +47,7 @@ def unseal(key: bytes, sealed: bytes, context: str) -> bytes:
     if len(sealed) < 1 + _NONCE_BYTES + _TAG_BYTES or sealed[:1] != _FORMAT:
         raise SealBroken(f"cannot open {context}: these are not sealed bytes of a known format")
     nonce, ciphertext = sealed[1 : 1 + _NONCE_BYTES], sealed[1 + _NONCE_BYTES :]
-    try:
-        return AESGCM(key).decrypt(nonce, ciphertext, context.encode())
-    except InvalidTag:
-        raise SealBroken(f"cannot open {context}: this host's cluster key is not the one it was sealed with") from None
+    for each in keys_in(key):
+        with contextlib.suppress(InvalidTag):
+            return AESGCM(each).decrypt(nonce, ciphertext, context.encode())
+    raise SealBroken(f"cannot open {context}: this host's cluster key is not the one it was sealed with")

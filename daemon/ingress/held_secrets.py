@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 
@@ -10,7 +11,9 @@ import grpc
 import trio
 
 from daemon.errors import Refused
+from daemon.identity.certificates import load_certificate
 from net.proxy.model import ProxySettings, SecretName
+from proto.formats.authorities import issuer_among
 from proto.http_pb2 import ProxySecret, ReadProxySecretsReply, ReadProxySecretsRequest
 from proto.process import clock, durable
 
@@ -19,6 +22,7 @@ logger = logging.getLogger(__name__)
 ASK_S_MAX = 2.0
 NAMES_AT_ONCE_MAX = 200
 IDENTITY_RENEWED_AFTER_S = 86_400
+IDENTITIES_KEPT_MAX = 1024
 Source = Callable[[ReadProxySecretsRequest], Awaitable[ReadProxySecretsReply]]
 
 
@@ -27,6 +31,7 @@ class HeldSecrets:
 
     def __init__(self, settings: ProxySettings, sources: Callable[[], Sequence[Source]]) -> None:
         self.needed: set[SecretName] = set()
+        self.signer_pem = b""  # the CA that identities must be from; empty: not known
         self._path, self._sources = settings.folder / "held", sources
         self._held: dict[tuple[int, str], ProxySecret] = {}
         self._unsaved = False
@@ -46,6 +51,9 @@ class HeldSecrets:
 
     def outdated(self) -> list[SecretName]:
         return sorted(name for name in self.needed if not self._is_current(name))
+
+    def has_outdated_identities(self) -> bool:
+        return any(name.kind == ProxySecret.KIND_IDENTITY and name[:2] in self._held for name in self.outdated())
 
     async def fetch(self) -> bool:
         """Whether something has come."""
@@ -85,5 +93,11 @@ class HeldSecrets:
     def _is_current(self, name: SecretName) -> bool:
         held = self._held.get(name[:2])
         if held is not None and name.kind == ProxySecret.KIND_IDENTITY:  # its version is the time of issue
-            return clock.unix_s() < int(held.version) / 1000 + IDENTITY_RENEWED_AFTER_S
+            is_young = clock.unix_s() < int(held.version) / 1000 + IDENTITY_RENEWED_AFTER_S
+            return is_young and (not self.signer_pem or _is_from(held.content, self.signer_pem))
         return held is not None and held.version == name.version
+
+
+@functools.lru_cache(IDENTITIES_KEPT_MAX)
+def _is_from(identity_pem: bytes, ca_pem: bytes) -> bool:
+    return issuer_among(load_certificate(identity_pem), [load_certificate(ca_pem)]) is not None

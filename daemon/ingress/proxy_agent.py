@@ -23,6 +23,7 @@ from net.proxy.plan import Configuration, plan
 from net.proxy.process import Envoy
 from net.proxy.proxy import Proxy
 from proto import objects_pb2 as objects
+from proto.formats.authorities import bundle_of
 from runtime.oci.mount_trees import unmount
 from storage.errors import StorageFailure
 
@@ -59,6 +60,16 @@ class ProxyAgent:
     def changed(self) -> None:
         """The view has."""
         self._wake.set()
+
+    def follows(self, cluster: objects.Cluster) -> bool:
+        """Whether the mesh, if used here, trusts the cluster's CAs and has certificates from the one that signs."""
+        if self._applied is None:
+            return self._desired.desired() is None
+        current = (bundle_of(cluster).decode(), cluster.ca_certificate_pem)
+        return (
+            self._applied.ca_pem,
+            self._secrets.signer_pem,
+        ) == current and not self._secrets.has_outdated_identities()
 
     async def run(self) -> None:
         """Until cancelled; the proxy goes on after that."""
@@ -113,6 +124,8 @@ class ProxyAgent:
         revision, error, desired = self._view.revision, "", None
         try:
             desired = self._desired.desired()
+            if (cluster := self._view.cluster) is not None:
+                self._secrets.signer_pem = cluster.ca_certificate_pem
             if desired is not None and self._reports.proxy_revision is None:
                 self._reports.proxy(self._reports.network_revision)
             died = self._proxy is not None and not self._proxy.envoy.runs()

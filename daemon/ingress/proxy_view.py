@@ -14,6 +14,7 @@ from daemon.state.routes import serves_ingress
 from net import ipv6_support
 from net.firewall.policy import TASK, Connection, Party, Policies, World
 from net.proxy.model import DesiredProxy, SecretName, mesh_port
+from proto.formats.authorities import bundle_of
 from proto.http_pb2 import CHALLENGE_KIND_TLS_ALPN
 from proto.objects_pb2 import Frontend, Tenant
 from spec.tenants import app_domains
@@ -54,7 +55,7 @@ class ProxyView:
             challenges={host: pem for (host, _), pem in self._proofs.items()},
             faults=sorted((item.fault for _, item in view.items_of("fault")), key=lambda each: each.meta.name),
             cluster_id=cluster.meta.id,
-            ca_pem=cluster.ca_certificate_pem.decode(),
+            ca_pem=bundle_of(cluster).decode(),
             zone=node.meta.labels.get(ZONE_LABEL, ""),
             tunnel_address=node.network.tunnel_address,
             ipv6_prefix=cluster.network.ipv6_prefix if ipv6_support.is_there() else "",

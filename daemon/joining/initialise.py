@@ -14,11 +14,11 @@ from daemon.identity import keys, tokens
 from daemon.identity.authority import sealed_ca_key
 from daemon.identity.certificates import (
     CertificateAuthority,
-    ca_fingerprint,
     load_certificate,
     validity_unix_ms,
 )
 from daemon.identity.identity import Identity, Membership
+from daemon.identity.key_wrapping import public_key_der
 from daemon.identity.network_settings import complete
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
 from daemon.identity.own_address import own_address
@@ -32,6 +32,7 @@ from daemon.state.leases import LeasePool
 from daemon.state.permissions import LIMITED
 from proto import control_pb2
 from proto import objects_pb2 as objects
+from proto.formats.authorities import ca_fingerprint
 from proto.process.sockets import Sockets
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.features import FEATURE_LEVEL
@@ -91,7 +92,7 @@ def initialise(
     mac = tunnel_mac(node.meta.id)
     first_tokens = () if request.strict else (voter_token, worker_token)
     membership = Membership(cluster_id, cluster_name, node.meta.id, node_name, True, address)
-    folder, ca = config.identity_folder, authority.certificate
+    folder, ca = config.identity_folder, authority.certificate_pem()
     identity = Identity(folder, membership, key, certificate, ca, cluster_key)
     route_ca = first_route_ca(identity, now_unix_ms, new_id)
     transaction = _first_transaction(cluster, node, (route_ca, *first_tokens), mac, now_unix_ms)
@@ -118,6 +119,7 @@ def first_node(config: Config, key: keys.PublicKey, certificate_expires_unix_ms:
         api_port=config.api.port,
         raft_port=config.raft.port,
         join_port=config.join.port,
+        public_key=public_key_der(key),
         public_key_sha256=keys.public_key_sha256(key),
         certificate_expires_unix_ms=certificate_expires_unix_ms,
         voter=True,

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import hmac
 import ssl
+from collections.abc import Callable, Collection
 
 import trio
 from cryptography import x509
@@ -17,8 +17,10 @@ from daemon.identity.keys import certificate_request_pem
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
 from daemon.identity.places import parse_place, place_text
 from daemon.joining.join_frames import REPLY_BYTES_MAX, FrameError, receive_frame, send_frame
+from daemon.rpc.errors import removal
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
+from proto.formats.authorities import all_fingerprints, bundle_of, fingerprints, issuer_among, verified
 from proto.process.sockets import Sockets
 
 CONNECT_MS_MAX = 10_000
@@ -44,13 +46,15 @@ async def join_cluster(
     key = load_or_create_key(config.identity_folder)
     message.token_id, message.token_secret = token.token_id, token.secret
     message.certificate_request_pem = certificate_request_pem(key)
-    reply, ca = await ask(host, port, token, message, now_unix_ms, sockets)
+    reply, greeting = await ask(host, port, [token.ca_sha256], message, now_unix_ms, sockets)
     try:
         certificate = certificates.load_certificate(reply.certificate_pem)
-        certificates.check_issued_by(certificate, ca, now_unix_ms)
         membership = _membership(reply, message)
         cluster_key = reply.cluster_key if reply.voter else None
-        identity = Identity(config.identity_folder, membership, key, certificate, ca, cluster_key)
+        identity = Identity(config.identity_folder, membership, key, certificate, bundle_of(greeting), cluster_key)
+        certificates.check_issued_by(
+            certificate, identity.issuer_of(certificate) or identity.ca_certificate, now_unix_ms
+        )
     except ValueError as error:
         raise Refused(f"the cluster's answer cannot be used: {error}", Kind.NOT_POSSIBLE) from error
     identity.save()
@@ -63,9 +67,7 @@ async def renew_by_join_port(
     """For a host whose certificate has expired: asks the voters that it knows, one after the other. It shows no
     certificate, and the request is signed by its key. `usual_port`: of voters whose join port an earlier version
     did not note. Raises Refused, the last voter's."""
-    trusted = tokens.ParsedToken(
-        objects.NODE_ROLE_WORKER, "", b"", certificates.ca_fingerprint(identity.ca_certificate)
-    )
+    trusted = fingerprints(identity.ca_pem)
     problem = Refused("this host knows no voter of its cluster", Kind.UNAVAILABLE)
     for node in identity.membership.nodes:
         message = host_pb2.JoinRequest(certificate_request_pem=request.request_pem, name=identity.membership.node_name)
@@ -78,10 +80,24 @@ async def renew_by_join_port(
     raise problem
 
 
+async def cas_at(address: str, usual_port: int, token: str, now_unix_ms: int, sockets: Sockets) -> list[bytes]:
+    """The fingerprints of all CAs that the token's cluster has had. Sends nothing. Raises Refused."""
+    known, request = [tokens.parse(token).ca_sha256], host_pb2.JoinRequest()
+    _, greeting = await ask(*parse_place(address, usual_port), known, request, now_unix_ms, sockets, lambda _: False)
+    return all_fingerprints(greeting)
+
+
 async def ask(
-    host: str, port: int, token: tokens.ParsedToken, request: host_pb2.JoinRequest, now_unix_ms: int, sockets: Sockets
-) -> tuple[host_pb2.JoinReply, x509.Certificate]:
-    """One exchange with a join port: the reply and the cluster's CA, which is the token's.
+    host: str,
+    port: int,
+    known: Collection[bytes],
+    request: host_pb2.JoinRequest,
+    now_unix_ms: int,
+    sockets: Sockets,
+    wanted: Callable[[host_pb2.JoinGreeting], bool] = lambda _: True,
+) -> tuple[host_pb2.JoinReply, host_pb2.JoinGreeting]:
+    """One exchange with a join port of the cluster that has, or had, a CA with one of the `known` fingerprints. The
+    reply is empty where the request is not `wanted` after that greeting.
 
     Where `request.address` is empty it becomes this end of the connection: the address by which this host
     reaches the cluster. Raises Refused: unreachable, another cluster, refused by it.
@@ -102,7 +118,11 @@ async def ask(
             request.address = str(stream.socket.getsockname()[0])
         try:
             with trio.fail_after(EXCHANGE_MS_MAX / 1000):
-                reply, ca = await _exchange(stream, place, token, request, now_unix_ms)
+                secure, greeting = await _greeted(stream, place, known, now_unix_ms)
+                if not wanted(greeting):
+                    return host_pb2.JoinReply(), greeting
+                await send_frame(secure, request)
+                reply = await receive_frame(secure, host_pb2.JoinReply, REPLY_BYTES_MAX)
         except trio.TooSlowError as error:
             raise Refused(f"{place} did not answer in time; try again", Kind.UNAVAILABLE) from error
         except (FrameError, trio.BrokenResourceError) as error:
@@ -111,18 +131,16 @@ async def ask(
                 f"({error.__cause__ or error}). Is this the join port of a voter? Else try again",
                 Kind.UNAVAILABLE,
             ) from error
+    if reply.removed:
+        raise removal()
     if reply.error:
         raise Refused(f"the cluster did not let this host in: {reply.error}", Kind.NOT_POSSIBLE)
-    return reply, ca
+    return reply, greeting
 
 
-async def _exchange(
-    stream: trio.SocketStream,
-    place: str,
-    token: tokens.ParsedToken,
-    request: host_pb2.JoinRequest,
-    now_unix_ms: int,
-) -> tuple[host_pb2.JoinReply, x509.Certificate]:
+async def _greeted(
+    stream: trio.SocketStream, place: str, known: Collection[bytes], now_unix_ms: int
+) -> tuple[trio.SSLStream[trio.SocketStream], host_pb2.JoinGreeting]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     # Nothing is trusted yet: the peer is checked below, against the token, before anything is sent.
@@ -131,32 +149,29 @@ async def _exchange(
     secure = trio.SSLStream(stream, context)
     await secure.do_handshake()
     greeting = await receive_frame(secure, host_pb2.JoinGreeting, REPLY_BYTES_MAX)
-    ca = _trusted_ca(greeting, place, token)
-    _require_node(secure.getpeercert(binary_form=True), ca, place, now_unix_ms)
-    await send_frame(secure, request)
-    reply = await receive_frame(secure, host_pb2.JoinReply, REPLY_BYTES_MAX)
-    return reply, ca
+    _require_node(secure.getpeercert(binary_form=True), _trusted_cas(greeting, place, known), place, now_unix_ms)
+    return secure, greeting
 
 
-def _trusted_ca(greeting: host_pb2.JoinGreeting, place: str, token: tokens.ParsedToken) -> x509.Certificate:
+def _trusted_cas(greeting: host_pb2.JoinGreeting, place: str, known: Collection[bytes]) -> list[x509.Certificate]:
     try:
-        ca = certificates.load_certificate(greeting.ca_certificate_pem)
+        cas = verified(greeting, known)
     except ValueError as error:
         raise Refused(f"{place} sent no CA certificate; is this a join port?", Kind.UNAVAILABLE) from error
-    if not hmac.compare_digest(certificates.ca_fingerprint(ca), token.ca_sha256):
+    if not cas:
         raise Refused(
             f"this token belongs to another cluster than the one at {place} (the CA's fingerprint differs). "
             "Nothing was sent. Make a token there with `fairway token create`, or give the right address",
             Kind.DENIED,
         )
-    return ca
+    return cas
 
 
-def _require_node(leaf_der: bytes | None, ca: x509.Certificate, place: str, now_unix_ms: int) -> None:
-    """Raises Refused unless the connection's other end is a node of the CA's cluster."""
+def _require_node(leaf_der: bytes | None, cas: list[x509.Certificate], place: str, now_unix_ms: int) -> None:
+    """Raises Refused unless the connection's other end is a node of these CAs' cluster."""
     try:
         leaf = x509.load_der_x509_certificate(leaf_der or b"")
-        certificates.check_issued_by(leaf, ca, now_unix_ms)
+        certificates.check_issued_by(leaf, issuer_among(leaf, cas) or cas[-1], now_unix_ms)
         der = certificates.certificate_der(leaf)
         peer = certificates.parse_peer(der, certificates.cluster_id_of(der))
         if peer.kind is not certificates.PeerKind.NODE:

@@ -13,6 +13,7 @@ from daemon.identity import tokens
 from daemon.identity.address_pools import network_text, partly_hidden
 from daemon.identity.authority import cluster_of
 from daemon.identity.identity import KNOWN_NODES_MAX
+from daemon.identity.key_wrapping import public_key_der, wrap
 from daemon.identity.keys import PublicKey, node_id_of, public_key_sha256
 from daemon.identity.network_settings import check_outside_pools, check_reached
 from daemon.identity.node_names import node_name_error, own_labels_error
@@ -85,6 +86,9 @@ def plan_join(
                 Kind.CONFLICT,
             )
     _describe(node, request, token, expires_unix_ms)
+    node.public_key = public_key_der(key) if node.role == objects.NODE_ROLE_VOTER else b""
+    # Replaying the log may take a host that was a member before back to an older key; this brings it up to date.
+    node.wrapped_cluster_key = wrap(cluster_key, node) if node.public_key and cluster.rotation.number else b""
     new_worker = before is None and node.role != objects.NODE_ROLE_VOTER
     if left_out := cluster.strict and new_worker and INGRESS_LABEL not in node.meta.labels:
         node.meta.labels[INGRESS_LABEL] = "false"

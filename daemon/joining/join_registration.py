@@ -10,12 +10,15 @@ from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of, open_authority
 from daemon.identity.certificates import load_certificate, validity_unix_ms
 from daemon.identity.identity import Identity
+from daemon.identity.key_wrapping import cluster_key_for
 from daemon.identity.keys import PublicKey, node_id_of, requested_key
 from daemon.identity.renewal_plan import sign_renewal
 from daemon.joining.join_plan import plan_join
+from daemon.rpc.errors import removal
 from daemon.state.leases import LeasePool
 from proto import host_pb2
 from proto import objects_pb2 as objects
+from proto.process import clock
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 
@@ -35,7 +38,7 @@ class Registration:
 
     async def register(self, request: host_pb2.JoinRequest, peer_address: str) -> host_pb2.JoinReply:
         """Adds the host; the reply is sent only after the commit. Without a token it must be a node of the cluster: its
-        certificate has expired, and it gets a new one. Raises Refused."""
+        certificate has expired or is from a dropped CA, and it gets a new one. Raises Refused."""
         try:
             key = requested_key(request.certificate_request_pem)
         except ValueError as error:
@@ -50,17 +53,31 @@ class Registration:
 
         reply, _ = await self._writer().commit(plan, "join")
         if not request.token_id:
-            logger.info("%s (%s) has a new certificate; its old one had expired", request.name[:64], peer_address)
+            logger.info(
+                "%s (%s) has a new certificate; its old one was no longer valid", request.name[:64], peer_address
+            )
             return reply
         logger.info("%s joined as %s (%s)", peer_address, request.name, reply.node_id)
         return reply
+
+    def renew_alone(self, store: Store, request: host_pb2.JoinRequest) -> host_pb2.JoinReply | None:
+        """By this voter's own state: the host that asks may be the one that a majority lacks. None: refused."""
+        if request.token_id:
+            return None
+        try:
+            node_id = node_id_of(requested_key(request.certificate_request_pem))
+            return self._renew(store, request, node_id, clock.unix_ms())[1]
+        except (Refused, ValueError):
+            return None
 
     def _renew(
         self, store: Store, request: host_pb2.JoinRequest, node_id: str, now_unix_ms: int
     ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
         """Who has the certificate can do nothing with it without the node's key, which signed the request."""
         if store.get(objects.Node, node_id) is None:
-            raise Refused("the join token is missing, and this host is no node of the cluster", Kind.DENIED)
+            raise Refused(
+                "the join token is missing, and this host is no node of the cluster", Kind.DENIED, removal().code
+            )
         pem = request.certificate_request_pem
         builder, renewed = sign_renewal(store, self._identity.cluster_key, node_id, pem, now_unix_ms)
         return builder, host_pb2.JoinReply(node_id=node_id, certificate_pem=renewed.certificate_pem)
@@ -68,7 +85,7 @@ class Registration:
     def _plan(
         self, store: Store, request: host_pb2.JoinRequest, key: PublicKey, now_unix_ms: int
     ) -> tuple[TransactionBuilder, host_pb2.JoinReply]:
-        cluster_key = self._identity.cluster_key
+        cluster_key = cluster_key_for(store, self._identity)
         cluster = cluster_of(store)
 
         def sign(public_key: PublicKey) -> tuple[bytes, int]:
@@ -77,4 +94,4 @@ class Registration:
             pem = authority.sign_node(public_key, cluster.meta.id, now_unix_ms)
             return pem, validity_unix_ms(load_certificate(pem))[1]
 
-        return plan_join(store, request, key, now_unix_ms, LeasePool(store), self._tunnel_mac, sign, cluster_key or b"")
+        return plan_join(store, request, key, now_unix_ms, LeasePool(store), self._tunnel_mac, sign, cluster_key)

@@ -9,19 +9,22 @@ from __future__ import annotations
 import errno
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 import trio
 
 from daemon.errors import Kind, Refused
+from daemon.identity.certificates import certificate_pem
 from daemon.identity.identity import Identity
 from daemon.identity.tls import NodeTls
 from daemon.joining.join_frames import REQUEST_BYTES_MAX, FrameError, receive_frame, send_frame
 from daemon.joining.join_limits import JoinLimits, WrongTokens
 from daemon.joining.join_relay import relay
+from daemon.rpc.errors import is_removal
 from proto import host_pb2
 from proto.process.sockets import Sockets
+from proto.rotation_pb2 import Authority
 
 logger = logging.getLogger(__name__)
 
@@ -45,7 +48,8 @@ class JoinServer:
     """Serves the join port of a voter.
 
     `leader` says at each connection who leads, None where nobody is known to; `register(request, address of
-    the peer)` is called only while this node leads.
+    the peer)` is called only while this node leads. `authorities`: as in Cluster. `renew_alone` answers a request
+    without a token while no leader can.
     """
 
     def __init__(
@@ -55,7 +59,11 @@ class JoinServer:
         leader: Callable[[], LeaderPlace | None],
         sockets: Sockets,
         limits: JoinLimits | None = None,
+        *,
+        authorities: Callable[[], Sequence[Authority]] = tuple,
+        renew_alone: Callable[[host_pb2.JoinRequest], host_pb2.JoinReply | None] = lambda _: None,
     ) -> None:
+        self._authorities, self._renew_alone = authorities, renew_alone
         self._sockets = sockets
         self._identity = identity
         self._tls = NodeTls(identity)
@@ -132,16 +140,23 @@ class JoinServer:
         """The whole exchange; with a `problem` that is the reply, whatever the host asks."""
         secure = trio.SSLStream(stream, self._tls.join_server_context(), server_side=True)
         with trio.move_on_after(self._limits.exchange_ms_max / 1000) as scope:
-            await send_frame(secure, host_pb2.JoinGreeting(ca_certificate_pem=self._identity.ca_pem))
+            await send_frame(secure, self._greeting())
             request = await receive_frame(secure, host_pb2.JoinRequest, REQUEST_BYTES_MAX)
         if scope.cancelled_caught:
             logger.info("%s was too slow on the join port", address)
             return
-        reply = host_pb2.JoinReply(error=problem) if problem else await self._reply(request, address)
+        if problem:
+            reply = self._renew_alone(request) or host_pb2.JoinReply(error=problem)
+        else:
+            reply = await self._reply(request, address)
         with trio.move_on_after(self._limits.exchange_ms_max / 1000):
             await send_frame(secure, reply)
         with trio.move_on_after(_CLOSE_S_MAX):
             await secure.aclose()
+
+    def _greeting(self) -> host_pb2.JoinGreeting:
+        issuer = self._identity.issuer_of(self._identity.certificate) or self._identity.ca_certificate
+        return host_pb2.JoinGreeting(ca_certificate_pem=certificate_pem(issuer), authorities=self._authorities())
 
     async def _reply(self, request: host_pb2.JoinRequest, address: str) -> host_pb2.JoinReply:
         wait_ms = self._wrong_tokens.wait_ms(address, trio.current_time() * 1000)
@@ -155,7 +170,7 @@ class JoinServer:
             if refused.kind is Kind.DENIED:
                 self._wrong_tokens.note(address, trio.current_time() * 1000)
             logger.info("%s (%r) was not let in: %s", address, request.name[:64], refused.message)
-            return host_pb2.JoinReply(error=refused.message)
+            return host_pb2.JoinReply(error=refused.message, removed=is_removal(refused))
         except trio.TooSlowError:
             return host_pb2.JoinReply(error="the cluster did not commit the new host in time; try again")
 

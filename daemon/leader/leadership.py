@@ -32,7 +32,7 @@ from daemon.leader.volume_leases import VolumeLeases
 from daemon.leader.volume_problems import VolumeProblems
 from daemon.leader.voters import Voters
 from daemon.leader.voters_plan import wanted_count
-from daemon.leader.writer import Writer
+from daemon.leader.writer import Check, Writer
 from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, relevant
 from daemon.state.services import is_checked
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node, Service
@@ -61,8 +61,15 @@ class Leadership:
     """Watches this host's part in consensus; `current` is there while it leads."""
 
     def __init__(
-        self, member: Member, node_id: str, timing: TimingConfig, image_keep_days: int, sockets: Sockets
+        self,
+        member: Member,
+        node_id: str,
+        timing: TimingConfig,
+        image_keep_days: int,
+        sockets: Sockets,
+        check: Check = lambda *_: None,
     ) -> None:
+        self._check = check
         self.current: Leading | None = None
         self._member = member
         self._sockets = sockets
@@ -138,7 +145,7 @@ class Leadership:
                 await trio.sleep(RESTART_BACK_OFF_S)
 
     async def _hold_office(self, former: tuple[str, float] | None, of_features: Sequence[Loop]) -> None:
-        writer = Writer(self._member, clock.unix_ms, new_id)
+        writer = Writer(self._member, clock.unix_ms, new_id, self._check)
         waking = WakingTime(tick_s=min(TICK_S, self._limits.down_s / 3))
         sessions = Sessions(writer, waking.now, clock.unix_ms)
         if former is not None:

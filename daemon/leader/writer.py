@@ -32,6 +32,7 @@ logger = logging.getLogger(__name__)
 
 R = TypeVar("R")
 Plan = Callable[[Store, int, Callable[[], str]], tuple[TransactionBuilder, R]]
+Check = Callable[[Store, TransactionBuilder], None]  # of every change; raises Refused
 PROPOSE_TIMEOUT_S = 10.0
 CONFLICT_TRIES_MAX = 5
 AMBIGUOUS_TRIES_MAX = 3
@@ -85,8 +86,11 @@ class _Change(Generic[R]):
 class Writer:
     """The leader's only way to write."""
 
-    def __init__(self, member: Member, now_unix_ms: Callable[[], int], new_id: Callable[[], str]) -> None:
+    def __init__(
+        self, member: Member, now_unix_ms: Callable[[], int], new_id: Callable[[], str], check: Check = lambda *_: None
+    ) -> None:
         self._member = member
+        self._check = check
         self._now_unix_ms = now_unix_ms
         self._new_id = new_id
         self._waiting: deque[_Change[Any]] = deque()
@@ -190,6 +194,7 @@ class Writer:
                 (builder, change.value), actor = actor.planned(change.plan, *given), actor.actor
             if not len(builder):
                 return None
+            self._check(self.store, builder)
             transaction = builder.build(change.request_id, actor, self._now_unix_ms())
             early = too_early(self.store, transaction)
             if early:  # before it is chained to others: older builds would stop at it

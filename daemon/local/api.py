@@ -18,11 +18,10 @@ from daemon.host.description import fairway_version
 from daemon.host.listeners import THE_KERNEL
 from daemon.host.system import System
 from daemon.identity import tokens
-from daemon.identity.certificates import ca_fingerprint
 from daemon.identity.identity import Identity
 from daemon.identity.network_settings import VXLAN_PORT
 from daemon.joining.initialise import initialise
-from daemon.joining.join_client import join_cluster
+from daemon.joining.join_client import cas_at, join_cluster
 from daemon.local.disaster import LocalDisaster, set_aside
 from daemon.local.leaving import ask_to_leave
 from daemon.local.own_images import own_images
@@ -37,6 +36,7 @@ from proto import doctor_pb2 as doctor
 from proto import garbage_pb2 as garbage
 from proto import leaving_pb2 as leaving
 from proto import objects_pb2 as objects
+from proto.formats.authorities import all_fingerprints, fingerprints
 from proto.process import clock, side_loops
 from proto.store_pb2 import Transaction
 from raft.features import FEATURE_LEVEL, level
@@ -98,7 +98,7 @@ class LocalApi:
     async def join(self, request: control.JoinClusterRequest, caller: Caller) -> control.JoinClusterReply:
         async with self._changing:
             await self._require_settled("join")
-            if self._may_join_again(request.token):
+            if await self._may_join_again(request):
                 parts = await self._membership.reenter(lambda: self._join_again(request))
                 return _joined(parts.identity, [])
             self._require_new("join")
@@ -113,14 +113,21 @@ class LocalApi:
         description = await trio.to_thread.run_sync(_describe_newcomer, self._machine.system)
         return await join_cluster(self._config, request, description, clock.unix_ms(), self._machine.sockets)
 
-    def _may_join_again(self, token: str) -> bool:
+    async def _may_join_again(self, request: control.JoinClusterRequest) -> bool:
         """A host of this very cluster that no leader hears any more: the cluster was restored elsewhere."""
         parts = self._membership.parts
         if parts is None or parts.link.connection.connected:
             return False
         if parts.voter is not None and parts.voter.member.status().quorum:
             return False
-        return tokens.parse(token).ca_sha256 == ca_fingerprint(parts.identity.ca_certificate)
+        own, cluster = fingerprints(parts.identity.ca_pem), parts.view.cluster
+        if tokens.parse(request.token).ca_sha256 in (*own, *(all_fingerprints(cluster) if cluster else ())):
+            return True
+        try:  # the token may be from after a rotation that this host has missed
+            port, sockets = self._config.join.port, self._machine.sockets
+            return own[-1] in await cas_at(request.address, port, request.token, clock.unix_ms(), sockets)
+        except Refused:
+            return False
 
     async def _join_again(self, request: control.JoinClusterRequest) -> None:
         """With the key that the host has, so it stays the same node; containers go on."""

@@ -15,6 +15,7 @@ from daemon.errors import Kind, Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind
 from daemon.rpc.caller import ORIGIN_KEY, Caller, caller_of, forwarded_actor, metadata_of, origin_of
 from daemon.rpc.errors import abort, removal
+from daemon.rpc.trust import Trust
 from proto import objects_pb2 as objects
 from proto.rules.callers import HOSTS, LOCAL_ROOT, NOBODY, OPERATORS, VOTERS, Who, rule_of
 from proto.rules.metadata import TENANT
@@ -35,15 +36,19 @@ class Standing:
     node: Callable[[str], objects.Node | None]
     leads: bool = False  # its word about who was removed is final
     votes: bool = True  # its own root has a say in the cluster
+    trust: Trust | None = None
 
 
 def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Standing) -> Caller:
     """On whose behalf a method runs. Raises Refused (DENIED) for everyone whom the table does not name."""
     callers = rule_of(path).callers
     caller = caller_of(context, standing.cluster_id)
+    if standing.trust is not None and caller.peer is not None and caller.certificate is not None:
+        is_node = caller.peer.kind is PeerKind.NODE
+        caller = replace(caller, open_calls=standing.trust.admit(path, caller.certificate, is_node=is_node))
     who, tenant = _who(caller, standing), metadata_of(context, TENANT)
     if who is Who.VOTER and callers & Who.OPERATOR and (actor := forwarded_actor(context)):
-        return Caller(_passed_on(caller, actor), tenant, metadata_of(context, ORIGIN_KEY))
+        return Caller(_passed_on(caller, actor), tenant, metadata_of(context, ORIGIN_KEY), open_calls=caller.open_calls)
     if who & callers:
         return replace(caller, tenant=tenant, origin=origin_of(context))
     if who is NOBODY:

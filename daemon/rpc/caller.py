@@ -12,6 +12,7 @@ from cryptography import x509
 
 from daemon.errors import Kind, Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind, certificate_der, parse_peer
+from daemon.rpc.trust import OpenCalls
 
 logger = logging.getLogger(__name__)
 
@@ -26,6 +27,8 @@ class Caller:
     peer: PeerIdentity | None
     tenant: str = ""  # that it asks for
     origin: str = field(default="", compare=False)  # its address; empty for a Unix socket
+    certificate: x509.Certificate | None = field(default=None, compare=False)  # None where a voter passed the call on
+    open_calls: OpenCalls | None = field(default=None, compare=False)  # of its connection's CA
 
     @property
     def local(self) -> bool:
@@ -58,7 +61,7 @@ def caller_of(context: grpc.aio.ServicerContext[Any, Any], cluster_id: str | Non
         )
     try:
         certificate = x509.load_pem_x509_certificate(chain[0])
-        return Caller(parse_peer(certificate_der(certificate), cluster_id))
+        return Caller(parse_peer(certificate_der(certificate), cluster_id), certificate=certificate)
     except ValueError as error:
         logger.warning("refused a call from %s: %s", context.peer(), error)
         raise Refused(f"the call was refused: {error}", Kind.DENIED) from error

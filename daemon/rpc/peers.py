@@ -89,7 +89,7 @@ class Peers:
         return HostStub(self.channel(node_id, address, port))
 
     def renew(self) -> None:
-        """Our certificate was renewed: channels are made anew at their next use, calls under way go on."""
+        """Our certificate or our CAs have changed: channels are made anew at their next use, calls under way go on."""
         self._retired += [channel for _, channel in self._channels.values()]
         self._channels.clear()
         self.generation += 1
@@ -100,11 +100,14 @@ class Peers:
         if known is not None:
             await call(known[1].close(None))
 
+    async def close_retired(self) -> None:
+        """Ends the calls that `renew` has let go on."""
+        while self._retired:
+            await call(self._retired.pop().close(None))
+
     async def close(self) -> None:
         """Closes all channels."""
         self.generation += 1
-        for channel in self._retired:
-            await call(channel.close(None))
-        self._retired.clear()
+        await self.close_retired()
         for node_id in list(self._channels):
             await self.forget(node_id)

@@ -13,6 +13,7 @@ A service class has one method per rpc, named in snake case:
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import logging
 import math
@@ -120,9 +121,13 @@ def _handler(
     streams_in = method.descriptor.client_streaming
     streams_out = method.descriptor.server_streaming
 
+    async def run(caller: Caller, request: Any, context: Context) -> Any:
+        with caller.open_calls.one_more() if caller.open_calls is not None else contextlib.nullcontext():
+            return await _run(method, function, caller, redirect, request, context)
+
     async def serve(request: Any, context: Context) -> Any:
         try:
-            return await portal.enter(_run, method, function, admitted_caller(), redirect, request, context)
+            return await portal.enter(run, admitted_caller(), request, context)
         except (grpc.aio.AbortError, grpc.aio.UsageError):
             raise
         except Exception as error:

@@ -5,11 +5,12 @@ They are no X.509 chain: a CA's path length is 0.
 
 from __future__ import annotations
 
+import functools
 import hashlib
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -18,6 +19,7 @@ from proto.nodes_pb2 import Cluster
 from proto.rotation_pb2 import Authority
 
 AUTHORITIES_MAX = 16  # the oldest are forgotten
+SIGNATURES_KEPT_MAX = 4096  # a daemon asks for the issuer of every caller's certificate
 _SIGNATURE = ec.ECDSA(hashes.SHA256())
 
 
@@ -39,6 +41,25 @@ def ca_fingerprint(ca: x509.Certificate) -> bytes:
 def fingerprints(bundle_pem: bytes) -> list[bytes]:
     """Raises ValueError."""
     return [ca_fingerprint(each) for each in x509.load_pem_x509_certificates(bundle_pem)]
+
+
+def all_fingerprints(source: Cluster | JoinGreeting) -> list[bytes]:
+    """Also of the CAs that were dropped. Raises ValueError."""
+    return fingerprints(b"".join(each.certificate_pem for each in authorities_of(source)))
+
+
+def issuer_among(certificate: x509.Certificate, cas: Iterable[x509.Certificate]) -> x509.Certificate | None:
+    """By its signature alone; dates are not checked."""
+    return next((ca for ca in cas if _has_signed(ca, certificate)), None)
+
+
+@functools.lru_cache(SIGNATURES_KEPT_MAX)
+def _has_signed(ca: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(ca)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
 
 
 def endorse(key: ec.EllipticCurvePrivateKey, successor: x509.Certificate) -> bytes:

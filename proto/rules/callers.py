@@ -100,6 +100,8 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.MANAGE, Scope.TENANT, "ApplyPolicies RemovePolicy CreateObject RemoveObject RunChaos"),
         **_reads(Verb.ADMIN, Scope.CLUSTER, "ListTokens CreateBackup ReadMaintenanceLog"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "UpdateNode RemoveNode CreateToken RevokeToken TransferLeadership"),
+        **_reads(Verb.ADMIN, Scope.CLUSTER, "GetRotation"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "StartRotation"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "SetQuota RemoveQuota Allow Disallow"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "Rebalance CollectGarbage UpdateEncryption"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartMaintenance SteerMaintenance SetSchedule RemoveSchedule"),
@@ -114,7 +116,7 @@ METHODS: dict[str, dict[str, Rule]] = {
             VOTERS,
             """
             ReadRaft Examine ObservePath ReadPolicyCounts ReadMetrics ReadSpace ReadLog ReadUsage ListProcesses CopyFrom
-            CompareVolume ReadMaintenanceLog VerifyHost ReadTraffic ExportVolume
+            CheckRotation CompareVolume ReadMaintenanceLog VerifyHost ReadTraffic ExportVolume
             """,
             changes=False,
         ),

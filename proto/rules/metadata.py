@@ -5,3 +5,4 @@ from __future__ import annotations
 REFUSAL_CODE = "fairway-code"  # trailing, with every refusal by a daemon: what is refused, for programs
 TENANT = "fairway-tenant"  # of a call: the tenant that it is about; absent: the caller's only one, or "default"
 ALL_TENANTS = "*"  # as its value, for calls that change nothing: all that the caller may see
+CA_REPLACED = "ca-replaced"  # as REFUSAL_CODE: the caller needs a certificate from the cluster's new CA

@@ -10,7 +10,7 @@ from typing import Any
 from daemon.config.sections import Config, HostConfig
 from daemon.errors import Refused
 from daemon.identity.authority import cluster_of, open_authority
-from daemon.identity.certificates import CertificateAuthority, ca_fingerprint
+from daemon.identity.certificates import CertificateAuthority
 from daemon.identity.identity import Identity
 from daemon.identity.tokens import create
 from daemon.ids import new_id
@@ -19,6 +19,7 @@ from daemon.joining.join_registration import Registration
 from net.addresses import tunnel_mac
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
+from proto.formats.authorities import ca_fingerprint
 from proto.process.sockets import Sockets
 from proto.store_pb2 import TransactionResult
 from raft.store import Store

@@ -17,12 +17,13 @@ from daemon.context import VoterContext
 from daemon.doctor.raft_status import hand_over
 from daemon.errors import Kind, Refused
 from daemon.identity import tokens
-from daemon.identity.certificates import ca_fingerprint, load_certificate
+from daemon.identity.certificates import load_certificate
 from daemon.ids import new_id
 from daemon.leader.writer import Author, swapped
 from daemon.rpc.service import Send
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.formats.authorities import ca_fingerprint
 from proto.process import clock
 from raft.errors import NotServed
 from raft.features import COMPOSE_LEVEL

@@ -10,7 +10,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 
 from daemon.access.call import Call
 from daemon.errors import Kind, Refused
-from daemon.identity.authority import cluster_of, open_authority
+from daemon.identity.authority import cluster_of, is_replacing_ca, open_authority
 from daemon.identity.certificates import PeerKind, is_operator_name, load_certificate, validity_unix_ms
 from daemon.identity.client_renewal_plan import (
     DAY_MS,
@@ -49,7 +49,8 @@ class ControlContexts:
         except (ValueError, UnsupportedAlgorithm) as error:
             raise Refused("certificate_pem is not a certificate of this cluster in PEM format") from error
         reply.certificate_expires_unix_ms = validity_unix_ms(certificate)[1]
-        if (end_unix_ms := renewed_end_unix_ms(account_of(store, peer), now_unix_ms)) is not None:
+        end_unix_ms = renewed_end_unix_ms(account_of(store, peer), now_unix_ms)
+        if end_unix_ms is not None and not is_replacing_ca(cluster_of(store)):
             signer = load_certificate(cluster_of(store).ca_certificate_pem)
             reply.renewal_due = is_unrecorded(store, peer, key) or is_due(certificate, signer, end_unix_ms, now_unix_ms)
         return reply
@@ -63,6 +64,8 @@ class ControlContexts:
             raise Refused(f"cannot renew the certificate: {error}") from error
         store = whole(await call.current_store())
         cluster, now_unix_ms = cluster_of(store), clock.unix_ms()
+        if is_replacing_ca(cluster):  # the caller's certificate may be forged with the old CA's key
+            raise Refused("certificates are not renewed while the CA is being replaced", Kind.NOT_POSSIBLE)
         if (end_unix_ms := renewed_end_unix_ms(account_of(store, peer), now_unix_ms)) is None:
             raise Refused(
                 f"the certificate of {call.actor} is short-lived and cannot be renewed; use the token or log in again",

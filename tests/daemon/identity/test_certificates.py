@@ -16,7 +16,6 @@ from daemon.identity.certificates import (
     CertificateAuthority,
     PeerIdentity,
     PeerKind,
-    ca_fingerprint,
     certificate_der,
     check_issued_by,
     cluster_id_of,
@@ -25,6 +24,7 @@ from daemon.identity.certificates import (
     validity_unix_ms,
 )
 from daemon.ids import new_id
+from proto.formats.authorities import ca_fingerprint
 
 NOW = 1_900_000_000_000
 DAY_MS = 86_400_000

@@ -166,7 +166,7 @@ def test_a_foreign_cluster_is_sent_nothing(tmp_path: Path) -> None:
 def test_who_only_shows_the_clusters_ca_is_sent_nothing(tmp_path: Path) -> None:
     """The CA's certificate is public: an impostor can greet with it, but has no node's certificate of it."""
     cluster, impostor = SmallCluster(tmp_path / "first"), SmallCluster(tmp_path / "impostor")
-    impostor.identity.ca_certificate = cluster.identity.ca_certificate
+    impostor.identity.trust(cluster.identity.ca_pem)
 
     async def main() -> None:
         async with join_port(impostor) as port:

@@ -22,7 +22,6 @@ from daemon.identity.authority import open_authority
 from daemon.identity.certificates import (
     PeerIdentity,
     PeerKind,
-    ca_fingerprint,
     certificate_der,
     load_certificate,
     parse_peer,
@@ -35,6 +34,7 @@ from daemon.joining.initialise import initialise
 from net.addresses import tunnel_mac
 from proto import control_pb2
 from proto import objects_pb2 as objects
+from proto.formats.authorities import ca_fingerprint
 from proto.process.sockets import Sockets
 from tests.daemon.small_cluster import SmallCluster, config_in, now_unix_ms
 

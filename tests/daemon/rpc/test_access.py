@@ -30,6 +30,7 @@ from daemon.rpc.caller import CALLER_KEY
 from daemon.rpc.errors import is_removal
 from daemon.rpc.server import port_server, unix_server
 from daemon.rpc.service import Method, service_handler
+from daemon.rpc.trust import Trust
 from proto import objects_pb2 as objects
 from proto.process.grpc_trio import Portal, call, run
 from proto.rules.callers import HOSTS, LOCAL_ROOT, METHODS, NOBODY, OPERATORS, VOTERS, Who, rule_of, undeclared
@@ -108,6 +109,7 @@ class Served:
             Any,
             SimpleNamespace(
                 identity=identity,
+                trust=Trust(identity),
                 voter=SimpleNamespace(
                     store=store,
                     leadership=self.leadership,

@@ -54,7 +54,7 @@ class RealHosts:
         certificate = load_certificate(authority.sign_node(key.public_key(), self._cluster_id, issued_ms))
         membership = Membership(self._cluster_id, "test", keys.node_id_of(key.public_key()), "", False, "")
         identity = Identity(
-            self.folder / f"keys-{number}", membership, key, certificate, self._authority.certificate, None
+            self.folder / f"keys-{number}", membership, key, certificate, self._authority.certificate_pem(), None
         )
         identity.write_keys()
         self._identities[number] = identity

@@ -140,7 +140,7 @@ class FakeSystem:
             plain.certificate = await _receive(plain)
             try:
                 shown = x509.load_der_x509_certificate(plain.certificate)
-                check_issued_by(shown, identity.ca_certificate, clock.unix_ms())
+                check_issued_by(shown, identity.issuer_of(shown) or identity.ca_certificate, clock.unix_ms())
             except ValueError as error:
                 raise _ssl_error("CERTIFICATE_VERIFY_FAILED") from error
             if not server_side:

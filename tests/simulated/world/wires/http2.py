@@ -11,9 +11,9 @@ from typing import Any
 
 import grpc
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
 
 from daemon.identity.certificates import validity_unix_ms
+from proto.formats.authorities import issuer_among
 from tests.simulated.world.wires.tcp import End
 
 WINDOW_BYTES = 1 << 20  # of one call in one direction; gRPC's varies from 64 KiB to a few MiB
@@ -47,7 +47,7 @@ def too_large(data: bytes, options: Options) -> Status | None:
 
 @dataclass(frozen=True)
 class Credentials:
-    ca_pem: bytes
+    ca_pem: bytes  # one CA or several
     certificate_pem: bytes
 
     def accepts(self, other: Credentials, now_unix_ms: int, name: str | None = None) -> bool:
@@ -60,9 +60,7 @@ class Credentials:
 def _examined(certificate_pem: bytes, ca_pem: bytes) -> tuple[bool, tuple[int, int], list[str]]:
     certificate = x509.load_pem_x509_certificate(certificate_pem)
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    try:
-        certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(ca_pem))
-    except (ValueError, InvalidSignature):
+    if issuer_among(certificate, x509.load_pem_x509_certificates(ca_pem)) is None:
         return False, (0, 0), []
     return True, validity_unix_ms(certificate), names.get_values_for_type(x509.DNSName)
 

@@ -1,0 +1,1 @@
+"""Replaces the cluster's CA and key while it runs."""

@@ -1,0 +1,94 @@
+"""A host that missed a rotation of the CA is refused by all others. It learns the new CA at a voter's join port, and
+gets a certificate there by proving its own key."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+import trio
+
+from daemon.errors import Refused
+from daemon.identity.identity import Identity, KnownNode
+from daemon.identity.keys import certificate_request_pem
+from daemon.joining.join_client import ask
+from daemon.rotation.following import Follower
+from daemon.rpc.errors import is_removal
+from daemon.rpc.peers import Peers
+from proto.formats.authorities import all_fingerprints, bundle_of, ca_fingerprint, fingerprints
+from proto.host_pb2 import JoinGreeting, JoinRequest
+from proto.process import beat, clock
+from proto.process.sockets import Sockets
+
+logger = logging.getLogger(__name__)
+
+WAIT_S_MIN, WAIT_S_MAX = 2.0, 16.0  # without a session, between tries
+LOOK_S = 10.0  # with one
+ASK_S_MAX = 5.0
+
+
+class CatchingUp:
+    """`usual_port`: of voters whose join port an earlier version did not note."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        follower: Follower,
+        peers: Peers,
+        sockets: Sockets,
+        usual_port: int,
+        connected: Callable[[], bool],
+        removed: Callable[[], None],
+    ) -> None:
+        self._identity, self._follower, self._peers = identity, follower, peers
+        self._sockets, self._usual_port = sockets, usual_port
+        self._connected, self._removed = connected, removed
+
+    async def run(self) -> None:
+        """gRPC does not tell why a handshake failed, so any lasting lack of a session is a reason to ask."""
+        wait_s = WAIT_S_MIN
+        while True:
+            await trio.sleep(wait_s)
+            if self._connected():
+                while self._connected():
+                    await beat.sleep(LOOK_S)
+                wait_s = WAIT_S_MIN
+                continue
+            wait_s = min(2 * wait_s, WAIT_S_MAX)
+            async with trio.open_nursery() as nursery:
+                for node in self._identity.membership.nodes:
+                    if node.node_id != self._identity.node_id:
+                        nursery.start_soon(self._ask, node, nursery.cancel_scope)
+
+    async def _ask(self, node: KnownNode, others: trio.CancelScope) -> None:
+        identity = self._identity
+        pem = certificate_request_pem(identity.key)
+        request = JoinRequest(certificate_request_pem=pem, name=identity.membership.node_name)
+        place, known = (node.address, node.join_port or self._usual_port), fingerprints(identity.ca_pem)
+        try:
+            with trio.fail_after(ASK_S_MAX):
+                reply, greeting = await ask(*place, known, request, clock.unix_ms(), self._sockets, self._is_behind)
+            if reply.certificate_pem and not others.cancel_called:
+                # No time to finish for calls that began here under the old CA: they could be passed on now.
+                self._follower.trust(bundle_of(greeting), 0)
+                identity.renew(reply.certificate_pem, clock.unix_ms())
+                self._peers.renew()
+                logger.warning("the cluster's CA was replaced while this host was away; it has a new certificate")
+                others.cancel()
+        except Refused as refused:
+            if is_removal(refused):
+                self._removed()
+            logger.debug("%s gave no new certificate: %s", node.name, refused.message)
+        except trio.TooSlowError:
+            logger.debug("the join port of %s does not answer", node.name)
+        except (ValueError, OSError) as error:
+            logger.warning("the new certificate from %s cannot be used: %s", node.name, error)
+
+    def _is_behind(self, greeting: JoinGreeting) -> bool:
+        """False also where the voter is the one that is behind."""
+        identity = self._identity
+        if ca_fingerprint(identity.ca_certificate) not in all_fingerprints(greeting):
+            return False
+        issuer, trusted = identity.issuer_of(identity.certificate), fingerprints(bundle_of(greeting))
+        knows_newest = trusted[-1] == ca_fingerprint(identity.ca_certificate)
+        return not knows_newest or issuer is None or ca_fingerprint(issuer) not in trusted
