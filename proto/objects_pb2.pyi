@@ -2505,6 +2505,7 @@ class Image(_message.Message):
     PULLED_UNIX_MS_FIELD_NUMBER: _builtins.int
     UNUSED_SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
     APP_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
     manifest_digest: _builtins.str
     config_digest: _builtins.str
     architecture: _builtins.str
@@ -2519,6 +2520,8 @@ class Image(_message.Message):
     """set by the leader; 0: in use, or not looked at yet"""
     app: _builtins.str
     """With meta.tenant, who may use it. Both empty: all tenants that are not isolated. Only this empty: the tenant's apps."""
+    origin: _builtins.str
+    """the repository that it was pulled from, or "local"; empty for shared images"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: normalised reference, docker.io/library/redis:7"""
@@ -2541,10 +2544,11 @@ class Image(_message.Message):
         pulled_unix_ms: _builtins.int = ...,
         unused_since_unix_ms: _builtins.int = ...,
         app: _builtins.str = ...,
+        origin: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "architecture", b"architecture", "config_digest", b"config_digest", "index_digest", b"index_digest", "manifest_digest", b"manifest_digest", "meta", b"meta", "node_ids", b"node_ids", "operating_system", b"operating_system", "pulled_unix_ms", b"pulled_unix_ms", "size_bytes", b"size_bytes", "unused_since_unix_ms", b"unused_since_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "architecture", b"architecture", "config_digest", b"config_digest", "index_digest", b"index_digest", "manifest_digest", b"manifest_digest", "meta", b"meta", "node_ids", b"node_ids", "operating_system", b"operating_system", "origin", b"origin", "pulled_unix_ms", b"pulled_unix_ms", "size_bytes", b"size_bytes", "unused_since_unix_ms", b"unused_since_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
