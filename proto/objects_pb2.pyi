@@ -1694,6 +1694,7 @@ class Service(_message.Message):
     TRAFFIC_FIELD_NUMBER: _builtins.int
     AUTOSCALING_FIELD_NUMBER: _builtins.int
     DEPLOYED_FIELD_NUMBER: _builtins.int
+    ACTOR_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     """App's name"""
     generation: _builtins.int
@@ -1712,6 +1713,8 @@ class Service(_message.Message):
     """by the schedule; 0: never"""
     deployed: _builtins.int
     """generation of its app whose deploy changed or removed it last; 0: not known"""
+    actor: _builtins.str
+    """who made this version, where no rollout brought it"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: the service's key in the file"""
@@ -1755,10 +1758,11 @@ class Service(_message.Message):
         traffic: _rollouts_pb2.TrafficSplit | None = ...,
         autoscaling: _autoscale_pb2.Autoscaling | None = ...,
         deployed: _builtins.int = ...,
+        actor: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "meta", b"meta", "rollout", b"rollout", "spec", b"spec", "traffic", b"traffic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removing", b"removing", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "spec", b"spec", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removing", b"removing", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "spec", b"spec", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1777,6 +1781,7 @@ class Revision(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     FAILED_FIELD_NUMBER: _builtins.int
     BACK_TO_FIELD_NUMBER: _builtins.int
+    ACTOR_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
     image_digest: _builtins.str
     started_unix_ms: _builtins.int
@@ -1785,6 +1790,8 @@ class Revision(_message.Message):
     """its rollout was not done when the next began"""
     back_to: _builtins.int
     """it was the same as this one"""
+    actor: _builtins.str
+    """who deployed it; empty: the cluster did, or it is not known"""
     @_builtins.property
     def spec(self) -> Global___ServiceSpec: ...
     def __init__(
@@ -1797,10 +1804,11 @@ class Revision(_message.Message):
         reason: _builtins.str = ...,
         failed: _builtins.bool = ...,
         back_to: _builtins.int = ...,
+        actor: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["back_to", b"back_to", "failed", b"failed", "generation", b"generation", "image_digest", b"image_digest", "reason", b"reason", "spec", b"spec", "started_unix_ms", b"started_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "back_to", b"back_to", "failed", b"failed", "generation", b"generation", "image_digest", b"image_digest", "reason", b"reason", "spec", b"spec", "started_unix_ms", b"started_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2632,6 +2640,7 @@ class Event(_message.Message):
     APP_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     WARNING_FIELD_NUMBER: _builtins.int
+    ACTOR_FIELD_NUMBER: _builtins.int
     unix_ms: _builtins.int
     kind: _builtins.str
     """"task", "node", "service", ..."""
@@ -2645,6 +2654,8 @@ class Event(_message.Message):
     app: _builtins.str
     revision: _builtins.int
     warning: _builtins.bool
+    actor: _builtins.str
+    """who asked for the change; empty: the cluster made it"""
     def __init__(
         self,
         *,
@@ -2658,10 +2669,11 @@ class Event(_message.Message):
         app: _builtins.str = ...,
         revision: _builtins.int = ...,
         warning: _builtins.bool = ...,
+        actor: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "app", b"app", "kind", b"kind", "message", b"message", "revision", b"revision", "subject", b"subject", "subject_id", b"subject_id", "tenant", b"tenant", "unix_ms", b"unix_ms", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "actor", b"actor", "app", b"app", "kind", b"kind", "message", b"message", "revision", b"revision", "subject", b"subject", "subject_id", b"subject_id", "tenant", b"tenant", "unix_ms", b"unix_ms", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
