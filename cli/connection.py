@@ -19,10 +19,11 @@ import grpc
 
 from cli import context_expiry, context_refresh, contexts, ssh
 from cli.addresses import SOCKET_DEFAULT, race, why_unreachable
-from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.printing.plain_replies import without_colours
 from proto import control_pb2_grpc
-from proto.rules.metadata import REFUSAL_CODE, TENANT
+from proto.rules.metadata import ALL_TENANTS, REFUSAL_CODE, TENANT
+from proto.tenants_api_pb2 import CheckTenantsRequest
 
 T = TypeVar("T")
 
@@ -85,12 +86,23 @@ def stored_target(known: contexts.Contexts, name: str) -> Target:
     return Target(addresses=chosen.addresses, pem=contexts.read_pem(known, chosen), context=name, folder=known.folder)
 
 
-def connect(options: argparse.Namespace, *, prompts: bool = True) -> Cluster:
-    """The cluster that a command's options, or else the environment, choose."""
+def connect(options: argparse.Namespace, *, prompts: bool = True, all_tenants: bool = False) -> Cluster:
+    """The cluster that a command's options, or else the environment, choose. `all_tenants`: for commands about hosts,
+    which tenants share."""
     for_people = getattr(options, "output", "json") != "json"
-    tenant = getattr(options, "tenant", None) or os.environ.get("FAIRWAY_TENANT", "")
+    tenant = ALL_TENANTS if all_tenants else chosen_tenant(options)
     target = choose_target(options.context, options.socket, os.environ)
     return Cluster(target, for_people=for_people, tenant=tenant, prompts=prompts)
+
+
+def chosen_tenant(options: argparse.Namespace) -> str:
+    """Empty where neither the options nor the environment name one."""
+    named = getattr(options, "tenant", None)
+    if not getattr(options, "all_tenants", False):
+        return named or os.environ.get("FAIRWAY_TENANT", "")
+    if named:
+        raise CommandFailed(" ".join(options.command_words), "use either --tenant or --all-tenants", EXIT_USAGE)
+    return ALL_TENANTS
 
 
 def connect_local(options: argparse.Namespace) -> Cluster:
@@ -132,6 +144,7 @@ class Cluster:
         self._given_up: list[str] = []  # places, the latest last
         self._has_alternatives = True  # to the latest connection; not if every place was tried for it
         self._channel: grpc.Channel | None = None
+        self._checked: grpc.Channel | None = None  # the one whose daemon knows tenants
         self._tunnel: ssh.Tunnel | None = None
         self._connecting = threading.Lock()
 
@@ -215,6 +228,10 @@ class Cluster:
 
     def _control(self, channel: grpc.Channel) -> control_pb2_grpc.ControlStub:
         stub = control_pb2_grpc.ControlStub(channel)
+        if self.tenant not in ("", ALL_TENANTS) and channel is not self._checked:
+            # An older build would ignore the tenant and act in another one.
+            _check_tenants(stub, self.tenant)
+            self._checked = channel
         if self.tenant:
             for name, method in list(vars(stub).items()):
                 setattr(stub, name, partial(method, metadata=((TENANT, quote(self.tenant, safe="*")),)))
@@ -320,6 +337,17 @@ def _refusal_code(error: Any) -> str:
     """Empty unless a daemon refused the call."""
     trailing = error.trailing_metadata() if hasattr(error, "trailing_metadata") else ()
     return next((str(value) for key, value in trailing or () if key == REFUSAL_CODE), "")
+
+
+def _check_tenants(stub: control_pb2_grpc.ControlStub, tenant: str) -> None:
+    """Raises grpc.RpcError, or CommandFailed."""
+    try:
+        stub.CheckTenants(CheckTenantsRequest(), timeout=CALL_SECONDS_MAX)
+    except grpc.RpcError as error:
+        if cast("Any", error).code() != grpc.StatusCode.UNIMPLEMENTED:
+            raise
+        message = "this host's fairwayd is too old for --tenant and FAIRWAY_TENANT; upgrade it, or leave the tenant out"
+        raise CommandFailed(f"work in tenant {tenant}", message) from None
 
 
 def host_port(address: str) -> tuple[str, int]:

@@ -25,6 +25,7 @@ from proto import route_ca_pb2 as proto_dot_route__ca__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
 from proto import standalone_pb2 as proto_dot_standalone__pb2
 from proto import storage_pb2 as proto_dot_storage__pb2
+from proto import tenants_api_pb2 as proto_dot_tenants__api__pb2
 from proto import volume_data_pb2 as proto_dot_volume__data__pb2
 from proto import why_pb2 as proto_dot_why__pb2
 
@@ -982,6 +983,31 @@ class ControlStub:
                 request_serializer=proto_dot_files__pb2.RemoveFileRequest.SerializeToString,
                 response_deserializer=proto_dot_files__pb2.RemoveFileReply.FromString,
                 _registered_method=True)
+        self.CreateTenant = channel.unary_unary(
+                '/fairway.v1.Control/CreateTenant',
+                request_serializer=proto_dot_tenants__api__pb2.SetTenantRequest.SerializeToString,
+                response_deserializer=proto_dot_tenants__api__pb2.SetTenantReply.FromString,
+                _registered_method=True)
+        self.UpdateTenant = channel.unary_unary(
+                '/fairway.v1.Control/UpdateTenant',
+                request_serializer=proto_dot_tenants__api__pb2.SetTenantRequest.SerializeToString,
+                response_deserializer=proto_dot_tenants__api__pb2.SetTenantReply.FromString,
+                _registered_method=True)
+        self.ListTenants = channel.unary_unary(
+                '/fairway.v1.Control/ListTenants',
+                request_serializer=proto_dot_tenants__api__pb2.ListTenantsRequest.SerializeToString,
+                response_deserializer=proto_dot_tenants__api__pb2.ListTenantsReply.FromString,
+                _registered_method=True)
+        self.RemoveTenant = channel.unary_unary(
+                '/fairway.v1.Control/RemoveTenant',
+                request_serializer=proto_dot_tenants__api__pb2.RemoveTenantRequest.SerializeToString,
+                response_deserializer=proto_dot_tenants__api__pb2.RemoveTenantReply.FromString,
+                _registered_method=True)
+        self.CheckTenants = channel.unary_unary(
+                '/fairway.v1.Control/CheckTenants',
+                request_serializer=proto_dot_tenants__api__pb2.CheckTenantsRequest.SerializeToString,
+                response_deserializer=proto_dot_tenants__api__pb2.CheckTenantsReply.FromString,
+                _registered_method=True)
         self.SetQuota = channel.unary_unary(
                 '/fairway.v1.Control/SetQuota',
                 request_serializer=proto_dot_budgets__api__pb2.SetQuotaRequest.SerializeToString,
@@ -1538,6 +1564,38 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CreateTenant(self, request, context):
+        """Creates an isolated tenant, or isolates one that exists.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateTenant(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListTenants(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveTenant(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckTenants(self, request, context):
+        """Fails while a host runs a build that ignores the metadata fairway-tenant. Call it before sending that.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SetQuota(self, request, context):
         """How much a tenant may have.
         """
@@ -2012,6 +2070,31 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RemoveFile,
                     request_deserializer=proto_dot_files__pb2.RemoveFileRequest.FromString,
                     response_serializer=proto_dot_files__pb2.RemoveFileReply.SerializeToString,
+            ),
+            'CreateTenant': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateTenant,
+                    request_deserializer=proto_dot_tenants__api__pb2.SetTenantRequest.FromString,
+                    response_serializer=proto_dot_tenants__api__pb2.SetTenantReply.SerializeToString,
+            ),
+            'UpdateTenant': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateTenant,
+                    request_deserializer=proto_dot_tenants__api__pb2.SetTenantRequest.FromString,
+                    response_serializer=proto_dot_tenants__api__pb2.SetTenantReply.SerializeToString,
+            ),
+            'ListTenants': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListTenants,
+                    request_deserializer=proto_dot_tenants__api__pb2.ListTenantsRequest.FromString,
+                    response_serializer=proto_dot_tenants__api__pb2.ListTenantsReply.SerializeToString,
+            ),
+            'RemoveTenant': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveTenant,
+                    request_deserializer=proto_dot_tenants__api__pb2.RemoveTenantRequest.FromString,
+                    response_serializer=proto_dot_tenants__api__pb2.RemoveTenantReply.SerializeToString,
+            ),
+            'CheckTenants': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckTenants,
+                    request_deserializer=proto_dot_tenants__api__pb2.CheckTenantsRequest.FromString,
+                    response_serializer=proto_dot_tenants__api__pb2.CheckTenantsReply.SerializeToString,
             ),
             'SetQuota': grpc.unary_unary_rpc_method_handler(
                     servicer.SetQuota,
@@ -4092,6 +4175,141 @@ class Control:
             '/fairway.v1.Control/RemoveFile',
             proto_dot_files__pb2.RemoveFileRequest.SerializeToString,
             proto_dot_files__pb2.RemoveFileReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateTenant(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/CreateTenant',
+            proto_dot_tenants__api__pb2.SetTenantRequest.SerializeToString,
+            proto_dot_tenants__api__pb2.SetTenantReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateTenant(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/UpdateTenant',
+            proto_dot_tenants__api__pb2.SetTenantRequest.SerializeToString,
+            proto_dot_tenants__api__pb2.SetTenantReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListTenants(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ListTenants',
+            proto_dot_tenants__api__pb2.ListTenantsRequest.SerializeToString,
+            proto_dot_tenants__api__pb2.ListTenantsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveTenant(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RemoveTenant',
+            proto_dot_tenants__api__pb2.RemoveTenantRequest.SerializeToString,
+            proto_dot_tenants__api__pb2.RemoveTenantReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckTenants(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/CheckTenants',
+            proto_dot_tenants__api__pb2.CheckTenantsRequest.SerializeToString,
+            proto_dot_tenants__api__pb2.CheckTenantsReply.FromString,
             options,
             channel_credentials,
             insecure,

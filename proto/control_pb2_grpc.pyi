@@ -29,6 +29,7 @@ from proto import route_ca_pb2 as _route_ca_pb2
 from proto import shipped_pb2 as _shipped_pb2
 from proto import standalone_pb2 as _standalone_pb2
 from proto import storage_pb2 as _storage_pb2
+from proto import tenants_api_pb2 as _tenants_api_pb2
 from proto import volume_data_pb2 as _volume_data_pb2
 from proto import why_pb2 as _why_pb2
 from proto.budgets_api_pb2 import ListQuotasReply as ListQuotasReply
@@ -434,6 +435,13 @@ class ControlStub:
     """Secrets and configs. What is in a secret is never told."""
     ListFiles: _grpc.UnaryUnaryMultiCallable[_files_pb2.ListFilesRequest, _files_pb2.ListFilesReply]
     RemoveFile: _grpc.UnaryUnaryMultiCallable[_files_pb2.RemoveFileRequest, _files_pb2.RemoveFileReply]
+    CreateTenant: _grpc.UnaryUnaryMultiCallable[_tenants_api_pb2.SetTenantRequest, _tenants_api_pb2.SetTenantReply]
+    """Creates an isolated tenant, or isolates one that exists."""
+    UpdateTenant: _grpc.UnaryUnaryMultiCallable[_tenants_api_pb2.SetTenantRequest, _tenants_api_pb2.SetTenantReply]
+    ListTenants: _grpc.UnaryUnaryMultiCallable[_tenants_api_pb2.ListTenantsRequest, _tenants_api_pb2.ListTenantsReply]
+    RemoveTenant: _grpc.UnaryUnaryMultiCallable[_tenants_api_pb2.RemoveTenantRequest, _tenants_api_pb2.RemoveTenantReply]
+    CheckTenants: _grpc.UnaryUnaryMultiCallable[_tenants_api_pb2.CheckTenantsRequest, _tenants_api_pb2.CheckTenantsReply]
+    """Fails while a host runs a build that ignores the metadata fairway-tenant. Call it before sending that."""
     SetQuota: _grpc.UnaryUnaryMultiCallable[_budgets_api_pb2.SetQuotaRequest, _budgets_api_pb2.SetQuotaReply]
     """How much a tenant may have."""
     ListQuotas: _grpc.UnaryUnaryMultiCallable[_budgets_api_pb2.ListQuotasRequest, _budgets_api_pb2.ListQuotasReply]
@@ -562,6 +570,13 @@ class ControlAsyncStub(ControlStub):
     """Secrets and configs. What is in a secret is never told."""
     ListFiles: _aio.UnaryUnaryMultiCallable[_files_pb2.ListFilesRequest, _files_pb2.ListFilesReply]  # type: ignore[assignment]
     RemoveFile: _aio.UnaryUnaryMultiCallable[_files_pb2.RemoveFileRequest, _files_pb2.RemoveFileReply]  # type: ignore[assignment]
+    CreateTenant: _aio.UnaryUnaryMultiCallable[_tenants_api_pb2.SetTenantRequest, _tenants_api_pb2.SetTenantReply]  # type: ignore[assignment]
+    """Creates an isolated tenant, or isolates one that exists."""
+    UpdateTenant: _aio.UnaryUnaryMultiCallable[_tenants_api_pb2.SetTenantRequest, _tenants_api_pb2.SetTenantReply]  # type: ignore[assignment]
+    ListTenants: _aio.UnaryUnaryMultiCallable[_tenants_api_pb2.ListTenantsRequest, _tenants_api_pb2.ListTenantsReply]  # type: ignore[assignment]
+    RemoveTenant: _aio.UnaryUnaryMultiCallable[_tenants_api_pb2.RemoveTenantRequest, _tenants_api_pb2.RemoveTenantReply]  # type: ignore[assignment]
+    CheckTenants: _aio.UnaryUnaryMultiCallable[_tenants_api_pb2.CheckTenantsRequest, _tenants_api_pb2.CheckTenantsReply]  # type: ignore[assignment]
+    """Fails while a host runs a build that ignores the metadata fairway-tenant. Call it before sending that."""
     SetQuota: _aio.UnaryUnaryMultiCallable[_budgets_api_pb2.SetQuotaRequest, _budgets_api_pb2.SetQuotaReply]  # type: ignore[assignment]
     """How much a tenant may have."""
     ListQuotas: _aio.UnaryUnaryMultiCallable[_budgets_api_pb2.ListQuotasRequest, _budgets_api_pb2.ListQuotasReply]  # type: ignore[assignment]
@@ -1131,6 +1146,43 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _files_pb2.RemoveFileRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_files_pb2.RemoveFileReply, _abc.Awaitable[_files_pb2.RemoveFileReply]]: ...
+
+    @_abc_1.abstractmethod
+    def CreateTenant(
+        self,
+        request: _tenants_api_pb2.SetTenantRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_tenants_api_pb2.SetTenantReply, _abc.Awaitable[_tenants_api_pb2.SetTenantReply]]:
+        """Creates an isolated tenant, or isolates one that exists."""
+
+    @_abc_1.abstractmethod
+    def UpdateTenant(
+        self,
+        request: _tenants_api_pb2.SetTenantRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_tenants_api_pb2.SetTenantReply, _abc.Awaitable[_tenants_api_pb2.SetTenantReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListTenants(
+        self,
+        request: _tenants_api_pb2.ListTenantsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_tenants_api_pb2.ListTenantsReply, _abc.Awaitable[_tenants_api_pb2.ListTenantsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveTenant(
+        self,
+        request: _tenants_api_pb2.RemoveTenantRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_tenants_api_pb2.RemoveTenantReply, _abc.Awaitable[_tenants_api_pb2.RemoveTenantReply]]: ...
+
+    @_abc_1.abstractmethod
+    def CheckTenants(
+        self,
+        request: _tenants_api_pb2.CheckTenantsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_tenants_api_pb2.CheckTenantsReply, _abc.Awaitable[_tenants_api_pb2.CheckTenantsReply]]:
+        """Fails while a host runs a build that ignores the metadata fairway-tenant. Call it before sending that."""
 
     @_abc_1.abstractmethod
     def SetQuota(

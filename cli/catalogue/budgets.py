@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cli.catalogue.command import DETACH, OUTPUT, QUIET, TIMEOUT, Command, flag, option
 
-_TENANT = option("tenant", metavar="TENANT", help="tenant name; objects without a tenant belong to default")
+_TENANT = option("name", metavar="TENANT", help="tenant name; objects without a tenant belong to default")
 
 BUDGETS: tuple[Command, ...] = (
     Command(

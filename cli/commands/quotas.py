@@ -16,7 +16,7 @@ _SHOWN: dict[str, Callable[[int], str]] = {"cpu": words.cores, "memory": words.s
 
 
 def change(options: argparse.Namespace) -> int:
-    request = control_pb2.SetQuotaRequest(tenant=options.tenant)
+    request = control_pb2.SetQuotaRequest(tenant=options.name)
     for field in QUOTA.fields:
         text = getattr(options, field.key.replace("-", "_"))
         if text == "none":
@@ -28,7 +28,9 @@ def change(options: argparse.Namespace) -> int:
                 raise CommandFailed("quota set", f"--{field.key}: {error}, nor `none`", EXIT_USAGE) from None
     if not request.unbound and not request.quota.ListFields():
         raise CommandFailed("quota set", "no limit is given; see: fairway quota set --help", EXIT_USAGE)
-    reply = connect(options).ask(f"set the quota of {options.tenant}", repeatable=True).SetQuota(request)
+    reply = (
+        connect(options, all_tenants=True).ask(f"set the quota of {options.name}", repeatable=True).SetQuota(request)
+    )
     return _print_one(options, reply.quota)
 
 
@@ -44,19 +46,19 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def show(options: argparse.Namespace) -> int:
-    (view,) = _list(options, f"show the quota of {options.tenant}", options.tenant).quotas
+    (view,) = _list(options, f"show the quota of {options.name}", options.name).quotas
     return _print_one(options, view)
 
 
 def remove(options: argparse.Namespace) -> int:
-    request = control_pb2.RemoveQuotaRequest(tenant=options.tenant)
-    reply = connect(options).ask(f"remove the quota of {options.tenant}").RemoveQuota(request)
-    return output.print_result(options, reply.quota, f"Tenant {options.tenant} no longer has a quota.")
+    request = control_pb2.RemoveQuotaRequest(tenant=options.name)
+    reply = connect(options, all_tenants=True).ask(f"remove the quota of {options.name}").RemoveQuota(request)
+    return output.print_result(options, reply.quota, f"Tenant {options.name} no longer has a quota.")
 
 
 def _list(options: argparse.Namespace, asked: str, tenant: str) -> control_pb2.ListQuotasReply:
     request = control_pb2.ListQuotasRequest(tenant=tenant)
-    return connect(options).read(asked).ListQuotas(request)
+    return connect(options, all_tenants=True).read(asked).ListQuotas(request)
 
 
 def _print_one(options: argparse.Namespace, view: control_pb2.QuotaView) -> int:

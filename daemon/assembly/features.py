@@ -36,6 +36,7 @@ from daemon.api.control.secrets import ControlFiles
 from daemon.api.control.standalone import ControlStandalone
 from daemon.api.control.task_access import ControlTaskAccess
 from daemon.api.control.tasks import ControlTasks
+from daemon.api.control.tenants import ControlTenants
 from daemon.api.control.volumes import ControlVolumes
 from daemon.api.host.chaos import ChaosApi
 from daemon.api.host.doctor import DoctorApi
@@ -190,7 +191,7 @@ def tasks(parts: Parts) -> Iterator[Feature]:
 def apps(parts: Parts) -> Iterator[Feature]:
     if parts.voter is not None:
         handlers = ControlApps, ControlJobs, ControlShipped, ControlBudgets, ControlPermissions, ControlStandalone
-        yield Feature(control_handlers=[make() for make in (*handlers, ControlObjects)])
+        yield Feature(control_handlers=[make() for make in (*handlers, ControlObjects, ControlTenants)])
 
 
 def networks(parts: Parts) -> Iterator[Feature]:
