@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.ingress.route_names import RouteNames
-from daemon.state.endpoints import endpoint_of, frontends
+from daemon.state.endpoints import endpoint_of, frontend_of
 from net.proxy.table import Entry, certified_as, route_table, tls_of
 from proto import http_pb2 as http
 from proto import objects_pb2 as objects
@@ -14,8 +14,8 @@ from spec.http.routes import forwards
 
 def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
     """A route that is hidden may be the one that sets `tls` for a host name."""
-    views, shown = [], route_table(frontends(store))
-    table = shown if store is whole(store) else route_table(frontends(whole(store)))
+    views, shown = [], _table(store)
+    table = shown if store is whole(store) else _table(whole(store))
     for host, entries in shown.items():
         name = certified_as(table, host)
         tls, issued = tls_of(table.get(name, ())), whole(store).table(http.Certificate).unique("name", name)
@@ -33,6 +33,11 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
                 view.problem = issued.problem or (view.problem if issued.chain_pem else "waits for its certificate")
             views.append(view)
     return views
+
+
+def _table(store: Store) -> dict[str, list[Entry]]:
+    routed = (frontend_of(store, each) for each in store.table(objects.Service) if each.spec.http.routes)
+    return route_table(filter(None, routed))
 
 
 def _backends(store: Store, entry: Entry) -> list[http.BackendView]:

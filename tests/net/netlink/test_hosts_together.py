@@ -150,6 +150,14 @@ def test_outside_sources_reach_tasks_only_where_they_are_trusted(world: World) -
     assert ask(world.client, "10.120.0.2") == ("one.1", CLIENT)
 
 
+def test_a_trusted_range_that_includes_the_pool_does_not_trust_tasks(world: World) -> None:
+    world.apply(config=replace(CONFIG, trusted_cidrs=("0.0.0.0/0",)))
+    shell(world.client, "ip route replace 10.112.0.0/12 via 198.51.100.1")
+    assert ask(world.client, "10.112.2.11") == ("web.2", CLIENT)
+    for task in ("web1", "web2"):
+        refused_at_once(world.tasks[task], "10.112.2.12")
+
+
 @pytest.mark.parametrize("place", ["task", "host", "client"])
 def test_no_ready_backend_means_refused_at_once(world: World, place: str) -> None:
     namespace = {"task": world.tasks["web1"], "host": world.hosts[0].namespace, "client": world.client}[place]
