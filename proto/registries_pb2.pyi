@@ -57,6 +57,7 @@ class Registry(_message.Message):
     USER_FIELD_NUMBER: _builtins.int
     SEALED_PASSWORD_FIELD_NUMBER: _builtins.int
     CREDENTIAL_HELPER_FIELD_NUMBER: _builtins.int
+    ALLOW_INTERNAL_FIELD_NUMBER: _builtins.int
     insecure: _builtins.bool
     """plain HTTP"""
     ca_pem: _builtins.str
@@ -67,6 +68,8 @@ class Registry(_message.Message):
     """AES-256-GCM under the cluster key, which only voters hold"""
     credential_helper: _builtins.str
     """in place of a user: path of a program on the voters, with Docker's protocol"""
+    allow_internal: _builtins.bool
+    """limited callers may pull from it although it is at a loopback or cluster address"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: host[:port], as images are named after it"""
@@ -85,10 +88,11 @@ class Registry(_message.Message):
         user: _builtins.str = ...,
         sealed_password: _builtins.bytes = ...,
         credential_helper: _builtins.str = ...,
+        allow_internal: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "credential_helper", b"credential_helper", "insecure", b"insecure", "meta", b"meta", "mirrors", b"mirrors", "sealed_password", b"sealed_password", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_internal", b"allow_internal", "ca_pem", b"ca_pem", "credential_helper", b"credential_helper", "insecure", b"insecure", "meta", b"meta", "mirrors", b"mirrors", "sealed_password", b"sealed_password", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -109,6 +113,7 @@ class UpdateRegistryRequest(_message.Message):
     LOGIN_FIELD_NUMBER: _builtins.int
     LOGOUT_FIELD_NUMBER: _builtins.int
     CREDENTIAL_HELPER_FIELD_NUMBER: _builtins.int
+    ALLOW_INTERNAL_FIELD_NUMBER: _builtins.int
     registry: _builtins.str
     insecure: _builtins.bool
     ca_pem: _builtins.str
@@ -117,6 +122,7 @@ class UpdateRegistryRequest(_message.Message):
     """also removes a credential helper"""
     credential_helper: _builtins.str
     """tried before it is kept, and replaces a login; empty: none"""
+    allow_internal: _builtins.bool
     @_builtins.property
     def mirrors(self) -> Global___MirrorList: ...
     @_builtins.property
@@ -133,17 +139,22 @@ class UpdateRegistryRequest(_message.Message):
         login: Global___Login | None = ...,
         logout: _builtins.bool = ...,
         credential_helper: _builtins.str | None = ...,
+        allow_internal: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_ca_pem", b"_ca_pem", "_credential_helper", b"_credential_helper", "_insecure", b"_insecure", "ca_pem", b"ca_pem", "credential_helper", b"credential_helper", "insecure", b"insecure", "login", b"login", "mirrors", b"mirrors"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_allow_internal", b"_allow_internal", "_ca_pem", b"_ca_pem", "_credential_helper", b"_credential_helper", "_insecure", b"_insecure", "allow_internal", b"allow_internal", "ca_pem", b"ca_pem", "credential_helper", b"credential_helper", "insecure", b"insecure", "login", b"login", "mirrors", b"mirrors"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ca_pem", b"_ca_pem", "_credential_helper", b"_credential_helper", "_insecure", b"_insecure", "ca_pem", b"ca_pem", "credential_helper", b"credential_helper", "insecure", b"insecure", "login", b"login", "logout", b"logout", "mirrors", b"mirrors", "registry", b"registry"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_allow_internal", b"_allow_internal", "_ca_pem", b"_ca_pem", "_credential_helper", b"_credential_helper", "_insecure", b"_insecure", "allow_internal", b"allow_internal", "ca_pem", b"ca_pem", "credential_helper", b"credential_helper", "insecure", b"insecure", "login", b"login", "logout", b"logout", "mirrors", b"mirrors", "registry", b"registry"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__allow_internal: _TypeAlias = _typing.Literal["allow_internal"]  # noqa: Y015
+    _WhichOneofArgType__allow_internal: _TypeAlias = _typing.Literal["_allow_internal", b"_allow_internal"]  # noqa: Y015
     _WhichOneofReturnType__ca_pem: _TypeAlias = _typing.Literal["ca_pem"]  # noqa: Y015
     _WhichOneofArgType__ca_pem: _TypeAlias = _typing.Literal["_ca_pem", b"_ca_pem"]  # noqa: Y015
     _WhichOneofReturnType__credential_helper: _TypeAlias = _typing.Literal["credential_helper"]  # noqa: Y015
     _WhichOneofArgType__credential_helper: _TypeAlias = _typing.Literal["_credential_helper", b"_credential_helper"]  # noqa: Y015
     _WhichOneofReturnType__insecure: _TypeAlias = _typing.Literal["insecure"]  # noqa: Y015
     _WhichOneofArgType__insecure: _TypeAlias = _typing.Literal["_insecure", b"_insecure"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__allow_internal) -> _WhichOneofReturnType__allow_internal | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__ca_pem) -> _WhichOneofReturnType__ca_pem | None: ...
     @_typing.overload

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from proto.registries_pb2 import UpdateRegistryRequest
+from proto.registries_pb2 import Registry, UpdateRegistryRequest
 from spec.references import DEFAULT_REGISTRY
 
 MIRRORS_MAX = 8
@@ -14,6 +14,7 @@ PASSWORD_BYTES_MAX = 16 << 10
 HELPER_CHARACTERS_MAX = 1024
 # What Docker Hub's API is called; every other registry is where its name says.
 DOCKER_HUB_HOST = "registry-1.docker.io"
+LOCAL_REGISTRY = "local"  # among a tenant's registries: images that are loaded or built
 _HOST = r"(?:[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\])(?::[0-9]{1,5})?"
 _REGISTRY = re.compile(_HOST)
 _MIRROR = re.compile(rf"({_HOST})(/[a-z0-9._-]+)*/?")
@@ -37,6 +38,12 @@ def parse_mirror(text: str) -> tuple[str, str]:
         raise ValueError(f"{text!r} is no mirror: write HOST[:PORT][/PATH]")
     host = match[1]
     return host, plain[len(host) :].strip("/")
+
+
+def admin_settings(registry: Registry) -> tuple[object, ...]:
+    """All but the login: these decide where the leader connects to, whom it trusts and what it runs as root."""
+    mirrors = tuple(registry.mirrors)
+    return registry.insecure, registry.ca_pem, mirrors, registry.credential_helper, registry.allow_internal
 
 
 def check_update(request: UpdateRegistryRequest) -> None:

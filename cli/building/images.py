@@ -77,8 +77,11 @@ def _shown(command: Sequence[str], order: Order, stream: TextIO) -> int:
 
 def load(builder: Builder, order: Order, built: str, cluster: Cluster, stream: TextIO) -> None:
     """Gives the cluster what was built, unless it has the same already. Raises CommandFailed."""
-    if _image_id(builder, built) == _id_in_cluster(cluster, order.image):
+    found = inspected(cluster, order.image)
+    if found is not None and _image_id(builder, built) == hashlib.sha256(found.config).hexdigest():
         print(f"{order.image} has not changed", file=stream)
+        if found.image.app:  # only that app has it so far
+            _tag(cluster, control_pb2.TagImageRequest(image=order.image, name=order.image))
     else:
         asked = f"load the image {order.image}"
         reply = image_archives.load(cluster, asked, asked, _archive(builder, built, asked), order.image)
@@ -121,14 +124,8 @@ def _image_id(builder: Builder, built: str) -> str:
     return done.stdout.strip().removeprefix("sha256:")
 
 
-def _id_in_cluster(cluster: Cluster, image: str) -> str | None:
-    """None where the cluster has no such image."""
-    found = inspected(cluster, image)
-    return hashlib.sha256(found.config).hexdigest() if found is not None else None
-
-
-def inspected(cluster: Cluster, image: str) -> control_pb2.InspectImageReply | None:
-    """What the cluster says of an image; None where it has none of this name."""
+def inspected(cluster: Cluster, image: str, app: str = "") -> control_pb2.InspectImageReply | None:
+    """What the cluster says of an image; None where it has none of this name, or the latest is not for `app`."""
     request = control_pb2.InspectImageRequest(image=image)
     try:
         reply = cluster.read(f"look for the image {image}").InspectImage(request)
@@ -137,5 +134,7 @@ def inspected(cluster: Cluster, image: str) -> control_pb2.InspectImageReply | N
         if hasattr(cause, "code") and cause.code() is grpc.StatusCode.NOT_FOUND:
             return None
         raise
+    if app and reply.image.app not in ("", app):
+        return None
     # What is asked for may also be the beginning of another one's digest.
     return reply if reply.image.meta.name in whole_names(image) else None

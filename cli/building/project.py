@@ -74,11 +74,13 @@ def build_missing(
     built = frozenset(names[name] for name in own)
     if when is When.NEVER:
         for image in sorted(built):
-            if images.inspected(cluster, image) is None:
+            if images.inspected(cluster, image, app.name) is None:
                 output.warn(f"image {image} is not in the cluster: build it with `fairway build`")
         return built
     forced = [name for name in found if when is When.ALWAYS or _says_build(model, name)]
-    missing = [name for name in found if name not in forced and images.inspected(cluster, names[name]) is None]
+    missing = [
+        name for name in found if name not in forced and images.inspected(cluster, names[name], app.name) is None
+    ]
     if not forced and not missing:
         return built
     asked, wishes = f"deploy {app.name}", wishes or Wishes()
@@ -95,7 +97,9 @@ def images_to_build(model: Model, app: control_pb2.AppSpec, cluster: Cluster) ->
     """What `build_missing` would build by default, unless a registry has it."""
     names = {name: image_of(model, name, app.name) for name in sections(model) if name in app.services}
     return [
-        image for name, image in names.items() if _says_build(model, name) or images.inspected(cluster, image) is None
+        image
+        for name, image in names.items()
+        if _says_build(model, name) or images.inspected(cluster, image, app.name) is None
     ]
 
 

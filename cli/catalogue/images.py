@@ -166,6 +166,8 @@ IMAGES: tuple[Command, ...] = (
                 help="path of a Docker credential helper on the voters; replaces a login",
             ),
             flag("--no-credential-helper", help="remove the credential helper"),
+            flag("--allow-internal", help="let tenants pull from it although it is on a host or in the cluster"),
+            flag("--no-allow-internal", help="undo --allow-internal"),
             OUTPUT,
         ),
     ),

@@ -18,6 +18,7 @@ from cli.moments import option_duration_ms
 from cli.own_host import ask_or_own
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
+from spec.app import DEFAULT_TENANT
 
 CHUNK_BYTES = 512 << 10
 
@@ -89,7 +90,7 @@ def ls(options: argparse.Namespace) -> int:
         lambda local: local.ListOwnImages(request, timeout=CALL_SECONDS_MAX),
         repeatable=True,
     )
-    images = sorted(reply.images, key=lambda image: image.meta.name)
+    images = sorted(reply.images, key=lambda image: (image.meta.name, image.meta.tenant, image.app))
     if options.quiet:
         print("".join(f"{image.meta.name}\n" for image in images), end="")
     elif options.output == "json":
@@ -98,6 +99,9 @@ def ls(options: argparse.Namespace) -> int:
         headings = ["IMAGE", "DIGEST", "SIZE", "HOSTS"]
         if options.output == "wide":
             headings += ["PLATFORM", "ID"]
+        of_tenants = len({image.meta.tenant or DEFAULT_TENANT for image in images}) > 1
+        of_apps = any(image.app for image in images)
+        headings += ["TENANT"] * of_tenants + ["APP"] * of_apps
         rows = []
         for image in images:
             digest = image.manifest_digest
@@ -109,6 +113,7 @@ def ls(options: argparse.Namespace) -> int:
             ]
             if options.output == "wide":
                 row += [f"{image.operating_system}/{image.architecture}", image.meta.id]
+            row += [image.meta.tenant or DEFAULT_TENANT] * of_tenants + [image.app or "-"] * of_apps
             rows.append(row)
         output.print_table(headings, rows)
     return EXIT_OK
@@ -155,6 +160,7 @@ def _document(data: bytes) -> dict[str, Any]:
 def _facts(reply: control_pb2.InspectImageReply, config: dict[str, Any]) -> Iterator[tuple[str, str]]:
     image, runs = reply.image, config.get("config") or {}
     yield "Image", image.meta.name
+    yield "App", image.app
     yield "Digest", image.manifest_digest
     yield "Index", image.index_digest
     yield "Platform", f"{image.operating_system}/{image.architecture}"

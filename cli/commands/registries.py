@@ -20,6 +20,7 @@ _OPPOSITES = (
     ("ca", "no_ca"),
     ("mirror", "no_mirrors"),
     ("credential_helper", "no_credential_helper"),
+    ("allow_internal", "no_allow_internal"),
 )
 
 
@@ -69,6 +70,8 @@ def update(options: argparse.Namespace) -> int:
         request.mirrors.mirrors.extend(options.mirror)
     if options.credential_helper or options.no_credential_helper:
         request.credential_helper = options.credential_helper
+    if options.allow_internal or options.no_allow_internal:
+        request.allow_internal = options.allow_internal
     return _update(options, asked, request, f"Set registry {options.registry}")
 
 
@@ -91,6 +94,8 @@ def _update(options: argparse.Namespace, asked: str, request: control_pb2.Update
     reply = connect(options).ask(asked).UpdateRegistry(request, timeout=LOGIN_SECONDS_MAX)
     if request.credential_helper and not reply.registry.credential_helper:
         raise CommandFailed(asked, "the leader's version has no credential helpers: upgrade all hosts first")
+    if request.allow_internal and not reply.registry.allow_internal:
+        raise CommandFailed(asked, "the leader's version has no --allow-internal: upgrade all hosts first")
     return output.print_result(options, reply.registry, done)
 
 
@@ -103,7 +108,7 @@ def ls(options: argparse.Namespace) -> int:
         ("REGISTRY", "BY", "CA", "USER", "MIRRORS"),
         lambda registry: (
             registry.meta.name,
-            "HTTP" if registry.insecure else "HTTPS",
+            ("HTTP" if registry.insecure else "HTTPS") + ", internal" * registry.allow_internal,
             "own" if registry.ca_pem else "-",
             registry.user or registry.credential_helper or "-",
             ", ".join(registry.mirrors) or "-",

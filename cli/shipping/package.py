@@ -47,6 +47,7 @@ def add_package(cluster: Cluster, request: StartMaintenanceRequest, options: arg
             trial = StartMaintenanceRequest(spec=request.spec, script=request.script, dry_run=True)
             # What the cluster refuses is not uploaded.
             cluster.ask(ASKED, repeatable=True).StartMaintenance(trial)
+            cluster.tenant = ""  # the package is the cluster's, whatever FAIRWAY_TENANT says
             send_if_missing(cluster, ASKED, packed)
 
 

@@ -7,7 +7,6 @@ from typing import Any
 
 from daemon.access.rights import Rights
 from daemon.errors import Kind, Refused
-from daemon.state.images import SHARED, ImageScope, Scopes
 from daemon.state.tenants import isolated_tenants, tenant_of
 from proto import objects_pb2 as objects
 from proto.rules.callers import Rule, Scope
@@ -45,14 +44,6 @@ class Access:
         if isinstance(stored, objects.Image | objects.Registry) and not (stored.meta.tenant or self.isolated):
             return self.tenant
         return tenant_of(stored)
-
-    @property
-    def image_scopes(self) -> Scopes:
-        """Where the call stores images: for the whole tenant, or else for each app that the caller has a grant for."""
-        if self.rights.has(self.verb, self.tenant):
-            return (ImageScope(self.tenant) if self.isolated else SHARED,)
-        apps = {grant.app for grant in self.rights.with_verb(self.verb) if grant.tenant == self.tenant}
-        return tuple(ImageScope(self.tenant, app) for app in sorted(apps))
 
 
 def admit(store: Store, rights: Rights, rule: Rule, asked: str, named: str = "") -> Access:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+from daemon.access import images
 from daemon.access.admission import Access
 from daemon.access.redaction import for_tenants, without_values
 from daemon.state.services import called
@@ -34,6 +35,8 @@ def planning_view(store: Store, access: Access) -> Store:
 def may_use(access: Access, stored: Any) -> bool:
     """Whether the caller has the call's verb on an object of a tenant that the call reaches."""
     rights, verb, tenant = access.rights, access.verb, access.tenant_of(stored)
+    if images.is_hidden(access, stored):
+        return False
     if rights.has(verb, tenant, app_of(stored)):
         return True
     if isinstance(stored, _FOR_ALL_APPS) and not app_of(stored):

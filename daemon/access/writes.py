@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from daemon.access import images
 from daemon.access.admission import Access
 from daemon.access.views import planning_view
 from daemon.access.walls import check_walls
@@ -53,6 +54,8 @@ def _check(access: Access, stored: Any, verb: Verb) -> None:
 
 def _verb_for(access: Access, change: Change) -> Verb:
     """Whoever may deploy may not delete data."""
+    if images.needs_admin(change):
+        return Verb.ADMIN
     before, after = change.before, change.after
     if isinstance(before, objects.Volume) and not before.removing and getattr(after, "removing", True):
         return Verb.MANAGE

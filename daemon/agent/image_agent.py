@@ -24,7 +24,7 @@ from daemon.host.view import HostView
 from daemon.rpc.peers import Peers
 from daemon.rpc.service import Receive
 from daemon.runtime_failures import refused
-from daemon.state.images import further_digests
+from daemon.state.images import further_digests, name_on_hosts, scope_of
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.host_pb2 import OfferedLayer
@@ -290,7 +290,7 @@ class ImageAgent:
             self._fetched[digest] = 0, image.size_bytes
             try:
                 fetched = await self._images.import_blobs(
-                    image.meta.name,
+                    name_on_hosts(scope_of(image), image.meta.name, digest),
                     digest,
                     partial(self._read_counted, sources, digest),
                     layers_at_once=LAYERS_AT_ONCE_MAX,

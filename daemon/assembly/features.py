@@ -217,12 +217,12 @@ def images(parts: Parts) -> Iterator[Feature]:
     yield Feature(host_handlers=[ImagesApi(blobs, parts.images)])
     if voter is not None and pulls is not None:
         # A deploy by the command line has pulled already; what else comes may be loaded in the next moment.
-        wakes = changes_to("services", "images", "registries")
+        wakes = changes_to("services", "images", "registries", "tenants")
         yield Feature(
             starts=[pulls.offers.run],
-            leader_loops=[Loop("image pulls", 2, WantedPulls(voter.store, pulls).work, wakes=wakes, settle_s=2)],
+            leader_loops=[Loop("image pulls", 2, WantedPulls(voter, pulls).work, wakes=wakes, settle_s=2)],
             control_handlers=[
-                ControlImages(store, config.host.state_folder / "incoming", parts.images.changed, pulls),
+                ControlImages(store, parts.images.changed, pulls),
                 ControlRegistries(pulls),
             ],
         )

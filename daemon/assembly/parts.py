@@ -35,6 +35,7 @@ from daemon.doctor.host_doctor import HostDoctor
 from daemon.doctor.metrics import Registry
 from daemon.doctor.subject import Subject
 from daemon.garbage.collector import Collector
+from daemon.garbage.observation import INCOMING
 from daemon.host.description import own_permissions
 from daemon.host.disk_space import Room
 from daemon.host.view import HostView
@@ -45,6 +46,7 @@ from daemon.ingress.given_secrets import secret_sources
 from daemon.ingress.proxy_agent import ProxyAgent
 from daemon.joining.join_client import renew_by_join_port
 from daemon.machine import Machine
+from daemon.pulling.intake import Intake
 from daemon.pulling.pulls import ImagePulls
 from daemon.rpc.peers import Peers
 from daemon.rpc.trust import Trust
@@ -85,7 +87,10 @@ class Parts:
 
         room = Room(config.garbage.high_percent, config.garbage.low_percent, machine.system.statvfs)
         self.images = images = ImageAgent(runtime.images, runtime.spaces, view, peers, reports, room, node_id)
-        self.pulls = ImagePulls(voter, runtime.images, images.changed) if voter is not None else None
+        self.pulls: ImagePulls | None = None
+        if voter is not None:
+            intake = Intake(voter.store, room, config.host.state_folder / INCOMING)
+            self.pulls = ImagePulls(voter, runtime.images, intake, images.changed)
 
         network_agent = NetworkAgent(network, node_id, view, reports, config.network.metadata_service_allowed)
         failsafe = Failsafe(partial(leader_of, peers), machine.sockets)

@@ -26,7 +26,7 @@ from daemon.deploying.checks import check_app
 from daemon.deploying.compose_level import has_hostname_template, says_compose, says_storage
 from daemon.deploying.diff import spec_changes
 from daemon.deploying.external import check_shared_name, names_external, settle_external
-from daemon.deploying.images import note_images
+from daemon.deploying.images import check_origins, note_images
 from daemon.deploying.origin import remembered, same_project
 from daemon.deploying.outside_addresses import check_fixed_addresses, check_floating
 from daemon.deploying.permission_checks import check_permissions, settle_confinement
@@ -97,6 +97,7 @@ def plan_deploy(
     app = settle_confinement(store, app)
     check_permissions(store, app)
     _check_ipv6(store, app)
+    check_origins(store, app, images_to_build)
     deploy = _Deploy(store, app, now_unix_ms, new_id, files, origin)
     deploy.tenant_and_app()
     deploy.networks()

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from daemon.pulling.allowed_registries import allows, check_origin, origin_of, repository_of
 from daemon.state.images import app_scopes, find_image
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
+from spec.registries import LOCAL_REGISTRY
 
 
 def note_images(
@@ -33,6 +35,22 @@ def note_images(
             to_pull.add(image)
     reply.images_to_build.extend(sorted(set(to_build or ())))
     reply.images_to_pull.extend(sorted(to_pull))
+
+
+def check_origins(store: Store, app: control.AppSpec, to_build: Collection[str] | None) -> None:
+    """Raises Refused where an image is not from a registry that the tenant is limited to."""
+    tenant = app.tenant or DEFAULT_TENANT
+    scopes = app_scopes(store, tenant, app.name)
+    for name, image, words, policy in _images(app):
+        if image in (to_build or ()):
+            origin = LOCAL_REGISTRY
+        elif found := find_image(store, scopes, image):
+            origin = origin_of(found)
+        elif policy == objects.PULL_POLICY_NEVER or allows(store, tenant, LOCAL_REGISTRY):
+            continue  # it is checked when it comes
+        else:
+            origin = repository_of(image)
+        check_origin(store, tenant, f"service {name}: {words}", origin)
 
 
 def _images(app: control.AppSpec) -> Iterator[tuple[str, str, str, int]]:

@@ -175,7 +175,7 @@ class Collector:
         nodes = self._hosts_up()
         digests = {image.manifest_digest for image in view.images}
         spare = {digest for digest in digests if items_plan.others_that_keep(view.images, nodes, digest, own)}
-        return Need(self._images.needed(), spare, self._unused_unix_ms, self._in_use, self._settled())
+        return Need(self._images.needed(), spare, self._unused_unix_ms, self._in_use, self._settled(), view.images)
 
     def _hosts_up(self) -> set[str]:
         return {node.meta.id for node in self._view.nodes if node.state != objects.NODE_STATE_DOWN}

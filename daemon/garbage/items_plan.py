@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from daemon.garbage.garbage_plan import Item
+from daemon.state.images import scope_of
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from runtime.images.space import ImageSpace
@@ -37,12 +38,15 @@ def image_items(
     spare: Collection[str],
     unused_unix_ms: Mapping[str, int],
     sure: bool,
+    known: Iterable[objects.Image] = (),
 ) -> list[Item]:
-    """`needed`: digests of images that tasks here are made of; `spare`: that others keep; `sure`: these are all."""
+    """`needed`: digests of images that tasks here are made of; `spare`: that others keep; `sure`: these are all.
+    `known`: the cluster's images, which say whose one is."""
     found = []
+    labels = {each.manifest_digest: _label(each) for each in sorted(known, key=scope_of, reverse=True)}
     for image in space.images:
         since = unused_unix_ms.get(image.digest, image.came_unix_ms)
-        name = image.names[0]
+        name = labels.get(image.digest) or image.names[0]
         by_tasks = "tasks here need them" if image.digest in needed else "" if sure else UNSURE
         alone = "" if image.digest in spare else "no two other hosts keep them"
         if is_project_files(name):
@@ -60,6 +64,10 @@ def image_items(
         name = "layers of no image"
         found.append(Item("partial", LOOSE, name, file_system, space.loose, held, since, PARTIAL_KEPT_MS))
     return found
+
+
+def _label(image: objects.Image) -> str:
+    return f"{image.meta.name} (tenant {image.meta.tenant})" if image.meta.tenant else ""
 
 
 def log_items(

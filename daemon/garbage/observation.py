@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,6 +17,7 @@ from daemon.host.disk_space import used_and_whole_bytes
 from daemon.host.system import System
 from daemon.host.view import HostView
 from daemon.ids import is_id
+from proto import objects_pb2 as objects
 from runtime.errors import RuntimeFailure
 from runtime.runtime import Runtime
 from storage.volumes import LocalVolumes
@@ -35,6 +36,7 @@ class Need:
     unused_unix_ms: Mapping[str, int]  # digest -> when one was needed last
     in_use: Callable[[str], bool]  # whether this host is busy with a task
     sure: bool  # a leader has said so since the daemon started
+    images: Sequence[objects.Image] = ()  # of the cluster
 
 
 class Observer:
@@ -66,7 +68,9 @@ class Observer:
         found: list[Item] = []
         if images:
             space, device = await self._runtime.spaces.look(), await trio.to_thread.run_sync(_device, images[0])
-            found += items_plan.image_items(space, device, need.digests, need.spare, need.unused_unix_ms, need.sure)
+            found += items_plan.image_items(
+                space, device, need.digests, need.spare, need.unused_unix_ms, need.sure, need.images
+            )
         counted = _Count()
         logged = await trio.to_thread.run_sync(_folders, logs, counted)
         keep_days = config.garbage.log_keep_days

@@ -21,11 +21,11 @@ class Room:
         self._low_percent = low_percent
         self._statvfs = statvfs
 
-    def has(self, digest: str, size_bytes: int) -> bool:
+    def has(self, digest: str, size_bytes: int, *more_folders: Path) -> bool:
         """Whether an image may be fetched that nobody here waits for. What was given up comes back only where it would
         not have to go again."""
         percent = self._low_percent if digest in self.given_up else self._high_percent
-        for folder in self.folders:
+        for folder in (*self.folders, *more_folders):
             try:
                 status = self._statvfs(folder)
             except OSError:

@@ -5,10 +5,11 @@ Only those that came from a registry and can come from there again: what was loa
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import dataclass
 
 from daemon.host.disk_space import CONDITION
-from daemon.state.images import further_digests, unneeded
+from daemon.state.images import ImageScope, digests_of, scope_of, scopes_for, unneeded
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
@@ -41,7 +42,8 @@ def plan_image_ages(store: Store, now_unix_ms: int, keep_days: int) -> tuple[Tra
     for image in images:
         if image.meta.id in free:
             known = image.unused_since_unix_ms or now_unix_ms
-            since[image.meta.id] = max(known, used_last.get(image.manifest_digest, 0), image.pulled_unix_ms)
+            used_unix_ms = used_last.get((scope_of(image), image.manifest_digest), 0)
+            since[image.meta.id] = max(known, used_unix_ms, image.pulled_unix_ms)
     going: dict[str, str] = {}
     pulled = [image for image in images if image.meta.id in since and image.pulled_unix_ms]
     if keep_days:
@@ -76,13 +78,13 @@ def plan_image_ages(store: Store, now_unix_ms: int, keep_days: int) -> tuple[Tra
     return builder, leaving
 
 
-def _used_last(store: Store) -> dict[str, int]:
-    """Manifest digest -> when the last of its tasks that are remembered ended."""
-    found: dict[str, int] = {}
+def _used_last(store: Store) -> dict[tuple[ImageScope, str], int]:
+    """Scope and manifest digest -> when the last of its tasks that are remembered ended."""
+    found: dict[tuple[ImageScope, str], int] = {}
     for task in store.table(objects.Task):
         if ended(task):
-            for digest in (task.image_digest, *further_digests(task.spec.container)):
-                found[digest] = max(found.get(digest, 0), task.status.finished_unix_ms)
+            for key in itertools.product(scopes_for(store, task), digests_of(task)):
+                found[key] = max(found.get(key, 0), task.status.finished_unix_ms)
     return found
 
 

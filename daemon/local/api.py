@@ -240,7 +240,9 @@ class LocalApi:
 
     async def list_own_images(self, request: control.ListImagesRequest, _caller: Caller) -> control.ListImagesReply:
         parts = self._member("list images")
-        return await own_images(parts.runtime, parts.identity.node_id, with_project_files=request.all)
+        return await own_images(
+            parts.runtime, parts.view.images, parts.identity.node_id, with_project_files=request.all
+        )
 
     async def read_own_space(self, request: garbage.ReadSpaceRequest, _caller: Caller) -> garbage.HostSpace:
         parts = self._member("read what is on the disks", request.nodes)

@@ -23,11 +23,11 @@ def adopt_images(store: Store, tenant: str, builder: TransactionBuilder, new_id:
     copies: dict[str, objects.Image] = {}
     for service in store.table(objects.Service):
         for name in image_names(service.spec.container) if tenant_of(service) == tenant else ():
-            if image := find_image(store, [SHARED], name):
+            if image := find_image(store, (SHARED,), name):
                 copies[image.meta.name] = image
     named = {image.manifest_digest for image in copies.values()}
     for digest in sorted({digest for user, digest in images_in_use(store) if user.tenant == tenant} - named):
-        if image := image_of_digest(store, [SHARED], digest):
+        if image := image_of_digest(store, (SHARED,), digest):
             name = image.meta.name
             copies[name if is_project_files(name) else with_digest(name, digest)] = image
     for name, image in copies.items():

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
 
 from daemon.errors import Kind, Refused
+from daemon.state.images import tenant_scope
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import DATA_LEVEL
+from raft.features import ACCESS_LEVEL, DATA_LEVEL
 from raft.schema import without_secrets
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from runtime.registry.address import Endpoint, ImageName, Source
-from spec.registries import check_update, parse_mirror, registry_name
+from spec.registries import admin_settings, check_update, parse_mirror, registry_name
 
-REGISTRIES_MAX = 200
+REGISTRIES_MAX = 200  # of one tenant
 
 OpenPassword = Callable[[objects.Registry], str]
 
@@ -27,8 +29,27 @@ def checked_name(text: str) -> str:
         raise Refused(str(error)) from error
 
 
-def find_registry(store: Store, name: str) -> objects.Registry | None:
-    return store.table(objects.Registry).unique("name", name)
+def find_registry(store: Store, tenant: str, name: str) -> objects.Registry | None:
+    """Tenants that are not isolated share theirs."""
+    owner = tenant_scope(store, tenant).tenant
+    return store.table(objects.Registry).unique("name", (owner, name) if owner else name)
+
+
+def settings_for(store: Store, tenant: str, name: str) -> objects.Registry:
+    """What a tenant's pulls go by. `store`: the whole one."""
+    own = find_registry(store, tenant, name) or objects.Registry(meta=objects.Meta(name=name))
+    return with_cluster_settings(store, own)
+
+
+def with_cluster_settings(store: Store, own: objects.Registry) -> objects.Registry:
+    """How to reach a registry is the same for all, unless an admin has set it for the tenant. A login never is."""
+    shared = store.table(objects.Registry).unique("name", own.meta.name)
+    if shared is None or shared.meta.id == own.meta.id:
+        return own
+    merged = deepcopy(own)
+    merged.insecure, merged.ca_pem = own.insecure or shared.insecure, own.ca_pem or shared.ca_pem
+    merged.mirrors[:] = own.mirrors or shared.mirrors
+    return merged
 
 
 def updated(known: objects.Registry | None, request: control.UpdateRegistryRequest, sealed: bytes) -> objects.Registry:
@@ -43,6 +64,8 @@ def updated(known: objects.Registry | None, request: control.UpdateRegistryReque
     after.meta.name, after.meta.format = checked_name(request.registry), 1
     if request.HasField("insecure"):
         after.insecure = request.insecure
+    if request.HasField("allow_internal"):
+        after.allow_internal = request.allow_internal
     if request.HasField("ca_pem"):
         after.ca_pem = request.ca_pem
     if request.HasField("mirrors"):
@@ -61,19 +84,22 @@ def updated(known: objects.Registry | None, request: control.UpdateRegistryReque
 
 
 def plan_update(
-    store: Store, request: control.UpdateRegistryRequest, sealed: bytes, new_id: Callable[[], str]
+    store: Store, tenant: str, request: control.UpdateRegistryRequest, sealed: bytes, new_id: Callable[[], str]
 ) -> tuple[TransactionBuilder, objects.Registry]:
     """Raises Refused. One that says nothing any more is forgotten."""
-    known = find_registry(store, checked_name(request.registry))
+    known = find_registry(store, tenant, checked_name(request.registry))
     after = updated(known, request, sealed)
+    after.meta.tenant = tenant_scope(store, tenant).tenant
     builder = TransactionBuilder()
-    says_nothing = not (after.insecure or after.ca_pem or after.mirrors or after.user or after.credential_helper)
+    says_nothing = not (after.user or any(admin_settings(after)))
     if after.credential_helper:
         builder.needs(DATA_LEVEL)  # an older leader would pull without it
+    if after.meta.tenant or after.allow_internal:
+        builder.needs(ACCESS_LEVEL)
     if known is None and says_nothing:
         return builder, after
     if known is None:
-        if len(store.table(objects.Registry)) >= REGISTRIES_MAX:
+        if sum(each.meta.tenant == after.meta.tenant for each in store.table(objects.Registry)) >= REGISTRIES_MAX:
             raise Refused(f"there are {REGISTRIES_MAX} registries already", Kind.EXHAUSTED)
         after.meta.id = new_id()
         builder.create(after)
@@ -84,29 +110,28 @@ def plan_update(
     return builder, without_secrets(after)
 
 
-def plan_removal(store: Store, text: str) -> tuple[TransactionBuilder, None]:
+def plan_removal(store: Store, tenant: str, text: str) -> tuple[TransactionBuilder, None]:
     """Raises Refused."""
-    known = find_registry(store, checked_name(text))
+    known = find_registry(store, tenant, checked_name(text))
     if known is None:
         raise Refused(f"there are no settings for registry {text}; `fairway registry ls` lists them", Kind.NOT_FOUND)
     return TransactionBuilder().delete(known), None
 
 
-def endpoint(name: str, registry: objects.Registry | None, open_password: OpenPassword) -> Endpoint:
+def endpoint(registry: objects.Registry, open_password: OpenPassword) -> Endpoint:
     """How to speak with a registry. Raises Refused where its password cannot be opened."""
-    if registry is None:
-        return Endpoint(name)
     password = open_password(registry) if registry.user else ""
+    name = registry.meta.name
     return Endpoint(name, registry.insecure, registry.ca_pem, registry.user, password, registry.credential_helper)
 
 
-def sources(store: Store, image: ImageName, open_password: OpenPassword) -> list[Source]:
+def sources(store: Store, tenant: str, image: ImageName, open_password: OpenPassword) -> list[Source]:
     """Whom to ask for an image: the mirrors of its registry, then that itself. Raises Refused."""
-    own = find_registry(store, image.registry)
+    own = settings_for(store, tenant, image.registry)
     found = []
-    for mirror in own.mirrors if own is not None else ():
+    for mirror in own.mirrors:
         host, path = parse_mirror(mirror)
         repository = f"{path}/{image.repository}" if path else image.repository
-        found.append(Source(endpoint(host, find_registry(store, host), open_password), repository))
-    found.append(Source(endpoint(image.registry, own, open_password), image.repository))
+        found.append(Source(endpoint(settings_for(store, tenant, host), open_password), repository))
+    found.append(Source(endpoint(own, open_password), image.repository))
     return found

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from daemon.state.images import SHARED, find_image, scopes_for
+from daemon.state.images import Importer, find_image, scopes_for, tenant_scope
+from daemon.state.tenants import Strictness, tenant_of
 from proto import objects_pb2 as objects
 from raft.store import Store
 
@@ -27,17 +28,25 @@ class Try:
         return cls(now_s + wait_s, wait_s, failure)
 
 
-def wanted_images(store: Store) -> list[str]:
-    """Names in files of services that the cluster has no image of, and that may be pulled; each once, sorted."""
-    return sorted(
-        {
-            name
-            for service in store.table(objects.Service)
-            if not service.removing
-            for name in unknown_images(service)
-            if find_image(store, scopes_for(store, service), name) is None and SHARED in scopes_for(store, service)
-        }
-    )
+def wanted_images(store: Store) -> dict[Importer, list[str]]:
+    """By tenant, the names in services that it has no image of and that may be pulled; each once, sorted."""
+    wanted: dict[str, set[str]] = {}
+    for service in store.table(objects.Service):
+        for name in unknown_images(service) if not service.removing else ():
+            if find_image(store, scopes_for(store, service), name) is None:
+                wanted.setdefault(tenant_of(service), set()).add(name)
+    strict = Strictness(store) if wanted else ()  # a limited caller may have written the name
+    return {
+        Importer(tenant, (tenant_scope(store, tenant),), limited=tenant in strict): sorted(names)
+        for tenant, names in wanted.items()
+    }
+
+
+def settings_version(store: Store, tenant: str) -> frozenset[tuple[str, int]]:
+    """Changes when a pull that was refused to the tenant might succeed."""
+    metas = [each.meta for each in store.table(objects.Registry) if each.meta.tenant in ("", tenant)]
+    metas += [each.meta for each in store.table(objects.Tenant) if each.meta.name == tenant]
+    return frozenset((meta.id, meta.version) for meta in metas)
 
 
 def unknown_images(service: objects.Service) -> Iterator[str]:

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from daemon.state.tasks import gone
-from daemon.state.tenants import tenant_of
+from daemon.state.tenants import isolated_tenant, tenant_of
 from proto import objects_pb2 as objects
+from proto.formats.shipped_files import is_project_files
 from proto.maintenance_pb2 import Maintenance
 from raft.store import Store
 from raft.view import whole
 from runtime.errors import InvalidRequest
-from runtime.images.names import normalise_reference
+from runtime.images.names import normalise_reference, with_digest
+from spec.app import DEFAULT_TENANT
 from spec.maintenance import has_ended
 
 
@@ -24,21 +26,44 @@ class ImageScope(NamedTuple):
 
 
 SHARED = ImageScope()
-Scopes = Sequence[ImageScope]  # in the order of lookup
+Scopes = tuple[ImageScope, ...]  # in the order of lookup
 
 
 def scope_of(image: objects.Image) -> ImageScope:
     return ImageScope(image.meta.tenant, image.app)
 
 
+class Importer(NamedTuple):
+    """Who loads, pulls or tags an image."""
+
+    tenant: str
+    scopes: Scopes  # that get the image
+    limited: bool = False  # not an admin
+
+    @property
+    def owner(self) -> str:
+        """The tenant whose quota counts the image."""
+        return self.scopes[0].tenant or DEFAULT_TENANT
+
+    def lookup(self, store: Store, scope: ImageScope) -> Scopes:
+        """Where the users of one of its scopes look for images."""
+        return app_scopes(store, self.tenant, scope.app)
+
+
 def tenant_scope(store: Store, tenant: str) -> ImageScope:
-    stored = whole(store).table(objects.Tenant).unique("name", tenant)
-    return ImageScope(tenant) if stored is not None and stored.isolated else SHARED
+    """Where the images for all apps of a tenant go."""
+    return ImageScope(tenant) if isolated_tenant(store, tenant) else SHARED
+
+
+def name_on_hosts(scope: ImageScope, name: str, manifest_digest: str) -> str:
+    """containerd has one namespace, in which plain tags are the shared images'."""
+    return name if scope == SHARED else with_digest(name, manifest_digest)
 
 
 def app_scopes(store: Store, tenant: str, app: str) -> Scopes:
-    """An app's own images come before its tenant's."""
-    return (ImageScope(tenant, app), tenant_scope(store, tenant))
+    """An app's own images come before its tenant's, and those before the shared ones."""
+    own = (ImageScope(tenant, app), ImageScope(tenant))
+    return own if isolated_tenant(store, tenant) else (*own, SHARED)
 
 
 def scopes_for(store: Store, user: objects.Service | objects.Task) -> Scopes:
@@ -52,17 +77,19 @@ def image_named(store: Store, scope: ImageScope, name: str) -> objects.Image | N
 
 def find_image(store: Store, scopes: Scopes, reference: str) -> objects.Image | None:
     """The image that a name (redis, redis:7, registry.example/team/app@sha256:...) stands for now; None
-    where the scopes have none such, or the name is no name of an image."""
+    where the scopes have none such, or the name is no name of an image. Never project files."""
     try:
         name = normalise_reference(reference)
     except InvalidRequest:
         return None
     _, at, digest = name.partition("@")
-    if not at:
-        return next(filter(None, (image_named(store, scope, name) for scope in scopes)), None)
-    # A registry may have it by the digest of an index, of which the cluster holds one platform's manifest.
-    by_index = (image for image in store.table(objects.Image) if image.index_digest == digest)
-    return image_of_digest(store, scopes, digest) or _first_in(scopes, by_index)
+    if at:
+        # A registry may have it by the digest of an index, of which the cluster holds one platform's manifest.
+        by_index = (image for image in store.table(objects.Image) if image.index_digest == digest)
+        found = image_of_digest(store, scopes, digest) or _first_in(scopes, by_index)
+    else:
+        found = next(filter(None, (image_named(store, scope, name) for scope in scopes)), None)
+    return None if found is None or is_project_files(found.meta.name) else found
 
 
 def image_of_digest(store: Store, scopes: Scopes, manifest_digest: str) -> objects.Image | None:

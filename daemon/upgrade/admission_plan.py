@@ -36,7 +36,7 @@ def admit_package(store: Store, package: FairwayPackage, *, dry_run: bool) -> No
             f"a signer of this cluster ({names}) must have signed the package, and {package.name}.sig {found}",
             Kind.NOT_POSSIBLE,
         )
-    if not dry_run and image_of_digest(store, [SHARED], package.files_digest) is None:
+    if not dry_run and image_of_digest(store, (SHARED,), package.files_digest) is None:
         raise Refused(f"{package.name} has not been uploaded; try again", Kind.NOT_FOUND)
 
 

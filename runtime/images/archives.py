@@ -1,7 +1,7 @@
 """Image archives: the OCI layout and `docker save`, plain or gzip'd, read without unpacking them.
 
 Nothing of an archive is ever written under a name that it chooses. Everything is checked before anything
-is handed on: sizes, digests, platform. All here is blocking and runs in a thread.
+is handed on: sizes, digests, platform. All but `opened` is blocking and runs in a thread.
 """
 
 from __future__ import annotations
@@ -11,11 +11,13 @@ import posixpath
 import tarfile
 import tempfile
 import zlib
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
+
+import trio
 
 from runtime.errors import InvalidImage
 from runtime.images import archive_layouts
@@ -71,19 +73,24 @@ class Archive:
             yield data
 
 
-@contextmanager
-def opened(path: Path, work_folder: Path, unpacked: Callable[[int], None] | None = None) -> Iterator[Archive]:
-    """Opens an archive for reading by member; a gzip'd one is unpacked into a temporary file first, and
+@asynccontextmanager
+async def opened(path: Path, folder: Path, unpacked: Callable[[int], None] | None = None) -> AsyncIterator[Archive]:
+    """Opens an archive for reading by member. A gzip'd one is unpacked into a temporary file in `folder` first, and
     `unpacked` is told its size so far, and may raise.
 
     Raises InvalidImage where it is none, OSError on a full disk.
     """
-    with path.open("rb") as raw, tempfile.TemporaryFile(dir=_made(work_folder)) as spare:
+    with path.open("rb") as raw, tempfile.TemporaryFile(dir=_made(folder)) as spare:
         file: IO[bytes] = raw
         if raw.read(2) == GZIP_MAGIC:
-            _decompress(path, spare, unpacked)
             file = spare
-        yield Archive(file, _index(file))
+            raw.seek(0)
+            source = gzip.GzipFile(fileobj=raw)
+            while data := await trio.to_thread.run_sync(_read_unpacked, source):
+                if unpacked is not None:
+                    unpacked(source.tell())
+                await trio.to_thread.run_sync(spare.write, data)
+        yield Archive(file, await trio.to_thread.run_sync(_index, file))
 
 
 def check(archive: Archive, name: str | None, architecture: str) -> list[archive_layouts.Found]:
@@ -107,19 +114,16 @@ def _made(folder: Path) -> Path:
     return folder
 
 
-def _decompress(path: Path, target: IO[bytes], unpacked: Callable[[int], None] | None) -> None:
+def _read_unpacked(source: gzip.GzipFile) -> bytes:
     try:
-        with gzip.open(path, "rb") as source:
-            while data := source.read(CHUNK_BYTES):
-                if unpacked is not None:
-                    unpacked(target.tell() + len(data))
-                target.write(data)
-                if target.tell() > ARCHIVE_BYTES_MAX:
-                    raise InvalidImage(f"the archive unpacks to more than {ARCHIVE_BYTES_MAX} bytes")
+        data = source.read(CHUNK_BYTES)
     except EOFError:
         raise InvalidImage("the archive ends early: it is truncated") from None
     except (gzip.BadGzipFile, zlib.error) as error:
         raise InvalidImage(f"the archive's compression is damaged: {error}") from None
+    if source.tell() > ARCHIVE_BYTES_MAX:
+        raise InvalidImage(f"the archive unpacks to more than {ARCHIVE_BYTES_MAX} bytes")
+    return data
 
 
 def _index(file: IO[bytes]) -> dict[str, Part]:

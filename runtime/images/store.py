@@ -69,29 +69,20 @@ class ImageStore:
         All of it is verified before anything is stored. Raises InvalidImage, WrongArchitecture,
         InvalidRequest, NoSpace or what `gate` raises, and then nothing is left behind.
         """
+        folder, unpacked = (self._work_folder, None) if gate is None else (path.parent, gate.unpacked)
         try:
-            if gate is None:
-                reading = archive.opened(path, self._work_folder)
-            else:
-                reading = archive.opened(path, path.parent, lambda size: trio.from_thread.run_sync(gate.unpacked, size))
-            opened = await trio.to_thread.run_sync(reading.__enter__)
+            async with archive.opened(path, folder, unpacked) as opened:
+                found = await trio.to_thread.run_sync(archive.check, opened, name, self._architecture)
+                loaded = [_loaded(image.name, image.manifest, _config_of(image)) for image in found]
+                if gate is not None:
+                    await gate.admit(loaded)
+                async with self._connection.lease() as lease:
+                    for image in found:
+                        await self._store(image, opened, lease)
+                    for image in found:
+                        await self._name(image.name, image.manifest, by_digest=gate is not None and gate.by_digest)
         except OSError as error:
             raise _disk_failure(path, error) from None
-        try:
-            found = await trio.to_thread.run_sync(archive.check, opened, name, self._architecture)
-            loaded = [_loaded(image.name, image.manifest, _config_of(image)) for image in found]
-            if gate is not None:
-                await gate.admit(loaded)
-            async with self._connection.lease() as lease:
-                for image in found:
-                    await self._store(image, opened, lease)
-                for image in found:
-                    await self._name(image.name, image.manifest, by_digest=gate is not None and gate.by_digest)
-        except OSError as error:
-            raise _disk_failure(path, error) from None
-        finally:
-            with trio.CancelScope(shield=True):
-                await trio.to_thread.run_sync(reading.__exit__, None, None, None)
         return loaded
 
     async def import_blobs(

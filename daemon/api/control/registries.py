@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from daemon.access.call import Call
-from daemon.identity.registry_sealing import opened_password, sealed_password
+from daemon.access.images import importer_of
+from daemon.identity.registry_sealing import sealed_password
 from daemon.pulling import registry_plan
 from daemon.pulling.pulls import ImagePulls
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.schema import without_secrets
+from raft.store import Store
+from raft.transaction import TransactionBuilder
 
 
 class ControlRegistries:
@@ -18,16 +23,17 @@ class ControlRegistries:
         self._pulls = pulls
 
     async def update_registry(self, request: control.UpdateRegistryRequest, call: Call) -> control.UpdateRegistryReply:
-        identity = call.identity
         name = registry_plan.checked_name(request.registry)
-        sealed = sealed_password(identity, name, request.login.password) if request.HasField("login") else b""
+        sealed = sealed_password(call.identity, name, request.login.password) if request.HasField("login") else b""
+
+        def plan(store: Store, _now: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, objects.Registry]:
+            return registry_plan.plan_update(store, call.tenant, request, sealed, new_id)
+
         if sealed or request.credential_helper:
-            known = registry_plan.find_registry(await call.current_store(), name)
-            tried = registry_plan.updated(known, request, sealed)
-            await self._pulls.check(registry_plan.endpoint(name, tried, lambda one: opened_password(identity, one)))
-        registry, _ = await call.commit(
-            lambda store, _now, new_id: registry_plan.plan_update(store, request, sealed, new_id)
-        )
+            tried = await call.dry_run(plan)  # refuses before a helper runs as root
+            tried.sealed_password = sealed
+            await self._pulls.check(importer_of(call.access), tried)
+        registry, _ = await call.commit(plan)
         return control.UpdateRegistryReply(registry=registry)
 
     async def list_registries(self, _request: control.ListRegistriesRequest, call: Call) -> control.ListRegistriesReply:
@@ -36,5 +42,5 @@ class ControlRegistries:
         return control.ListRegistriesReply(registries=[without_secrets(registry) for registry in found])
 
     async def remove_registry(self, request: control.RemoveRegistryRequest, call: Call) -> control.RemoveRegistryReply:
-        await call.commit(lambda store, _now, _id: registry_plan.plan_removal(store, request.registry))
+        await call.commit(lambda store, _now, _id: registry_plan.plan_removal(store, call.tenant, request.registry))
         return control.RemoveRegistryReply()

@@ -10,7 +10,7 @@ from daemon.api.control import views
 from daemon.api.log_relay import LogRelay
 from daemon.deploying.implied_permissions import check_debug
 from daemon.errors import Kind, Refused
-from daemon.pulling.image_plan import one_matching
+from daemon.pulling.image_plan import debug_image
 from daemon.rpc.relay import begun
 from daemon.rpc.service import Receive, Send
 from daemon.state.tasks import ended
@@ -66,7 +66,7 @@ class ControlTasks:
         start.task_id = call.entering(task, start.HasField("debug")).meta.id
         if start.HasField("debug"):
             check_debug(store, task)
-            start.debug.image_digest = one_matching(store, start.debug.image).manifest_digest
+            start.debug.image_digest = debug_image(store, task, start.debug.image).manifest_digest
         await call.pass_on(task.node_id, "Exec", begun(first, receive), send)
 
 

@@ -11,7 +11,7 @@ from daemon.state.companions import shared_words, shares, to_join
 from daemon.state.cordons import comes_back
 from daemon.state.draft import Draft
 from daemon.state.handover import home_of, inherited, waits_for_holder, waits_to_inherit
-from daemon.state.images import find_image, image_of_digest, missing_image, replaced_image, scopes_for
+from daemon.state.images import SHARED, find_image, image_of_digest, missing_image, replaced_image, scopes_for
 from daemon.state.permissions import permissions_of, scope_on
 from daemon.state.services import follows_hosts, host_of_slot, is_ordered, network_of
 from daemon.state.tasks import assigned, gone, named_volumes, resumable, serving, wanted
@@ -43,6 +43,10 @@ def candidate_of(
     if image is None:
         known = find_image(draft.store, scopes, reference) is not None
         return replaced_image(reference) if known else missing_image(reference)
+    if SHARED not in scopes:  # a host would look for it among the shared images too
+        for init in task.spec.container.init_tasks:
+            if init.image and not init.image_digest and find_image(draft.store, scopes, init.image) is None:
+                return missing_image(init.image)
     volumes = []
     for name in named_volumes(task.spec):
         try:
@@ -126,6 +130,9 @@ def assign(
     edited.shares_with = candidate.shares_with
     edited.inherits = inherited(draft, task, node.meta.id)
     edited.image_digest = candidate.image.manifest_digest
+    for init in edited.spec.container.init_tasks:
+        if not init.image_digest and (image := find_image(draft.store, scopes_for(draft.store, task), init.image)):
+            init.image_digest = image.manifest_digest
     service = draft.get(objects.Service, task.service_id)
     edited.vip = service.vip if service is not None else ""
     del edited.networks[:]

@@ -6,13 +6,16 @@ import itertools
 
 from daemon.pulling import image_plan
 from daemon.pulling.image_plan import Arrived
-from daemon.state.images import SHARED
+from daemon.state.images import SHARED, Importer
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.formats.shipped_files import ARCHITECTURE, OPERATING_SYSTEM, is_project_files
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from runtime.model import LoadedImage
 from tests.daemon.cluster_model import ClusterModel
+
+ADMIN = Importer("default", (SHARED,))
 
 
 def digest(character: str) -> str:
@@ -40,9 +43,10 @@ class Images:
             self.model.apply(builder)
 
     def arrive(self, name: str, character: str, index: str = "", pulled_unix_ms: int = 0) -> None:
-        image = LoadedImage(name, digest(character), digest("f"), "amd64", "linux", 1000)
+        platform = (ARCHITECTURE, OPERATING_SYSTEM) if is_project_files(name) else ("amd64", "linux")
+        image = LoadedImage(name, digest(character), digest("f"), *platform, 1000)
         arrived = Arrived(image, digest(index) if index else "", pulled_unix_ms)
-        self.commit(image_plan.plan_arrival(self.store, [SHARED], [arrived], "node-1", self.new_id)[0])
+        self.commit(image_plan.plan_arrival(self.store, ADMIN, [arrived], "node-1", self.new_id)[0])
 
     def serve(self, name: str, character: str = "", earlier: str = "") -> None:
         service = objects.Service(app="shop", image_digest=digest(character) if character else "")
@@ -58,10 +62,10 @@ class Images:
 
     def remove(self, text: str, force: bool = False) -> None:
         request = control.RemoveImageRequest(image=text, force=force)
-        self.commit(image_plan.plan_removal(self.store, request)[0])
+        self.commit(image_plan.plan_removal(self.store, ADMIN, request)[0])
 
     def prune(self, plan_only: bool = False, unused_ms: int = 0) -> list[str]:
         request = control.PruneImagesRequest(plan_only=plan_only, unused_ms=unused_ms)
-        builder, reply = image_plan.plan_prune(self.store, request, self.model.now_unix_ms + 1)
+        builder, reply = image_plan.plan_prune(self.store, ADMIN, request, self.model.now_unix_ms + 1)
         self.commit(builder)
         return list(reply.removed)

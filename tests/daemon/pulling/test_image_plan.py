@@ -9,7 +9,8 @@ from daemon.pulling import image_plan
 from daemon.pulling.wanted_plan import AGAIN_S_MAX, AGAIN_S_MIN, Try, next_due, wanted_images
 from daemon.state.images import SHARED, find_image
 from proto import control_pb2 as control
-from tests.daemon.pulling.images import Images, digest
+from proto import objects_pb2 as objects
+from tests.daemon.pulling.images import ADMIN, Images, digest
 
 REDIS = "docker.io/library/redis:7"
 
@@ -38,16 +39,16 @@ def test_content_of_a_service_or_its_earlier_revision_stays_by_its_digest(images
 def test_an_image_is_found_by_the_digest_of_its_index_too(images: Images) -> None:
     images.arrive(REDIS, "a", index="e")
     for text in ("redis:7", f"redis@{digest('a')}", f"redis@{digest('e')}"):
-        found = find_image(images.store, [SHARED], text)
+        found = find_image(images.store, (SHARED,), text)
         assert found is not None and found.meta.name == REDIS
-    assert find_image(images.store, [SHARED], f"redis@{digest('b')}") is None
+    assert find_image(images.store, (SHARED,), f"redis@{digest('b')}") is None
 
 
 def test_a_further_name_means_the_same_content_and_the_last_one_is_kept_from_removal(images: Images) -> None:
     images.arrive(REDIS, "a")
     images.serve("redis:7", "a")
     request = control.TagImageRequest(image="redis:7", name="cache:stable")
-    builder, tagged = image_plan.plan_tag(images.store, [SHARED], request, images.new_id)
+    builder, tagged = image_plan.plan_tag(images.store, ADMIN, request, images.new_id)
     images.commit(builder)
     assert tagged.meta.name == "docker.io/library/cache:stable"
     images.remove("redis:7")
@@ -66,8 +67,8 @@ def test_a_digest_cannot_be_given_as_a_name_and_an_ambiguous_beginning_is_refuse
         (control.TagImageRequest(image="nothing", name="x"), "there is no image 'nothing'"),
     ):
         with pytest.raises(Refused, match=words):
-            image_plan.plan_tag(images.store, [SHARED], request, images.new_id)
-    assert image_plan.one_matching(images.store, "aaaa").meta.name == REDIS
+            image_plan.plan_tag(images.store, ADMIN, request, images.new_id)
+    assert image_plan.one_matching(images.store.table(objects.Image), "aaaa").meta.name == REDIS
 
 
 def test_prune_leaves_what_services_are_made_of_or_name_and_what_came_just_now(images: Images) -> None:
@@ -84,9 +85,9 @@ def test_prune_leaves_what_services_are_made_of_or_name_and_what_came_just_now(i
 
 def test_what_services_lack_is_pulled_unless_they_say_never(images: Images) -> None:
     images.serve("redis:7")
-    assert wanted_images(images.store) == ["redis:7"]
+    assert wanted_images(images.store) == {ADMIN: ["redis:7"]}
     images.arrive(REDIS, "a")
-    assert wanted_images(images.store) == []
+    assert wanted_images(images.store) == {}
 
 
 def test_an_image_that_does_not_come_is_asked_for_ever_more_rarely() -> None:

@@ -37,7 +37,9 @@ class Registries:
 
     def update(self, registry: str, sealed: bytes = b"", **fields: Any) -> objects.Registry:
         request = control.UpdateRegistryRequest(registry=registry, **fields)
-        builder, shown = registry_plan.plan_update(self.store, request, sealed, lambda: f"r{next(self._ids)}")
+        builder, shown = registry_plan.plan_update(
+            self.store, "default", request, sealed, lambda: f"r{next(self._ids)}"
+        )
         if len(builder):
             assert builder.build("x", "test", 1).feature_level == WORKLOADS_LEVEL
             self.model.apply(builder)
@@ -108,7 +110,9 @@ def test_mirrors_are_asked_first_each_as_it_is_set_itself(registries: Registries
     registries.update("docker.io", mirrors=mirrors("m.example", "n.example:5000/hub"))
     registries.update("m.example", sealed, login=control.Login(user="ana", password=b"s3cret"), ca_pem=CA)
     registries.update("n.example:5000", insecure=True)
-    found = registry_plan.sources(registries.store, parse_name("redis:7"), lambda each: opened_password(one, each))
+    found = registry_plan.sources(
+        registries.store, "default", parse_name("redis:7"), lambda each: opened_password(one, each)
+    )
     assert [(source.endpoint, source.repository) for source in found] == [
         (Endpoint("m.example", False, CA, "ana", "s3cret"), "library/redis"),
         (Endpoint("n.example:5000", True), "hub/library/redis"),

@@ -1,0 +1,57 @@
+"""What a caller's rights mean for images and registries. Pure."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from daemon.access.admission import Access
+from daemon.access.redaction import HIDDEN
+from daemon.state.images import SHARED, ImageScope, Importer, scope_of
+from proto import objects_pb2 as objects
+from proto.formats.shipped_files import is_project_files
+from proto.rules.roles import Verb
+from raft.store import Change
+from spec.registries import admin_settings
+
+
+def importer_of(access: Access) -> Importer:
+    """The call stores images for its whole tenant, or else for each app that the caller has a grant for."""
+    rights, tenant = access.rights, access.tenant
+    if rights.has(access.verb, tenant):
+        scopes = [ImageScope(tenant) if access.isolated else SHARED]
+    else:
+        apps = {grant.app for grant in rights.with_verb(access.verb) if grant.tenant == tenant}
+        scopes = [ImageScope(tenant, app) for app in sorted(apps)]
+    return Importer(tenant, tuple(scopes), limited=not rights.is_admin)
+
+
+def is_hidden(access: Access, stored: Any) -> bool:
+    """Project files that name no app may be any app's, and the shared ones include the packages of upgrades."""
+    if not isinstance(stored, objects.Image) or stored.app or not is_project_files(stored.meta.name):
+        return False
+    if scope_of(stored) == SHARED:
+        return not access.rights.is_admin
+    return not access.rights.has(access.verb, stored.meta.tenant)
+
+
+def needs_admin(change: Change) -> bool:
+    stored = change.before or change.after
+    if isinstance(stored, objects.Registry):
+        before, after = (each or objects.Registry() for each in (change.before, change.after))
+        return admin_settings(before) != admin_settings(after)  # type: ignore[arg-type]
+    return isinstance(stored, objects.Image) and scope_of(stored) == SHARED and is_project_files(stored.meta.name)
+
+
+def readable_config(access: Access, image: objects.Image, config: bytes) -> bytes:
+    """An image's configuration as JSON. Whoever may not deploy the image gets no environment values, and none of the
+    builder's notes, which repeat them and the build arguments."""
+    rights, tenant = access.rights, access.tenant_of(image)
+    if rights.has(Verb.DEPLOY, tenant, image.app) if image.app else rights.has_within(Verb.DEPLOY, tenant):
+        return config
+    document = json.loads(config)
+    shown = {key: document[key] for key in ("architecture", "os", "variant", "created", "rootfs") if key in document}
+    settings = document.get("config") or {}
+    shown["config"] = {key: value for key, value in settings.items() if key.lower() not in ("env", "onbuild")}
+    shown["config"]["Env"] = [f"{text.partition('=')[0]}={HIDDEN}" for text in settings.get("Env") or ()]
+    return json.dumps(shown).encode()

@@ -1,0 +1,56 @@
+"""The addresses that the leader must not connect to when it pulls for a limited caller. Pure."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from ipaddress import IPv4Network, IPv6Network, ip_network
+
+from daemon.state.leases import FLOATING_PREFIX
+from daemon.state.tenants import isolated_tenant
+from proto import objects_pb2 as objects
+from proto.rules.addresses import METADATA_SERVICES, address_in, is_loopback, is_metadata
+from raft.store import Store
+from spec.registries import admin_settings
+
+
+class InternalAddresses:
+    """Loopback, link-local, and the addresses of hosts, tasks and services. Other private networks are where a
+    company's own registries are."""
+
+    def __init__(self, store: Store, tenant: str) -> None:
+        """`store`: the whole one."""
+        self._listed = {name.partition("/")[0].lower() for name in _listed(store, tenant)}
+        self._networks: list[IPv4Network | IPv6Network] = []
+        for text in _cluster_addresses(store):
+            with contextlib.suppress(ValueError):  # not set
+                self._networks.append(ip_network(text, strict=False))
+
+    def may_connect(self, host: str, port: int, address: str) -> bool:
+        """`host` is what a URL names, and `address` what that resolves to."""
+        found = address_in(address)
+        if found is None or str(found) in METADATA_SERVICES:
+            return False
+        name = f"[{host}]".lower() if ":" in host else host.lower()
+        if f"{name}:{port}" in self._listed or (port in (80, 443) and name in self._listed):
+            return True
+        return not (is_loopback(address) or is_metadata(address) or any(found in each for each in self._networks))
+
+
+def _listed(store: Store, tenant: str) -> Iterator[str]:
+    """The registries that an admin has named. A login does not count, since developers make those."""
+    for registry in store.table(objects.Registry):
+        if registry.meta.tenant in ("", tenant) and any(admin_settings(registry)):
+            yield registry.meta.name
+            yield from registry.mirrors
+    if stored := isolated_tenant(store, tenant):
+        yield from stored.registries
+
+
+def _cluster_addresses(store: Store) -> Iterator[str]:
+    for cluster in store.table(objects.Cluster):
+        yield from (cluster.network.host_pool, cluster.network.vip_pool, cluster.network.ipv6_prefix)
+    for node in store.table(objects.Node):
+        yield from (node.address, *node.description.addresses)
+    for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS):
+        yield lease.meta.name.removeprefix(FLOATING_PREFIX)

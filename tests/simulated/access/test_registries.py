@@ -1,0 +1,141 @@
+"""Pulls and registry logins of tenants."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from proto import objects_pb2 as objects
+from runtime.images.manifests import digest_of
+from tests.simulated.access.accounts import Holder, add_account, grant
+from tests.simulated.access.images import Registries, Registry, compose, deployed, member, names, refusal
+from tests.simulated.world.cluster import Cluster
+
+PRIVATE = "private.example/team/web:1"
+
+
+@pytest.fixture
+def cluster(make_cluster: Callable[..., Cluster]) -> Cluster:
+    return make_cluster(hosts=1)
+
+
+@pytest.fixture
+def registries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Registries:
+    return Registries(tmp_path, monkeypatch)
+
+
+@pytest.fixture
+def private(registries: Registries) -> Registry:
+    registry = registries.add("private.example", "private")
+    registry.password = "s3cret"
+    return registry
+
+
+def log_in(who: Holder) -> None:
+    who.fairway("registry", "login", "private.example", "--user", "ana", "--password-stdin", stdin="s3cret")
+
+
+def test_a_private_image_is_not_given_to_a_tenant_without_a_login(cluster: Cluster, private: Registry) -> None:
+    red, blue, admin = member(cluster, "red"), member(cluster, "blue"), add_account(cluster, "ada", grant("admin"))
+    for who in (red, admin):
+        log_in(who)
+        assert deployed(who, image=PRIVATE, more="") == private.digest
+    for name in (PRIVATE, f"private.example/team/web@{private.digest}"):
+        assert "does not let strangers read" in refusal(blue, "image", "pull", name)
+    assert blue.json("registry", "ls") == []
+    assert "no credentials" in refusal(blue, "registry", "logout", "private.example")
+
+    blue.deploy(compose(image=PRIVATE, more=""), "--detach")
+    private.requests.clear()
+    cluster.simulation.wait(lambda: private.requests, "the leader tries to pull", 30)
+    assert names(blue) == []
+    log_in(blue)
+    cluster.wait_stored(lambda: len(cluster.store.table(objects.Image)) == 3, "the leader pulls it for blue", 10)
+
+
+@pytest.mark.parametrize("lacks", ["configuration", "layer", "the layer behind its diff ID"])
+def test_a_manifest_gets_nothing_that_its_registry_does_not_deliver(
+    cluster: Cluster, registries: Registries, private: Registry, lacks: str
+) -> None:
+    red, blue = member(cluster, "red"), member(cluster, "blue")
+    log_in(red)
+    deployed(red, image=PRIVATE, more="")
+    other = registries.add("other.example", "private")
+    if lacks == "configuration":
+        del other.blobs[other.manifest["config"]["digest"]]
+    elif lacks == "layer":
+        del other.blobs[other.manifest["layers"][0]["digest"]]
+    else:
+        own = registries.add("own.example", "own")
+        blue.fairway("image", "pull", "own.example/web")
+        other.blobs |= own.blobs
+        other.document = json.dumps({**other.manifest, "layers": own.manifest["layers"]}).encode()
+        other.digest = digest_of(other.document)
+    said = refusal(blue, "image", "pull", "other.example/web")
+    assert ("does not unpack to" if "diff" in lacks else "has no web") in said
+
+
+def test_a_stalled_registry_holds_up_only_its_own_tenant(cluster: Cluster, registries: Registries) -> None:
+    red, blue = member(cluster, "red"), member(cluster, "blue")
+    slow, quick = registries.add("slow.example"), registries.add("quick.example")
+    slow.stalls = True
+    for app in "abc":
+        red.deploy(compose(app, f"slow.example/{app}", ""), "--detach")
+    cluster.simulation.wait(lambda: any("/blobs/" in each.url.path for each in slow.requests), "red's pull stalls", 30)
+    blue.deploy(compose("shop", "quick.example/web", ""), "--detach")
+    cluster.wait_stored(lambda: cluster.serving("shop/web"), "the leader has pulled the same layers for blue", 15)
+    assert blue.json("image", "pull", "quick.example/other")[0]["manifest_digest"] == quick.digest
+
+
+def test_a_pull_for_one_app_leaves_the_others_their_image(cluster: Cluster, registries: Registries) -> None:
+    red, shop = member(cluster, "red"), add_account(cluster, "ci", grant("deployer", "red", "shop"))
+    name, always = "hub.example/web", "pull_policy: always"
+    first = registries.add("hub.example", "1")
+    assert deployed(red, "blog", name, "") == first.digest
+    second = registries.add("hub.example", "2")
+    assert deployed(shop, "shop", name, always) == second.digest
+    assert deployed(red, "blog", name, "") == first.digest
+    registries.add("hub.example", "1")
+    assert deployed(red, "shop", name, always) == first.digest
+
+
+def test_only_admins_say_how_a_registry_is_reached(cluster: Cluster, registries: Registries, tmp_path: Path) -> None:
+    red, helper, ran = member(cluster, "red"), tmp_path / "helper", tmp_path / "ran"
+    helper.write_text(f"#!/bin/sh\ntouch {ran}\n")
+    helper.chmod(0o755)
+    (tmp_path / "ca.pem").write_text("-----BEGIN CERTIFICATE-----")
+    settings = [["--insecure"], ["--mirror", "m.example"], ["--allow-internal"], ["--ca", str(tmp_path / "ca.pem")]]
+    for options in (*settings, ["--credential-helper", str(helper)]):
+        assert "lacks the right 'admin'" in refusal(red, "registry", "set", "hub.example", *options)
+    assert not ran.exists()
+
+    mirror = registries.add("m.example")
+    cluster.fairway("registry", "set", "hub.example", "--mirror", "m.example")
+    assert red.json("image", "pull", "hub.example/web")[0]["manifest_digest"] == mirror.digest
+    developer = add_account(cluster, "dora", grant("developer", "default"))
+    assert "lacks the right 'admin'" in refusal(developer, "registry", "rm", "hub.example")
+
+
+def test_a_registry_on_a_host_must_be_listed_by_an_admin(cluster: Cluster, private: Registry) -> None:
+    red = member(cluster, "red")
+    private.address = cluster.hosts[0].address
+    login = ("registry", "login", "private.example", "--user", "ana", "--password-stdin")
+    for command in (("image", "pull", PRIVATE), login):
+        assert "`fairway registry set private.example --allow-internal`" in refusal(red, *command, stdin="s3cret")
+    red.deploy(compose(image=PRIVATE, more=""), "--detach")
+    cluster.simulation.sleep(10)
+    assert private.requests == []
+    cluster.fairway("registry", "set", "private.example", "--allow-internal")
+    log_in(red)
+    cluster.wait_serving("shop/web", 1)
+
+
+def test_a_pull_beyond_the_quota_downloads_nothing(cluster: Cluster, registries: Registries) -> None:
+    red, hub = member(cluster, "red", quota=objects.Quota(image_bytes=1000)), registries.add("hub.example")
+    assert "quota" in refusal(red, "image", "pull", "hub.example/web")
+    red.deploy(compose(image="hub.example/web", more=""), "--detach")
+    cluster.simulation.wait(lambda: len(hub.requests) >= 3, "the leader has tried twice", 60)
+    assert not any("/blobs/" in each.url.path for each in hub.requests)
