@@ -7,6 +7,7 @@ import contextlib
 import os
 import socket
 import threading
+import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -29,6 +30,7 @@ T = TypeVar("T")
 
 CONNECT_SECONDS_MAX = 3.0
 CALL_SECONDS_MAX = 30.0
+UNCHECKED_SECONDS_MAX = 2.0  # after which a voter is checked again before it is sent a change
 MESSAGE_BYTES_MAX = 64 << 20
 API_PORT_DEFAULT = 7443
 # The servers' certificates name node ids; this name is in every one of them.
@@ -147,6 +149,8 @@ class Cluster:
         self._checked: grpc.Channel | None = None  # the one whose daemon knows tenants
         self._tunnel: ssh.Tunnel | None = None
         self._connecting = threading.Lock()
+        self._checked_s = 0.0  # when the voter was last seen to have a leader
+        self._open_streams = 0
 
     @property
     def is_local(self) -> bool:
@@ -201,6 +205,8 @@ class Cluster:
     ) -> Generator[T, None, None]:
         """The replies of a streaming call; the call is cancelled when the iterator is closed."""
         replies: Iterator[T] | None = None
+        self._leave_failed_voter()
+        self._open_streams += 1
         try:
             replies = invoke(self._control(self._connect(asked)))
             for reply in replies:
@@ -208,6 +214,7 @@ class Cluster:
         except grpc.RpcError as error:
             raise self._explain(asked, error) from error
         finally:
+            self._open_streams -= 1
             if isinstance(replies, grpc.RpcContext):
                 replies.cancel()
 
@@ -239,6 +246,8 @@ class Cluster:
 
     def _attempt(self, asked: str, invoke: Callable[[grpc.Channel], T], repeatable: bool) -> T:
         attempts = max(len(self.target.places), 1) if repeatable else 1
+        if not repeatable:
+            self._leave_failed_voter()
         for attempt in range(attempts):
             try:
                 reply = invoke(self._connect(asked))
@@ -249,6 +258,21 @@ class Cluster:
                     raise failure from error
                 self.reconnect()
         raise AssertionError("every attempt returns or raises")
+
+    def _leave_failed_voter(self) -> None:
+        """It may have failed while the command built an image or waited for a confirmation."""
+        channel, target = self._channel, self.target
+        if channel is None or not target.pem or len(target.addresses) < 2 or self._open_streams:
+            return
+        if time.monotonic() - self._checked_s < UNCHECKED_SECONDS_MAX:
+            return
+        try:
+            usable = _has_leader(replace(target, folder=None), self._place, channel)
+        except grpc.RpcError as error:
+            usable = _is_final(error)
+        self._checked_s = time.monotonic()
+        if not usable:
+            self.reconnect()
 
     def _explain(self, asked: str, error: grpc.RpcError) -> CommandFailed:
         failure, tunnel = explain(asked, error), self._tunnel
@@ -267,6 +291,7 @@ class Cluster:
                 places = fresh + [each for each in self._given_up if each in self.target.places]
                 open_any = self._open_ssh if self.target.is_ssh else self._open_best
                 self._place, self._channel = open_any(asked, places)
+                self._checked_s = time.monotonic()
             return self._channel
 
     def _open_ssh(self, asked: str, urls: Sequence[str]) -> tuple[str, grpc.Channel]:

@@ -27,11 +27,8 @@ from proto.process import grpc_trio, umask
 from raft import interpreter
 from raft.errors import MemberFault
 
-# Of gRPC's port, which takes TLS 1.2 too: only those that keep past traffic secret when a key is lost.
-TLS_CIPHERS = (
-    "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:"
-    "ECDHE-ECDSA-AES128-GCM-SHA256:ECDHE-ECDSA-AES256-GCM-SHA384:ECDHE-ECDSA-CHACHA20-POLY1305"
-)
+# Of gRPC's port, which takes TLS 1.2 too. gRPC lets the client choose, so it gets only one cipher for that version.
+TLS_CIPHERS = "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:ECDHE-ECDSA-AES128-GCM-SHA256"
 EXIT_CONFIGURATION = 78  # EX_CONFIG of sysexits(3)
 
 

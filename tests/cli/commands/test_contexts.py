@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import datetime
 import json
+import os
 import socket
+import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
@@ -15,10 +18,12 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from cli import contexts
+from cli import addresses, contexts
 from cli.connection import choose_target
 from cli.failure import CommandFailed
+from cli.ssh import Destination
 from proto import control_pb2
+from proto.process import durable
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer
 
@@ -119,14 +124,110 @@ def test_mutual_tls_and_the_next_address(fairway: Callable[..., Ended], tmp_path
     try:
         with socket.socket() as unused:  # bound and not listening: refuses
             unused.bind(("127.0.0.1", 0))
-            addresses = [f"127.0.0.1:{unused.getsockname()[1]}", f"127.0.0.1:{server.port}"]
+            places = [f"127.0.0.1:{unused.getsockname()[1]}", f"127.0.0.1:{server.port}"]
             for name, trusted in (("good", authority), ("bad", foreign)):
                 key, certificate = pem(issue("admin", trusted))
                 files = {"key": key, "certificate": certificate, "ca": pem(trusted)[1]}
-                contexts.add(contexts.read(tmp_path / "config"), name, addresses, files)
+                contexts.add(contexts.read(tmp_path / "config"), name, places, files)
             assert fairway("--context", "good", "ls").code == 0
             ended = fairway("--context", "bad", "ls")
             assert ended.code == 3
             assert "another cluster" in ended.err
     finally:
         server.stop()
+
+
+def test_a_crash_at_any_write_leaves_a_matching_key_and_certificate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    new, write = {kind: text + b" 2" for kind, text in PEM.items()}, durable.write
+    for writes in range(4):
+        folder = tmp_path / str(writes)
+        contexts.add(contexts.read(folder), "prod", ["a:1"], PEM)
+        known, left = contexts.read(folder), [write] * writes
+        with monkeypatch.context() as patch, pytest.raises(IndexError):
+            patch.setattr(durable, "write", lambda path, data, left=left: left.pop()(path, data))
+            contexts.replace_pem(known, known.find("prod"), new)
+        expected = new if writes else PEM
+        assert contexts.read_pem(known, known.find("prod")) == expected
+        assert {kind: (folder / f"prod/{kind}.pem").read_bytes() for kind in PEM} == expected
+
+
+def test_concurrent_changes_are_all_kept(tmp_path: Path) -> None:
+    before = contexts.read(tmp_path)
+    with ThreadPoolExecutor(4) as pool:
+        names = set(pool.map(lambda number: contexts.add(before, f"c{number}", ["a:1"], PEM), range(8)))
+    assert contexts.read(tmp_path).known.keys() == names
+
+
+def test_learning_voters_keeps_a_linked_file_and_the_keys_that_released_versions_know(tmp_path: Path) -> None:
+    folder, dotfile = tmp_path / "config", tmp_path / "dotfile"
+    contexts.add(contexts.read(folder), "prod", ["balancer:1"], PEM)
+    (folder / "contexts.json").rename(dotfile)
+    (folder / "contexts.json").symlink_to(dotfile)
+    contexts.learn_addresses(folder, "prod", PEM, "balancer:1", ["a:1", "b:1"])
+    contexts.learn_addresses(folder, "prod", PEM, "balancer:1", ["b:1", "c:1"])
+    written = json.loads(dotfile.read_text())["contexts"]["prod"]
+    assert written["addresses"] == ["balancer:1", "b:1", "c:1"]
+    assert written.keys() == {"addresses", "certificate", "key", "ca", "cluster_id"}
+
+
+def test_root_does_not_rewrite_the_files_of_a_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    contexts.add(contexts.read(tmp_path), "prod", ["a:1"], PEM)
+    monkeypatch.setattr(os, "geteuid", lambda: tmp_path.stat().st_uid + 1)
+    contexts.learn_addresses(tmp_path, "prod", PEM, "a:1", ["a:1", "b:1"])
+    assert contexts.read(tmp_path).find("prod").addresses == ["a:1"]
+    with pytest.raises(CommandFailed, match="another user"):
+        contexts.require_renewable(tmp_path, "prod")
+
+
+def test_a_silent_address_does_not_hold_up_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(addresses, "HEAD_START_S", 0.001)
+    over = threading.Event()
+    results = addresses.race(["silent", "good"], lambda place: place == "good" or over.wait())
+    try:
+        assert next(results) == ("good", None)
+    finally:
+        over.set()
+    assert list(results) == [("silent", None)]
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "ssh://",
+        "ssh://-oOption=x",
+        "ssh://anna@-host",
+        "ssh://-l@host",
+        "ssh://anna:secret@host",
+        "ssh://host:0",
+        "ssh://host:70000",
+        "ssh://two words",
+        "ssh://host/a;b",
+        "host",
+    ],
+)
+def test_a_bad_ssh_url_is_refused(fairway: Callable[..., Ended], url: str) -> None:
+    ended = fairway("context", "add", "prod", url)
+    assert (ended.code, "write ssh://" in ended.err, "secret" in ended.err) == (2, True, False)
+
+
+def test_ssh_urls_are_read_as_ssh_reads_them() -> None:
+    assert Destination.parse("ssh://my_alias/") == Destination("my_alias")
+    assert Destination.parse("ssh://a@corp@[::1]:2222/run/f.sock") == Destination("::1", "a@corp", 2222, "/run/f.sock")
+
+
+def test_ssh_contexts_are_stored_and_copied(
+    fairway: Callable[..., Ended], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert fairway("context", "add", "prod", "ssh://anna@127.0.0.1:1").code == 0
+    assert "exists already" in fairway("context", "add", "prod", "ssh://127.0.0.1:1").err
+    assert fairway("context", "update", "prod", "--add-address", "127.0.0.1:1").code == 2
+    assert "at least one" in fairway("context", "update", "prod", "--remove-address", "ssh://anna@127.0.0.1:1").err
+    (tmp_path / "prod.json").write_text(fairway("context", "export", "prod").out, "utf-16")  # as PowerShell saves it
+    assert fairway("context", "import", str(tmp_path / "prod.json"), "--name", "copy").code == 0
+    assert fairway("context", "ls").out.splitlines()[1].split() == ["copy", "ssh://anna@127.0.0.1:1", "-"]
+    for command in ("ls", "check"):
+        ended = fairway("--context", "copy", command)
+        assert (ended.code, "install OpenSSH" in ended.err) == (3, True)
