@@ -19,6 +19,8 @@ pytestmark = [pytest.mark.lab, pytest.mark.release]
 SCAN_SECONDS_MAX = 600
 # Protocols, classes of ciphers, forward secrecy, preference, certificate and extensions, known vulnerabilities.
 SECTIONS = ("-p", "-s", "-f", "-P", "-S", "-U")
+# testssl.sh tries OpenSSL's options on made-up host names, and no resolver answers in a lab.
+WITHOUT_DNS = ("unshare", "--mount", "sh", "-ec", 'mount --bind "$0" /etc/nsswitch.conf; exec "$@"')
 ROUTE = """
 name: site
 services:
@@ -38,6 +40,7 @@ def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with make_lab(1) as lab:
         cluster = Cluster(lab, tmp_path_factory.mktemp("tls"))
         lab.client()
+        (cluster.folder / "nsswitch.conf").write_text("hosts: files\n")
         cluster.load_image("busybox")
         cluster.deploy(ROUTE)
         (cluster.folder / "api.fairway.pem").write_bytes(cluster.formed.ca_certificate_pem)
@@ -61,12 +64,18 @@ def scan(host: Cluster, port: int) -> dict[str, str]:
     name, report = PORTS[port], host.folder / f"{port}.json"
     command = [str(tree / "usr/bin/testssl"), "--quiet", "--color", "0", "--warnings", "off", "--jsonfile", str(report)]
     command += ["--nodns", "none", "--ip", host.lab.address("host-1"), "--add-ca", str(host.folder / f"{name}.pem")]
-    command += ["--openssl-timeout", "8", *SECTIONS, f"{name}:{port}"]  # gRPC leaves its probe for HTTP unanswered
+    command += [*SECTIONS, f"{name}:{port}"]
     environment = os.environ | {
         "TESTSSL_INSTALL_DIR": f"{tree}/etc/testssl",
         "PATH": f"{os.environ['PATH']}:{tree}/usr/bin",
     }
-    done = host.lab.run_in("client", command, env=environment, check=False, timeout_seconds=SCAN_SECONDS_MAX)
+    done = host.lab.run_in(
+        "client",
+        [*WITHOUT_DNS, str(host.folder / "nsswitch.conf"), *command],
+        env=environment,
+        check=False,
+        timeout_seconds=SCAN_SECONDS_MAX,
+    )
     findings = json.loads(report.read_text())
     assert {"TLS1_3", "cert_subjectAltName", "heartbleed", "RC4"} <= {each["id"] for each in findings}, done.stdout
     serious = (each for each in findings if each["severity"] in ("MEDIUM", "HIGH", "CRITICAL", "FATAL"))
