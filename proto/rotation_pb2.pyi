@@ -151,7 +151,7 @@ class StartRotationRequest(_message.Message):
     operator_request_pem: _builtins.bytes
     """with `ca`: a certificate request for the key that the caller's context gets"""
     stolen: _builtins.bool
-    """with `ca` and `key`: also replace the CA of routes, and forget the operators' keys"""
+    """with `ca` and `key`: see docs/rotation.md"""
     @_builtins.property
     def skip_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """names or ids; also for a rotation that is running"""

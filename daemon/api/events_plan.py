@@ -11,6 +11,7 @@ from daemon.state.tasks import ending
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule
+from proto.rotation_pb2 import Rotation
 from raft.schema import CREATED, REMOVED, UPDATED, kind_of_table
 from raft.store import Change, ChangeBatch
 from spec.stored import WORD_OF
@@ -58,12 +59,20 @@ def _words(change: Change) -> list[Words]:
             return [("issued", f"by {after.issuer}", False)] if after.chain_pem != before.chain_pem else []
         case "volumes" if isinstance(before, objects.Volume) and isinstance(after, objects.Volume):
             return _volume(before, after)
-        case "task_files":
+        case "clusters" if isinstance(before, objects.Cluster) and isinstance(after, objects.Cluster):
+            return _rotation(before.rotation, after.rotation)
+        case "task_files" if before is None or after is None:  # a version changes only when it is sealed again
             version = cast(objects.TaskFile, after or before).version
             return [(CREATED if before is None else REMOVED, f"version {version}", False)]
     kind = kind_of_table(change.table)
     action = CREATED if before is None else REMOVED if after is None else UPDATED
     return [(action, "", False)] if kind is not None and action in kind.told else []
+
+
+def _rotation(before: Rotation, after: Rotation) -> list[Words]:
+    replaced = " and ".join(name for name, wanted in (("CA", after.ca), ("cluster key", after.key)) if wanted)
+    action = {Rotation.PHASE_TRUST: "rotating", Rotation.PHASE_DONE: "rotated"}.get(after.phase)
+    return [(action, replaced, False)] if action and before.phase != after.phase else []
 
 
 def _task(before: objects.Task | None, after: objects.Task | None) -> list[Words]:

@@ -21,6 +21,7 @@ from daemon.identity.certificates import (
     validity_unix_ms,
 )
 from daemon.identity.identity import Identity, Membership, load_or_create_key
+from daemon.identity.key_wrapping import wrap
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
 from daemon.identity.places import place_text
 from daemon.ids import new_id
@@ -105,6 +106,7 @@ def restored(
     node.description.CopyFrom(description)
     homes = {volume.meta.id: volume.node_id for volume in store.table(objects.Volume)}
     replaced = _replace_nodes(store, node, now_unix_ms)
+    _return_key(store, cluster_key, now_unix_ms)
     _doubt_tasks(store, now_unix_ms)
     for volume in list(store.table(objects.Volume)):
         inherited = any(other.meta.id == homes[volume.meta.id] for other in replaced)
@@ -135,6 +137,13 @@ def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[o
         changed.voter = False
         _apply(store, TransactionBuilder().update(changed), now_unix_ms)
     return replaced
+
+
+def _return_key(store: Store, cluster_key: bytes, now_unix_ms: int) -> None:
+    """The other voters may have a key from a later rotation, which does not open this state."""
+    for node in [deepcopy(node) for node in store.table(objects.Node) if node.public_key]:
+        node.wrapped_cluster_key = wrap(cluster_key, node)
+        _apply(store, TransactionBuilder().update(node), now_unix_ms)
 
 
 def _doubt_tasks(store: Store, now_unix_ms: int) -> None:

@@ -7,7 +7,8 @@ import enum
 from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of, open_authority
 from daemon.identity.certificates import load_certificate, validity_unix_ms
-from daemon.identity.key_wrapping import public_key_der
+from daemon.identity.file_sealing import required_key
+from daemon.identity.key_wrapping import public_key_der, wrap
 from daemon.identity.keys import node_id_of, public_key_sha256, requested_key
 from proto import host_pb2
 from proto import objects_pb2 as objects
@@ -77,7 +78,9 @@ def sign_renewal(
     changed = objects.Node()
     changed.CopyFrom(node)
     changed.certificate_expires_unix_ms = validity_unix_ms(load_certificate(pem))[1]
-    if node.role == objects.NODE_ROLE_VOTER:
+    if node.role == objects.NODE_ROLE_VOTER and not node.public_key:
         changed.public_key = public_key_der(key)
+        # If this state is an older backup's, the voter may have a key from a later rotation.
+        changed.wrapped_cluster_key = wrap(required_key(cluster_key), changed)
     reply = host_pb2.RenewCertificateReply(certificate_pem=pem, ca_certificate_pem=cluster.ca_certificate_pem)
     return TransactionBuilder().update(changed), reply

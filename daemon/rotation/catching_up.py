@@ -4,6 +4,7 @@ gets a certificate there by proving its own key."""
 from __future__ import annotations
 
 import logging
+import random
 from collections.abc import Callable
 
 import trio
@@ -11,12 +12,13 @@ import trio
 from daemon.errors import Refused
 from daemon.identity.identity import Identity, KnownNode
 from daemon.identity.keys import certificate_request_pem
-from daemon.joining.join_client import ask
+from daemon.joining.join_client import ask, known_node
 from daemon.rotation.following import Follower
 from daemon.rpc.errors import is_removal
 from daemon.rpc.peers import Peers
 from proto.formats.authorities import all_fingerprints, bundle_of, ca_fingerprint, fingerprints
 from proto.host_pb2 import JoinGreeting, JoinRequest
+from proto.objects_pb2 import NODE_ROLE_VOTER
 from proto.process import beat, clock
 from proto.process.sockets import Sockets
 
@@ -25,6 +27,7 @@ logger = logging.getLogger(__name__)
 WAIT_S_MIN, WAIT_S_MAX = 2.0, 16.0  # without a session, between tries
 LOOK_S = 10.0  # with one
 ASK_S_MAX = 5.0
+ASKED_AT_ONCE_MAX = 4
 
 
 class CatchingUp:
@@ -56,9 +59,14 @@ class CatchingUp:
                 continue
             wait_s = min(2 * wait_s, WAIT_S_MAX)
             async with trio.open_nursery() as nursery:
-                for node in self._identity.membership.nodes:
-                    if node.node_id != self._identity.node_id:
-                        nursery.start_soon(self._ask, node, nursery.cancel_scope)
+                for node in self._voters():
+                    nursery.start_soon(self._ask, node, nursery.cancel_scope)
+
+    def _voters(self) -> list[KnownNode]:
+        viewed = (known_node(node) for node in self._follower.view.nodes if node.role == NODE_ROLE_VOTER)
+        found = {node.node_id: node for node in (*self._identity.membership.nodes, *viewed)}
+        found.pop(self._identity.node_id, None)
+        return random.sample(list(found.values()), min(len(found), ASKED_AT_ONCE_MAX))
 
     async def _ask(self, node: KnownNode, others: trio.CancelScope) -> None:
         identity = self._identity

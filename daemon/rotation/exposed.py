@@ -17,17 +17,23 @@ NAMES_MAX = 1_000  # of each kind
 
 # By the table of each kind with secret fields: what they hold, and the remedy.
 SEALED = {
-    "task_files": ("secrets", "change each value where it is used, then `fairway secret create NAME FILE`"),
+    "task_files": ("secrets", "change each value where it is used, then `fairway secret rotate NAME FILE`"),
     "registries": ("registry logins", "change the password at the registry, then `fairway registry login`"),
     "webhooks": ("webhook URLs and secrets", "get a new URL and secret, then remove the webhook and create it again"),
     "issuers": (
         "ACME account keys",
         "deactivate the account at its server, then remove the issuer and create it again",
     ),
-    "certificates": ("TLS keys of routes", "rotate-key orders new certificates; revoke the old ones at their issuer"),
+    "certificates": (
+        "TLS keys of routes",
+        "a new cluster key brings new certificates; revoke the old ones at their issuer",
+    ),
     "maintenances": ("maintenance scripts", "change any credentials in them"),
     "schedules": ("scripts of schedules", "change any credentials in them, then set the schedule again"),
-    "oidc_providers": ("OIDC client secrets and session keys", "get a new client secret, then add the provider again"),
+    "oidc_providers": (
+        "OIDC client secrets and session keys",
+        "get a new client secret, then remove the provider and create it again",
+    ),
     "route_authorities": (
         "CA of routes",
         "`fairway route rotate-ca`, unless --stolen has replaced it; then update clients",

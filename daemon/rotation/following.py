@@ -41,7 +41,7 @@ class Follower:
         reconnect: Callable[[], None],
         mesh_follows: Callable[[objects.Cluster], bool],
     ) -> None:
-        self._identity, self._view, self._trust, self._peers = identity, view, trust, peers
+        self._identity, self.view, self._trust, self._peers = identity, view, trust, peers
         self._renewal, self._reconnect, self._mesh_follows = renewal, reconnect, mesh_follows
         self._wake = trio.Event()
         self._seen_version = -1
@@ -51,7 +51,7 @@ class Follower:
 
     def changed(self) -> None:
         """The view has."""
-        if self._view.version("cluster") != self._seen_version:
+        if self.view.version("cluster") != self._seen_version:
             self._wake.set()
 
     async def check_rotation(self, request: CheckRotationRequest, _caller: Caller) -> CheckRotationReply:
@@ -64,8 +64,8 @@ class Follower:
             if trio.current_time() >= self._drained_s:
                 self._drained_s = math.inf
                 await self._peers.close_retired()
-            if self._problem or self._view.version("cluster") != self._seen_version:
-                self._seen_version = self._view.version("cluster")
+            if self._problem or self.view.version("cluster") != self._seen_version:
+                self._seen_version = self.view.version("cluster")
                 before = self._problem
                 self._problem = await self._follow()
                 if self._problem not in ("", before):
@@ -116,9 +116,9 @@ class Follower:
 
     async def _follow(self) -> str:
         """Returns what went wrong."""
-        cluster = self._view.cluster
+        cluster = self.view.cluster
         # A view that was read from disk may be older than the identity.
-        if cluster is None or not self._view.complete:
+        if cluster is None or not self.view.complete:
             return ""
         try:
             self.trust(bundle_of(cluster), DRAIN_S)
@@ -135,12 +135,12 @@ class Follower:
 
     def _is_key_unknown(self, cluster: objects.Cluster) -> bool:
         """Older builds stored only the hash of a voter's public key; a renewal stores the key."""
-        node = self._view.node(self._identity.node_id)
+        node = self.view.node(self._identity.node_id)
         lacks = node is not None and node.role == objects.NODE_ROLE_VOTER and not node.public_key
         return lacks and cluster.feature_level >= ACCESS_LEVEL
 
     def _pending(self, asked: CheckRotationRequest) -> str:
-        cluster, node = self._view.cluster, self._view.node(self._identity.node_id)
+        cluster, node = self.view.cluster, self.view.node(self._identity.node_id)
         heard = cluster is not None and (cluster.rotation.number, cluster.rotation.phase) == (asked.number, asked.phase)
         if cluster is None or node is None or not heard:
             return "has not heard of this phase yet"

@@ -51,6 +51,7 @@ def plan_start(
     builder, cluster, cluster_key = TransactionBuilder(), deepcopy(cluster_of(store)), cluster_key_for(store, identity)
     rotation = cluster.rotation
     repeated = bool(request.request_id) and request.request_id == rotation.request_id
+    skipped = {find_node(store, name).meta.id for name in request.skip_nodes}
     was_running = is_running(rotation) and not repeated
     if was_running and (request.ca > rotation.ca or request.key > rotation.key or request.stolen > rotation.stolen):
         raise Refused(
@@ -65,13 +66,15 @@ def plan_start(
         rotation.stolen = request.stolen
         del rotation.skipped_node_ids[:]
         _check_routes(store, request)
+        if request.stolen:
+            _check_absent(store, skipped)
+            _revoke_join_tokens(store, builder, now_unix_ms)
         if request.key:
             cluster_key += new_key()
             _give_voters(store, builder, cluster_key)
         if request.ca:
             _add_ca(cluster, cluster_key, now_unix_ms)
             builder.extend(_plan_operators(store, rotation, operator, new_id))
-    skipped = {find_node(store, name).meta.id for name in request.skip_nodes}
     rotation.skipped_node_ids[:] = sorted({*rotation.skipped_node_ids, *skipped})
     if cluster != cluster_of(store):
         builder.update(cluster).needs(ACCESS_LEVEL)
@@ -142,6 +145,27 @@ def _check_routes(store: Store, request: StartRotationRequest) -> None:
             "own first with `fairway route rotate-ca`",
             Kind.NOT_POSSIBLE,
         )
+
+
+def _check_absent(store: Store, skipped: set[str]) -> None:
+    """A voter that is still a node gets the new CA and key when it returns, also in a thief's hands."""
+    voters = (node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER)
+    absent = sorted(n.meta.name for n in voters if n.state != objects.NODE_STATE_READY and n.meta.id not in skipped)
+    if absent:
+        raise Refused(
+            f"{absent[0]} is not ready, and would get the new keys when it returns. If it was stolen, run "
+            f"`fairway node rm --force {absent[0]}` first; if it is safe, add --skip {absent[0]}",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def _revoke_join_tokens(store: Store, builder: TransactionBuilder, now_unix_ms: int) -> None:
+    """The stolen host has joined with one of them."""
+    for token in store.table(objects.JoinToken):
+        if not token.revoked and token.expires_unix_ms > now_unix_ms:
+            after = deepcopy(token)
+            after.revoked = True
+            builder.update(after)
 
 
 def _operator_key(request: StartRotationRequest) -> PublicKey | None:

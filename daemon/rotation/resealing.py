@@ -51,8 +51,7 @@ def plan_resealing(store: Store, cluster_key: bytes) -> TransactionBuilder:
 
 def check_seals(identity: Identity, store: Store, builder: TransactionBuilder) -> None:
     """Raises Refused for a change that a slow call sealed under a key that has been dropped since."""
-    own = store.get(objects.Node, identity.node_id)
-    if own is None or not own.wrapped_cluster_key:
+    if not any(cluster.rotation.key_replaced_unix_ms for cluster in store.table(objects.Cluster)):
         return
     for change in builder.changes(store.get, _SEALED_BY_CALLS):
         if change.after is not None and _unopened(change.after, identity.cluster_id, cluster_key_for(store, identity)):

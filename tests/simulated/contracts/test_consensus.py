@@ -42,6 +42,7 @@ class RealHosts:
         self._nursery, self._cluster_id = nursery, new_id()
         self._authority = CertificateAuthority.create(self._cluster_id, clock.unix_ms() - 400 * DAY_MS)
         self._identities: dict[int, Identity] = {}
+        self._issuers: dict[int, CertificateAuthority] = {}
         self._running: dict[int, tuple[trio.CancelScope, trio.Event]] = {}
         self._taken = socket.socket()
         for number in self.addresses:
@@ -57,7 +58,11 @@ class RealHosts:
             self.folder / f"keys-{number}", membership, key, certificate, self._authority.certificate_pem(), None
         )
         identity.write_keys()
-        self._identities[number] = identity
+        self._identities[number], self._issuers[number] = identity, authority
+
+    def trust_issuer(self, number: int, of: int) -> None:
+        """In addition to the cluster's CA."""
+        self._identities[number].trust(self._authority.certificate_pem() + self._issuers[of].certificate_pem())
 
     def peer(self, number: int) -> Peer:
         return Peer(self._identities[number].node_id, self.addresses[number], self.port)
@@ -294,6 +299,18 @@ def test_a_bad_certificate_is_refused(run: Run, caplog: pytest.LogCaptureFixture
             lambda: "no certificate of this cluster, or no TLS at all (CERTIFICATE_VERIFY_FAILED)" in caplog.text
         )
         assert names(learner) == []
+
+    run(scenario)
+
+
+def test_each_ca_of_a_bundle_is_trusted(run: Run) -> None:
+    async def scenario(hosts: RealHosts) -> None:
+        hosts.issue(1, foreign=True)
+        hosts.trust_issuer(2, of=1)
+        leader, learner = await hosts.start(1), await hosts.start(2)
+        await write(leader, "one")
+        await leader.follow(hosts.peer(2), wanted=True)
+        await until(lambda: names(learner) == ["one"])
 
     run(scenario)
 

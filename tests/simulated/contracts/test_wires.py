@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import signal
 from collections.abc import Awaitable, Callable
@@ -15,6 +16,8 @@ from grpc import ChannelConnectivity as State
 from grpc import StatusCode as Code
 
 from daemon.errors import Kind, Refused
+from daemon.identity.certificates import CertificateAuthority
+from daemon.identity.identity import Identity
 from daemon.identity.tls import NodeTls
 from daemon.rpc import peers
 from daemon.rpc.access import Gate, Standing
@@ -34,6 +37,8 @@ from proto.host_pb2 import (
     RenewCertificateReply,
     RenewCertificateRequest,
 )
+from proto.host_pb2_grpc import HostStub
+from proto.process import clock
 from proto.process.grpc_trio import Aborted, Portal, call, patient
 from proto.process.sockets import Sockets
 from proto.rules.metadata import REFUSAL_CODE
@@ -365,6 +370,29 @@ async def test_handshake_fails_for_another_name_another_cluster_and_an_expired_c
     hosts.peers = hosts.client.peers(NodeTls(old))
     async with serving(hosts.server, old, hosts.address, hosts.port, renew_certificate=renew):
         assert await refused(old.node_id)
+
+
+@contract
+async def test_new_handshakes_follow_the_bundle_of_cas_and_open_connections_do_not(hosts: TwoHosts) -> None:
+    server, client = hosts.identity, Identity.load(hosts.identity.folder)
+    now_unix_ms, old_pem = hosts.begun_unix_ms or clock.unix_ms(), server.ca_pem
+    new = CertificateAuthority.create("next", now_unix_ms)
+
+    def connect() -> HostStub:
+        stack.push_async_callback((peers := hosts.client.peers(NodeTls(client))).close)
+        return peers.host(server.node_id, hosts.address, hosts.port)
+
+    async with contextlib.AsyncExitStack() as stack:
+        await stack.enter_async_context(hosts.serving(renew_certificate=renew))
+        await call((early := connect()).RenewCertificate(REQUEST))
+        server.trust(old_pem + new.certificate_pem())
+        server.renew(new.sign_node(server.key.public_key(), server.cluster_id, now_unix_ms), now_unix_ms)
+        assert (await failure(connect().RenewCertificate(REQUEST))).code() is Code.UNAVAILABLE
+        client.trust(server.ca_pem)
+        await call(connect().RenewCertificate(REQUEST))
+        server.trust(new.certificate_pem())
+        assert (await failure(connect().RenewCertificate(REQUEST))).code() is Code.UNAVAILABLE
+        await call(early.RenewCertificate(REQUEST))
 
 
 @contract
