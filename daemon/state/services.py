@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
+from daemon.host.conditions import barring
 from daemon.state import constraints
 from daemon.state.constraints import misfit
 from daemon.state.tasks import alive, assigned, done_well, wanted
@@ -60,7 +61,7 @@ def closed_slots(service: objects.Service, nodes: Mapping[str, objects.Node]) ->
     """Of a service that follows hosts: the slots whose host gets no new task now, each with the host's name."""
     if not follows_hosts(service.spec):
         return {}
-    return {node.network.ordinal: node.meta.name for node in nodes.values() if not _may_have(node, has_one=False)}
+    return {node.network.ordinal: node.meta.name for node in nodes.values() if not takes_tasks(node)}
 
 
 def serving_wanted(service: objects.Service, tasks: Iterable[objects.Task]) -> int:
@@ -94,6 +95,11 @@ def left_out(service: objects.Service, slot: int, nodes: Mapping[str, objects.No
             return f"drain of {node.meta.name}"
         return f"host {node.meta.name} is down"
     return "its host was removed from the cluster"
+
+
+def takes_tasks(node: objects.Node) -> bool:
+    """Whether the scheduler gives the host new tasks now."""
+    return _may_have(node, has_one=False) and not barring(node)
 
 
 def _may_have(node: objects.Node, has_one: bool) -> bool:

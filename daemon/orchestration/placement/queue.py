@@ -11,7 +11,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from daemon.errors import Refused
-from daemon.host.conditions import barring
 from daemon.orchestration.placement.candidate import assign, candidate_of, unplaced
 from daemon.orchestration.placement.preemption import Preemption, Room, Spare
 from daemon.orchestration.placement.priority import Precedences, Unit
@@ -24,6 +23,7 @@ from daemon.state.migration import moves
 from daemon.state.permissions import permissions_of
 from daemon.state.quota import Quotas
 from daemon.state.reasons import Hindrances
+from daemon.state.services import takes_tasks
 from daemon.state.task_steps import stop_task
 from daemon.state.tasks import assigned, ended, serving, wanted
 from daemon.state.tenants import isolated_tenants, name_for
@@ -42,7 +42,7 @@ UNITS_AHEAD_MAX = 200  # that are counted to answer a question
 def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
     """Assigns what can be assigned; what cannot carries the reason in `status.message`."""
     turns = Turns(draft, nodes)
-    starts_max = STARTING_A_HOST_MAX * sum(map(_takes_tasks, nodes.values()))
+    starts_max = STARTING_A_HOST_MAX * sum(map(takes_tasks, nodes.values()))
     starting = Counter(
         task.meta.tenant for task in (turns.tasks if turns.units else ()) if _starting(task, draft.now_unix_ms)
     )
@@ -241,11 +241,6 @@ class Turns:
 
     def _service(self, service_id: str) -> objects.Service | None:
         return self._draft.get(objects.Service, service_id)
-
-
-def _takes_tasks(node: objects.Node) -> bool:
-    closed = node.availability in (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING)
-    return node.state == objects.NODE_STATE_READY and not closed and not barring(node)
 
 
 def _starting(task: objects.Task, now_unix_ms: int) -> bool:
