@@ -60,22 +60,21 @@ class Intake:
                 self._coming_bytes[importer.owner] -= reservation.size_bytes
 
     def grow(self, reservation: Reservation, size_bytes: int) -> None:
-        owner, more_bytes = reservation.importer.owner, size_bytes - reservation.size_bytes
-        if reservation.spare_bytes is not None and self._coming_bytes[owner] + more_bytes > reservation.spare_bytes:
-            others = ", with the other uploads and pulls under way" * (
-                self._coming_bytes[owner] > reservation.size_bytes
-            )
+        """Counts only the tenant's own transfers, since a registry can announce bytes that it never sends."""
+        owner = reservation.importer.owner
+        others_bytes = self._coming_bytes[owner] - reservation.size_bytes
+        total_bytes = others_bytes + size_bytes
+        if reservation.spare_bytes is not None and total_bytes > reservation.spare_bytes:
+            others = ", with the other uploads and pulls under way" if others_bytes else ""
             raise Refused(
                 f"the image does not fit into the quota of tenant {owner} "
                 f"({bytes_text(quota_of(self._store, owner).image_bytes)} of images{others}); remove some with "
                 f"`fairway image prune`, or have an admin raise it with `fairway quota set {owner} --images SIZE`",
                 Kind.EXHAUSTED,
             )
-        if reservation.importer.limited and not self._room.has(
-            "", self._coming_bytes.total() + more_bytes, self.folder
-        ):
+        if reservation.importer.limited and not self._room.has("", total_bytes, self.folder):
             raise Refused("the leader's disk has no room for the image; ask an admin to free space", Kind.EXHAUSTED)
-        self._coming_bytes[owner] += more_bytes
+        self._coming_bytes[owner] = total_bytes
         reservation.size_bytes = size_bytes
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from daemon.state.images import Importer, find_image, scopes_for, tenant_scope
-from daemon.state.tenants import Strictness, tenant_of
+from daemon.state.images import ImageScope, Importer, find_image, scopes_for, tenant_scope
+from daemon.state.tenants import Strictness, deployed_to, grants_in, tenant_of
 from proto import objects_pb2 as objects
 from raft.store import Store
 
@@ -29,17 +29,22 @@ class Try:
 
 
 def wanted_images(store: Store) -> dict[Importer, list[str]]:
-    """By tenant, the names in services that it has no image of and that may be pulled; each once, sorted."""
-    wanted: dict[str, set[str]] = {}
+    """The names in services that have no image and may be pulled; each once for whom it is pulled, sorted."""
+    by_app: dict[ImageScope, set[str]] = {}
     for service in store.table(objects.Service):
         for name in unknown_images(service) if not service.removing else ():
             if find_image(store, scopes_for(store, service), name) is None:
-                wanted.setdefault(tenant_of(service), set()).add(name)
-    strict = Strictness(store) if wanted else ()  # a limited caller may have written the name
-    return {
-        Importer(tenant, (tenant_scope(store, tenant),), limited=tenant in strict): sorted(names)
-        for tenant, names in wanted.items()
-    }
+                by_app.setdefault(ImageScope(tenant_of(service), service.app), set()).add(name)
+    if not by_app:
+        return {}
+    # Who wrote a name is not known, so it is pulled with the least rights of all who could have.
+    strict = Strictness(store)
+    granted = {(grant.tenant, grant.app) for grants in grants_in(store) for grant in grants if deployed_to([grant])}
+    wanted: dict[Importer, set[str]] = {}
+    for app, names in by_app.items():
+        scope = app if app in granted else tenant_scope(store, app.tenant)
+        wanted.setdefault(Importer(app.tenant, (scope,), limited=app.tenant in strict), set()).update(names)
+    return {importer: sorted(names) for importer, names in wanted.items()}
 
 
 def settings_version(store: Store, tenant: str) -> frozenset[tuple[str, int]]:

@@ -16,7 +16,7 @@ from daemon.ids import new_id
 from daemon.leader.writer import Plan
 from daemon.pulling.pulls import ImagePulls, Progress
 from daemon.pulling.wanted_plan import AGAIN_S_MAX, Try, next_due, settings_version, wanted_images
-from daemon.state.images import Importer, tenant_scope
+from daemon.state.images import Importer
 from daemon.state.usage import check_quota
 from proto import objects_pb2 as objects
 from proto.process import clock
@@ -32,7 +32,7 @@ R = TypeVar("R")
 
 @dataclass
 class _Queue:
-    """Of one tenant, whose images are pulled one after the other."""
+    """Of one tenant or app, whose images are pulled one after the other."""
 
     settings: object
     tries: dict[str, Try] = field(default_factory=dict)
@@ -84,7 +84,7 @@ class WantedPulls:
         before = queue.tries.get(name)
         queue.tries[name] = attempt = Try.after(before, trio.current_time(), "")
         try:
-            await self._pulls.pull(importer, _LeaderWrites(self._voter, importer), name, False, Progress())
+            await self._pulls.pull(importer, _LeaderWrites(self._voter, importer, name), name, False, Progress())
         except Refused as error:
             attempt.failure = error.message
             if before is None or before.failure != error.message:
@@ -100,6 +100,7 @@ class WantedPulls:
 class _LeaderWrites:
     voter: VoterContext
     importer: Importer
+    name: str
 
     async def commit(self, plan: Plan[R]) -> tuple[R, int]:
         return await self.voter.leading().writer.commit(partial(self._checked, plan), "leader")
@@ -110,8 +111,9 @@ class _LeaderWrites:
     def _checked(
         self, plan: Plan[R], store: Store, now_unix_ms: int, make_id: Callable[[], str]
     ) -> tuple[TransactionBuilder, R]:
-        if (tenant_scope(store, self.importer.tenant),) != self.importer.scopes:
-            raise Refused(f"tenant {self.importer.tenant} was created or removed during the pull", Kind.CONFLICT)
+        # Meanwhile the image may have been loaded, or its tenant removed or isolated.
+        if self.name not in wanted_images(store).get(self.importer, ()):
+            raise Refused("no service waits for it now", Kind.CONFLICT)
         builder, value = plan(store, now_unix_ms, make_id)
         if owner := store.table(objects.Tenant).unique("name", self.importer.owner):
             check_quota(store, owner, list(builder.changes(store.get)))

@@ -6,6 +6,7 @@ from __future__ import annotations
 import grpc
 
 from daemon.access.call import Call
+from daemon.access.images import importer_of
 from daemon.errors import Refused
 from daemon.state.images import app_scopes, image_of_digest
 from proto import objects_pb2 as objects
@@ -21,7 +22,8 @@ class ControlShipped:
     async def check_shipped(self, request: shipped.CheckShippedRequest, call: Call) -> shipped.CheckShippedReply:
         call = call.in_tenant(request.tenant)
         store = await call.current_store()
-        scopes = app_scopes(store, call.tenant, request.app)
+        # Without an app it is the package of an upgrade, for which only the caller's own copy counts.
+        scopes = app_scopes(store, call.tenant, request.app) if request.app else importer_of(call.access).scopes
         volumes = {
             volume.meta.name: volume for volume in store.table(objects.Volume).by("app", (call.tenant, request.app))
         }

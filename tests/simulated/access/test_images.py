@@ -9,7 +9,10 @@ from typing import Any
 import grpc
 import pytest
 
+from cli.building import builders
+from cli.building import images as building
 from cli.shipping.packing import pack
+from daemon.backup.project_files import wanted_files
 from daemon.pulling import image_plan
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -18,8 +21,9 @@ from proto.control_pb2_grpc import LocalStub
 from proto.formats.shipped_files import image_name
 from tests.runtime import image_builder
 from tests.simulated.access.accounts import Holder, add_account, grant
-from tests.simulated.access.images import compose, deployed, load, member, names, refusal
+from tests.simulated.access.images import Registry, compose, deployed, load, member, names, refusal
 from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.containerd.images import write_archive
 
 WEB = "docker.io/library/web:1"
 MIB = 1 << 20
@@ -141,6 +145,7 @@ def test_project_files_are_only_for_who_shipped_them(cluster: Cluster) -> None:
     assert "reserved for project files" in refusal(blue, "image", "tag", "web:1", image_name(digest))
     deployed(shop, more=FILES)
     assert len(cluster.store.table(objects.Image).by("manifest", digest)) == 2
+    assert wanted_files(cluster.store) == {digest: image_name(digest)}  # for a backup
 
 
 def test_a_limited_caller_does_not_reach_the_package_of_an_upgrade(cluster: Cluster) -> None:
@@ -157,6 +162,29 @@ def test_a_limited_caller_does_not_reach_the_package_of_an_upgrade(cluster: Clus
     developer.fairway("image", "load", str(archive))
     developer.fairway("image", "rm", packed.digest)
     assert list(cluster.store.table(objects.Image)) == before
+    cluster.fairway("image", "rm", packed.digest)
+    developer.fairway("image", "load", str(archive))
+    request = shipped.CheckShippedRequest(digests=[packed.digest])
+    assert cluster.call(cluster.control().CheckShipped, request).missing == [packed.digest]
+
+
+def test_a_deployer_of_one_app_builds_its_image(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    red, shop = member(cluster, "red"), add_account(cluster, "ci", grant("deployer", "red", "shop"))
+    built = cluster.folder / "built.tar"
+    monkeypatch.setattr(builders, "find", lambda *_: builders.Builder(builders.Kind.PODMAN, "podman"))
+    monkeypatch.setattr(building, "build", lambda *_: Registry(built).manifest["config"]["digest"])
+    monkeypatch.setattr(building, "_archive", lambda *_: iter([built.read_bytes()]))
+
+    def build(who: Holder, app: str, version: str) -> str:
+        write_archive(built, "localhost/built", version)
+        who.deploy(compose(app, more="build: ., pull_policy: build"))
+        return str(cluster.serving(f"{app}/web")[0].image_digest)
+
+    first, second = build(red, "shop", "1"), build(shop, "shop", "2")
+    assert first != second
+    assert build(red, "blog", "2") == second  # unchanged, but so far only shop's
+    assert build(shop, "shop", "1") == first
+    assert deployed(red, "blog") == second
 
 
 def test_a_viewer_sees_no_environment_values_of_an_image(cluster: Cluster) -> None:
