@@ -11,7 +11,7 @@ import pytest
 from proto import objects_pb2 as objects
 from runtime.images.manifests import digest_of
 from tests.simulated.access.accounts import Holder, add_account, grant
-from tests.simulated.access.images import Registries, Registry, compose, deployed, member, names, refusal
+from tests.simulated.access.images import Registries, Registry, compose, deployed, load, member, names, refusal
 from tests.simulated.world.cluster import Cluster
 
 PRIVATE = "private.example/team/web:1"
