@@ -21,6 +21,8 @@ environment variables:
   FAIRWAY_CONTEXT  context to use, like --context
   FAIRWAY_SOCKET   Unix socket of fairwayd, like --socket
   FAIRWAY_TENANT   tenant to work in, like --tenant
+  FAIRWAY_TOKEN    token to use instead of a context or socket ('fairway auth token create')
+  FAIRWAY_ADDRESS  with a token: addresses to use instead of those in it
   FAIRWAY_CONFIG   folder of the contexts (default: ~/.config/fairway)
 Options override variables, and variables override the current context ('fairway context use').
 A socket overrides a context.

@@ -73,6 +73,8 @@ def choose_target(context: str | None, socket_path: str | None, environment: Map
     if socket_path:
         return Target(socket=socket_path)
     if not context:
+        if _has_token(environment):
+            return _token_target(environment)
         if given := environment.get("FAIRWAY_SOCKET"):
             return Target(socket=given)
         context = environment.get("FAIRWAY_CONTEXT")
@@ -81,6 +83,24 @@ def choose_target(context: str | None, socket_path: str | None, environment: Map
     known = contexts.read(contexts.folder_of(environment))
     name = context or known.current
     return stored_target(known, name) if name else Target(socket=SOCKET_DEFAULT)
+
+
+def _has_token(environment: Mapping[str, str]) -> bool:
+    """Scripts may keep a join token under this name."""
+    token = environment.get("FAIRWAY_TOKEN")
+    return token is not None and not token.strip().startswith(("fairway-voter-", "fairway-worker-"))
+
+
+def _token_target(environment: Mapping[str, str]) -> Target:
+    from cli.token_target import TokenSession  # slow to load
+
+    session = TokenSession(environment)
+
+    def refresh(target: Target) -> Target:
+        addresses, pem = session.current()
+        return replace(target, addresses=addresses, pem=pem)
+
+    return Target(addresses=session.addresses, refresh=refresh)
 
 
 def stored_target(known: contexts.Contexts, name: str) -> Target:

@@ -127,6 +127,7 @@ def _control_methods(voter: VoterContext, features: Sequence[Feature]) -> Mappin
 async def _start(nursery: trio.Nursery, parts: Parts, features: Sequence[Feature]) -> None:
     followers = [follower for each in features for follower in each.followers]
     nursery.start_soon(parts.agent.run, parts.container_host(), followers)
+    parts.exchanges.update(item for each in features for item in each.exchanges.items())
     for feature in features:
         for collector in feature.metrics:
             parts.metrics.collect(collector)

@@ -233,7 +233,13 @@ class Fairwayd:
         """For who calls by the API port."""
         parts = self._require_parts()
         leads = parts.voter is not None and parts.voter.leadership.current is not None
-        return Standing(parts.identity.cluster_id, partial(_known_node, parts, leads), leads, trust=parts.trust)
+        return Standing(
+            parts.identity.cluster_id,
+            partial(_known_node, parts, leads),
+            leads,
+            trust=parts.trust,
+            refuse_revoked=parts.revocations.check,
+        )
 
     def _require_parts(self) -> Parts:
         if self.parts is None and self._belongs:

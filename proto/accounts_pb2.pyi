@@ -119,6 +119,11 @@ class Account(_message.Message):
     GRANTS_FIELD_NUMBER: _builtins.int
     EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
     REVOKED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    CREATED_BY_FIELD_NUMBER: _builtins.int
+    SECRET_SHA256_FIELD_NUMBER: _builtins.int
+    INVITATION_EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
+    PUBLIC_KEY_SHA256_FIELD_NUMBER: _builtins.int
+    REVOCATION_PROOF_FIELD_NUMBER: _builtins.int
     OIDC_FIELD_NUMBER: _builtins.int
     ISSUED_ON_FIELD_NUMBER: _builtins.int
     ISSUED_UNIX_MS_FIELD_NUMBER: _builtins.int
@@ -128,6 +133,16 @@ class Account(_message.Message):
     """0: never"""
     revoked_unix_ms: _builtins.int
     """0: it was not"""
+    created_by: _builtins.str
+    """an actor"""
+    secret_sha256: _builtins.bytes
+    """of its token or invitation"""
+    invitation_expires_unix_ms: _builtins.int
+    """0 once it is accepted"""
+    public_key_sha256: _builtins.bytes
+    """of a user who has accepted; the key alone gets a new certificate"""
+    revocation_proof: _builtins.bytes
+    """secret until the account is revoked"""
     issued_on: _builtins.str
     """of an operator: the node whose root created it, where that is known"""
     issued_unix_ms: _builtins.int
@@ -151,6 +166,11 @@ class Account(_message.Message):
         grants: _abc.Iterable[Global___Grant] | None = ...,
         expires_unix_ms: _builtins.int = ...,
         revoked_unix_ms: _builtins.int = ...,
+        created_by: _builtins.str = ...,
+        secret_sha256: _builtins.bytes = ...,
+        invitation_expires_unix_ms: _builtins.int = ...,
+        public_key_sha256: _builtins.bytes = ...,
+        revocation_proof: _builtins.bytes = ...,
         oidc: Global___OidcIdentity | None = ...,
         issued_on: _builtins.str = ...,
         issued_unix_ms: _builtins.int = ...,
@@ -158,11 +178,43 @@ class Account(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "oidc", b"oidc"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "renewed_keys_sha256", b"renewed_keys_sha256", "revoked_unix_ms", b"revoked_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_by", b"created_by", "expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "invitation_expires_unix_ms", b"invitation_expires_unix_ms", "issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "public_key_sha256", b"public_key_sha256", "renewed_keys_sha256", b"renewed_keys_sha256", "revocation_proof", b"revocation_proof", "revoked_unix_ms", b"revoked_unix_ms", "secret_sha256", b"secret_sha256"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Account: _TypeAlias = Account  # noqa: Y015
+
+@_typing.final
+class Revocation(_message.Message):
+    """Outlasts its account, and every host keeps a copy. Needs feature level 6."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    META_FIELD_NUMBER: _builtins.int
+    PROOF_FIELD_NUMBER: _builtins.int
+    EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
+    proof: _builtins.bytes
+    """that the cluster made it"""
+    expires_unix_ms: _builtins.int
+    """when the account would have ended anyway; 0: never"""
+    @_builtins.property
+    def meta(self) -> _nodes_pb2.Meta:
+        """id: see `revocation_id` in daemon/access/rights.py; name: the actor"""
+
+    def __init__(
+        self,
+        *,
+        meta: _nodes_pb2.Meta | None = ...,
+        proof: _builtins.bytes = ...,
+        expires_unix_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "meta", b"meta", "proof", b"proof"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Revocation: _TypeAlias = Revocation  # noqa: Y015
 
 @_typing.final
 class OidcIdentity(_message.Message):

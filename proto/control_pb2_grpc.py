@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
 from proto import budgets_api_pb2 as proto_dot_budgets__api__pb2
 from proto import chaos_pb2 as proto_dot_chaos__pb2
 from proto import contexts_pb2 as proto_dot_contexts__pb2
@@ -663,6 +664,36 @@ class ControlStub:
                 request_serializer=proto_dot_control__pb2.RevokeTokenRequest.SerializeToString,
                 response_deserializer=proto_dot_control__pb2.RevokeTokenReply.FromString,
                 _registered_method=True)
+        self.CreateAccount = channel.unary_unary(
+                '/fairway.v1.Control/CreateAccount',
+                request_serializer=proto_dot_accounts__api__pb2.CreateAccountRequest.SerializeToString,
+                response_deserializer=proto_dot_accounts__api__pb2.CreateAccountReply.FromString,
+                _registered_method=True)
+        self.ListAccounts = channel.unary_unary(
+                '/fairway.v1.Control/ListAccounts',
+                request_serializer=proto_dot_accounts__api__pb2.ListAccountsRequest.SerializeToString,
+                response_deserializer=proto_dot_accounts__api__pb2.ListAccountsReply.FromString,
+                _registered_method=True)
+        self.ChangeGrant = channel.unary_unary(
+                '/fairway.v1.Control/ChangeGrant',
+                request_serializer=proto_dot_accounts__api__pb2.ChangeGrantRequest.SerializeToString,
+                response_deserializer=proto_dot_accounts__api__pb2.AccountReply.FromString,
+                _registered_method=True)
+        self.RevokeAccount = channel.unary_unary(
+                '/fairway.v1.Control/RevokeAccount',
+                request_serializer=proto_dot_accounts__api__pb2.RevokeAccountRequest.SerializeToString,
+                response_deserializer=proto_dot_accounts__api__pb2.AccountReply.FromString,
+                _registered_method=True)
+        self.GetCaller = channel.unary_unary(
+                '/fairway.v1.Control/GetCaller',
+                request_serializer=proto_dot_accounts__api__pb2.GetCallerRequest.SerializeToString,
+                response_deserializer=proto_dot_accounts__api__pb2.GetCallerReply.FromString,
+                _registered_method=True)
+        self.CheckAccess = channel.unary_unary(
+                '/fairway.v1.Control/CheckAccess',
+                request_serializer=proto_dot_accounts__api__pb2.CheckAccessRequest.SerializeToString,
+                response_deserializer=proto_dot_accounts__api__pb2.CheckAccessReply.FromString,
+                _registered_method=True)
         self.PlanApp = channel.unary_unary(
                 '/fairway.v1.Control/PlanApp',
                 request_serializer=proto_dot_control__pb2.DeployAppRequest.SerializeToString,
@@ -1151,6 +1182,44 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RevokeToken(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateAccount(self, request, context):
+        """People and tokens. CreateAccount gives the only copy of the invitation or token.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListAccounts(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ChangeGrant(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RevokeAccount(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetCaller(self, request, context):
+        """Who the caller is, and whether it may do something.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckAccess(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1750,6 +1819,36 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RevokeToken,
                     request_deserializer=proto_dot_control__pb2.RevokeTokenRequest.FromString,
                     response_serializer=proto_dot_control__pb2.RevokeTokenReply.SerializeToString,
+            ),
+            'CreateAccount': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateAccount,
+                    request_deserializer=proto_dot_accounts__api__pb2.CreateAccountRequest.FromString,
+                    response_serializer=proto_dot_accounts__api__pb2.CreateAccountReply.SerializeToString,
+            ),
+            'ListAccounts': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListAccounts,
+                    request_deserializer=proto_dot_accounts__api__pb2.ListAccountsRequest.FromString,
+                    response_serializer=proto_dot_accounts__api__pb2.ListAccountsReply.SerializeToString,
+            ),
+            'ChangeGrant': grpc.unary_unary_rpc_method_handler(
+                    servicer.ChangeGrant,
+                    request_deserializer=proto_dot_accounts__api__pb2.ChangeGrantRequest.FromString,
+                    response_serializer=proto_dot_accounts__api__pb2.AccountReply.SerializeToString,
+            ),
+            'RevokeAccount': grpc.unary_unary_rpc_method_handler(
+                    servicer.RevokeAccount,
+                    request_deserializer=proto_dot_accounts__api__pb2.RevokeAccountRequest.FromString,
+                    response_serializer=proto_dot_accounts__api__pb2.AccountReply.SerializeToString,
+            ),
+            'GetCaller': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetCaller,
+                    request_deserializer=proto_dot_accounts__api__pb2.GetCallerRequest.FromString,
+                    response_serializer=proto_dot_accounts__api__pb2.GetCallerReply.SerializeToString,
+            ),
+            'CheckAccess': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckAccess,
+                    request_deserializer=proto_dot_accounts__api__pb2.CheckAccessRequest.FromString,
+                    response_serializer=proto_dot_accounts__api__pb2.CheckAccessReply.SerializeToString,
             ),
             'PlanApp': grpc.unary_unary_rpc_method_handler(
                     servicer.PlanApp,
@@ -2447,6 +2546,168 @@ class Control:
             '/fairway.v1.Control/RevokeToken',
             proto_dot_control__pb2.RevokeTokenRequest.SerializeToString,
             proto_dot_control__pb2.RevokeTokenReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateAccount(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/CreateAccount',
+            proto_dot_accounts__api__pb2.CreateAccountRequest.SerializeToString,
+            proto_dot_accounts__api__pb2.CreateAccountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListAccounts(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ListAccounts',
+            proto_dot_accounts__api__pb2.ListAccountsRequest.SerializeToString,
+            proto_dot_accounts__api__pb2.ListAccountsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ChangeGrant(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ChangeGrant',
+            proto_dot_accounts__api__pb2.ChangeGrantRequest.SerializeToString,
+            proto_dot_accounts__api__pb2.AccountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RevokeAccount(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RevokeAccount',
+            proto_dot_accounts__api__pb2.RevokeAccountRequest.SerializeToString,
+            proto_dot_accounts__api__pb2.AccountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetCaller(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/GetCaller',
+            proto_dot_accounts__api__pb2.GetCallerRequest.SerializeToString,
+            proto_dot_accounts__api__pb2.GetCallerReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckAccess(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/CheckAccess',
+            proto_dot_accounts__api__pb2.CheckAccessRequest.SerializeToString,
+            proto_dot_accounts__api__pb2.CheckAccessReply.FromString,
             options,
             channel_credentials,
             insecure,

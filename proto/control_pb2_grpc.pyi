@@ -7,6 +7,7 @@ host's own Unix socket (root only). A voter that does not lead passes calls on t
 
 from collections import abc as _abc
 from grpc import aio as _aio
+from proto import accounts_api_pb2 as _accounts_api_pb2
 from proto import budgets_api_pb2 as _budgets_api_pb2
 from proto import chaos_pb2 as _chaos_pb2
 from proto import contexts_pb2 as _contexts_pb2
@@ -346,6 +347,14 @@ class ControlStub:
     CreateToken: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateTokenRequest, _control_pb2.CreateTokenReply]
     ListTokens: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListTokensRequest, _control_pb2.ListTokensReply]
     RevokeToken: _grpc.UnaryUnaryMultiCallable[_control_pb2.RevokeTokenRequest, _control_pb2.RevokeTokenReply]
+    CreateAccount: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.CreateAccountRequest, _accounts_api_pb2.CreateAccountReply]
+    """People and tokens. CreateAccount gives the only copy of the invitation or token."""
+    ListAccounts: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.ListAccountsRequest, _accounts_api_pb2.ListAccountsReply]
+    ChangeGrant: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.ChangeGrantRequest, _accounts_api_pb2.AccountReply]
+    RevokeAccount: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.RevokeAccountRequest, _accounts_api_pb2.AccountReply]
+    GetCaller: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.GetCallerRequest, _accounts_api_pb2.GetCallerReply]
+    """Who the caller is, and whether it may do something."""
+    CheckAccess: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.CheckAccessRequest, _accounts_api_pb2.CheckAccessReply]
     PlanApp: _grpc.UnaryUnaryMultiCallable[_control_pb2.DeployAppRequest, _control_pb2.PlanAppReply]
     """changes nothing"""
     DeployApp: _grpc.UnaryUnaryMultiCallable[_control_pb2.DeployAppRequest, _control_pb2.DeployAppReply]
@@ -481,6 +490,14 @@ class ControlAsyncStub(ControlStub):
     CreateToken: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateTokenRequest, _control_pb2.CreateTokenReply]  # type: ignore[assignment]
     ListTokens: _aio.UnaryUnaryMultiCallable[_control_pb2.ListTokensRequest, _control_pb2.ListTokensReply]  # type: ignore[assignment]
     RevokeToken: _aio.UnaryUnaryMultiCallable[_control_pb2.RevokeTokenRequest, _control_pb2.RevokeTokenReply]  # type: ignore[assignment]
+    CreateAccount: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.CreateAccountRequest, _accounts_api_pb2.CreateAccountReply]  # type: ignore[assignment]
+    """People and tokens. CreateAccount gives the only copy of the invitation or token."""
+    ListAccounts: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.ListAccountsRequest, _accounts_api_pb2.ListAccountsReply]  # type: ignore[assignment]
+    ChangeGrant: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.ChangeGrantRequest, _accounts_api_pb2.AccountReply]  # type: ignore[assignment]
+    RevokeAccount: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.RevokeAccountRequest, _accounts_api_pb2.AccountReply]  # type: ignore[assignment]
+    GetCaller: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.GetCallerRequest, _accounts_api_pb2.GetCallerReply]  # type: ignore[assignment]
+    """Who the caller is, and whether it may do something."""
+    CheckAccess: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.CheckAccessRequest, _accounts_api_pb2.CheckAccessReply]  # type: ignore[assignment]
     PlanApp: _aio.UnaryUnaryMultiCallable[_control_pb2.DeployAppRequest, _control_pb2.PlanAppReply]  # type: ignore[assignment]
     """changes nothing"""
     DeployApp: _aio.UnaryUnaryMultiCallable[_control_pb2.DeployAppRequest, _control_pb2.DeployAppReply]  # type: ignore[assignment]
@@ -673,6 +690,50 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.RevokeTokenRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.RevokeTokenReply, _abc.Awaitable[_control_pb2.RevokeTokenReply]]: ...
+
+    @_abc_1.abstractmethod
+    def CreateAccount(
+        self,
+        request: _accounts_api_pb2.CreateAccountRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_accounts_api_pb2.CreateAccountReply, _abc.Awaitable[_accounts_api_pb2.CreateAccountReply]]:
+        """People and tokens. CreateAccount gives the only copy of the invitation or token."""
+
+    @_abc_1.abstractmethod
+    def ListAccounts(
+        self,
+        request: _accounts_api_pb2.ListAccountsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_accounts_api_pb2.ListAccountsReply, _abc.Awaitable[_accounts_api_pb2.ListAccountsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ChangeGrant(
+        self,
+        request: _accounts_api_pb2.ChangeGrantRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_accounts_api_pb2.AccountReply, _abc.Awaitable[_accounts_api_pb2.AccountReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RevokeAccount(
+        self,
+        request: _accounts_api_pb2.RevokeAccountRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_accounts_api_pb2.AccountReply, _abc.Awaitable[_accounts_api_pb2.AccountReply]]: ...
+
+    @_abc_1.abstractmethod
+    def GetCaller(
+        self,
+        request: _accounts_api_pb2.GetCallerRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_accounts_api_pb2.GetCallerReply, _abc.Awaitable[_accounts_api_pb2.GetCallerReply]]:
+        """Who the caller is, and whether it may do something."""
+
+    @_abc_1.abstractmethod
+    def CheckAccess(
+        self,
+        request: _accounts_api_pb2.CheckAccessRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_accounts_api_pb2.CheckAccessReply, _abc.Awaitable[_accounts_api_pb2.CheckAccessReply]]: ...
 
     @_abc_1.abstractmethod
     def PlanApp(

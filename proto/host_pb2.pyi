@@ -10,6 +10,8 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from proto import accounts_api_pb2 as _accounts_api_pb2
+from proto import accounts_pb2 as _accounts_pb2
 from proto import http_pb2 as _http_pb2
 from proto import nodes_pb2 as _nodes_pb2
 from proto import objects_pb2 as _objects_pb2
@@ -418,6 +420,7 @@ class HostItem(_message.Message):
     FLOATING_FIELD_NUMBER: _builtins.int
     CERTIFICATE_FIELD_NUMBER: _builtins.int
     FAULT_FIELD_NUMBER: _builtins.int
+    REVOCATION_FIELD_NUMBER: _builtins.int
     TENANT_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     @_builtins.property
@@ -455,6 +458,8 @@ class HostItem(_message.Message):
     @_builtins.property
     def fault(self) -> _http_pb2.Fault: ...
     @_builtins.property
+    def revocation(self) -> _accounts_pb2.Revocation: ...
+    @_builtins.property
     def tenant(self) -> _nodes_pb2.Tenant:
         """only isolated ones: the name and the domains"""
 
@@ -474,13 +479,14 @@ class HostItem(_message.Message):
         floating: _objects_pb2.Lease | None = ...,
         certificate: _http_pb2.Certificate | None = ...,
         fault: _http_pb2.Fault | None = ...,
+        revocation: _accounts_pb2.Revocation | None = ...,
         tenant: _nodes_pb2.Tenant | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "network", b"network", "node", b"node", "policy", b"policy", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "network", b"network", "node", b"node", "policy", b"policy", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "key", b"key", "network", b"network", "node", b"node", "policy", b"policy", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "key", b"key", "network", b"network", "node", b"node", "policy", b"policy", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_item: _TypeAlias = _typing.Literal["cluster", "node", "frontend", "endpoint", "network", "task", "volume", "image", "policy", "floating", "certificate", "fault", "tenant"]  # noqa: Y015
+    _WhichOneofReturnType_item: _TypeAlias = _typing.Literal["cluster", "node", "frontend", "endpoint", "network", "task", "volume", "image", "policy", "floating", "certificate", "fault", "revocation", "tenant"]  # noqa: Y015
     _WhichOneofArgType_item: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_item) -> _WhichOneofReturnType_item | None: ...
 
@@ -1341,6 +1347,7 @@ class JoinRequest(_message.Message):
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     JOIN_PORT_FIELD_NUMBER: _builtins.int
+    EXCHANGE_FIELD_NUMBER: _builtins.int
     token_id: _builtins.str
     token_secret: _builtins.bytes
     certificate_request_pem: _builtins.bytes
@@ -1353,6 +1360,10 @@ class JoinRequest(_message.Message):
     def description(self) -> _nodes_pb2.NodeDescription: ...
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def exchange(self) -> _accounts_api_pb2.ExchangeRequest:
+        """alone, from a client that wants a certificate"""
+
     def __init__(
         self,
         *,
@@ -1366,10 +1377,11 @@ class JoinRequest(_message.Message):
         description: _nodes_pb2.NodeDescription | None = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         join_port: _builtins.int = ...,
+        exchange: _accounts_api_pb2.ExchangeRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "exchange", b"exchange"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "certificate_request_pem", b"certificate_request_pem", "description", b"description", "join_port", b"join_port", "labels", b"labels", "name", b"name", "raft_port", b"raft_port", "token_id", b"token_id", "token_secret", b"token_secret"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "certificate_request_pem", b"certificate_request_pem", "description", b"description", "exchange", b"exchange", "join_port", b"join_port", "labels", b"labels", "name", b"name", "raft_port", b"raft_port", "token_id", b"token_id", "token_secret", b"token_secret"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1388,6 +1400,7 @@ class JoinReply(_message.Message):
     CLUSTER_KEY_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    EXCHANGE_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
     error: _builtins.str
     """empty: joined"""
@@ -1409,6 +1422,8 @@ class JoinReply(_message.Message):
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """what will not work as it did on the host, in words"""
 
+    @_builtins.property
+    def exchange(self) -> _accounts_api_pb2.ExchangeReply: ...
     def __init__(
         self,
         *,
@@ -1421,11 +1436,12 @@ class JoinReply(_message.Message):
         cluster_key: _builtins.bytes = ...,
         nodes: _abc.Iterable[_nodes_pb2.Node] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        exchange: _accounts_api_pb2.ExchangeReply | None = ...,
         removed: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["exchange", b"exchange"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cluster_id", b"cluster_id", "cluster_key", b"cluster_key", "cluster_name", b"cluster_name", "error", b"error", "node_id", b"node_id", "nodes", b"nodes", "removed", b"removed", "voter", b"voter", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cluster_id", b"cluster_id", "cluster_key", b"cluster_key", "cluster_name", b"cluster_name", "error", b"error", "exchange", b"exchange", "node_id", b"node_id", "nodes", b"nodes", "removed", b"removed", "voter", b"voter", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
 from proto import chaos_pb2 as proto_dot_chaos__pb2
 from proto import doctor_pb2 as proto_dot_doctor__pb2
 from proto import garbage_pb2 as proto_dot_garbage__pb2
@@ -74,6 +75,11 @@ class HostStub:
                 '/fairway.v1.Host/LeaveCluster',
                 request_serializer=proto_dot_leaving__pb2.LeaveRequest.SerializeToString,
                 response_deserializer=proto_dot_leaving__pb2.LeaveReply.FromString,
+                _registered_method=True)
+        self.ReturnRevocations = channel.unary_unary(
+                '/fairway.v1.Host/ReturnRevocations',
+                request_serializer=proto_dot_accounts__api__pb2.ReturnRevocationsRequest.SerializeToString,
+                response_deserializer=proto_dot_accounts__api__pb2.ReturnRevocationsReply.FromString,
                 _registered_method=True)
         self.ReadBlob = channel.unary_stream(
                 '/fairway.v1.Host/ReadBlob',
@@ -283,6 +289,13 @@ class HostServicer:
 
     def LeaveCluster(self, request, context):
         """To the leader: removes the calling host from the cluster.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReturnRevocations(self, request, context):
+        """To the leader: revocations that the caller remembers and the cluster lacks.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -540,6 +553,11 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.LeaveCluster,
                     request_deserializer=proto_dot_leaving__pb2.LeaveRequest.FromString,
                     response_serializer=proto_dot_leaving__pb2.LeaveReply.SerializeToString,
+            ),
+            'ReturnRevocations': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReturnRevocations,
+                    request_deserializer=proto_dot_accounts__api__pb2.ReturnRevocationsRequest.FromString,
+                    response_serializer=proto_dot_accounts__api__pb2.ReturnRevocationsReply.SerializeToString,
             ),
             'ReadBlob': grpc.unary_stream_rpc_method_handler(
                     servicer.ReadBlob,
@@ -869,6 +887,33 @@ class Host:
             '/fairway.v1.Host/LeaveCluster',
             proto_dot_leaving__pb2.LeaveRequest.SerializeToString,
             proto_dot_leaving__pb2.LeaveReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReturnRevocations(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/ReturnRevocations',
+            proto_dot_accounts__api__pb2.ReturnRevocationsRequest.SerializeToString,
+            proto_dot_accounts__api__pb2.ReturnRevocationsReply.FromString,
             options,
             channel_credentials,
             insecure,

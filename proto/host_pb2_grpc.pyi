@@ -7,6 +7,7 @@ id is taken from its certificate, never from a message.
 
 from collections import abc as _abc
 from grpc import aio as _aio
+from proto import accounts_api_pb2 as _accounts_api_pb2
 from proto import chaos_pb2 as _chaos_pb2
 from proto import doctor_pb2 as _doctor_pb2
 from proto import garbage_pb2 as _garbage_pb2
@@ -97,6 +98,8 @@ class HostStub:
     """Whether the callee has done its part of a phase of a rotation."""
     LeaveCluster: _grpc.UnaryUnaryMultiCallable[_leaving_pb2.LeaveRequest, _leaving_pb2.LeaveReply]
     """To the leader: removes the calling host from the cluster."""
+    ReturnRevocations: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.ReturnRevocationsRequest, _accounts_api_pb2.ReturnRevocationsReply]
+    """To the leader: revocations that the caller remembers and the cluster lacks."""
     ReadBlob: _grpc.UnaryStreamMultiCallable[_host_pb2.ReadBlobRequest, _host_pb2.ReadBlobReply]
     """A blob of an image that the callee holds."""
     FindBlobs: _grpc.UnaryUnaryMultiCallable[_host_pb2.FindBlobsRequest, _host_pb2.FindBlobsReply]
@@ -171,6 +174,8 @@ class HostAsyncStub(HostStub):
     """Whether the callee has done its part of a phase of a rotation."""
     LeaveCluster: _aio.UnaryUnaryMultiCallable[_leaving_pb2.LeaveRequest, _leaving_pb2.LeaveReply]  # type: ignore[assignment]
     """To the leader: removes the calling host from the cluster."""
+    ReturnRevocations: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.ReturnRevocationsRequest, _accounts_api_pb2.ReturnRevocationsReply]  # type: ignore[assignment]
+    """To the leader: revocations that the caller remembers and the cluster lacks."""
     ReadBlob: _aio.UnaryStreamMultiCallable[_host_pb2.ReadBlobRequest, _host_pb2.ReadBlobReply]  # type: ignore[assignment]
     """A blob of an image that the callee holds."""
     FindBlobs: _aio.UnaryUnaryMultiCallable[_host_pb2.FindBlobsRequest, _host_pb2.FindBlobsReply]  # type: ignore[assignment]
@@ -278,6 +283,14 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_leaving_pb2.LeaveReply, _abc.Awaitable[_leaving_pb2.LeaveReply]]:
         """To the leader: removes the calling host from the cluster."""
+
+    @_abc_1.abstractmethod
+    def ReturnRevocations(
+        self,
+        request: _accounts_api_pb2.ReturnRevocationsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_accounts_api_pb2.ReturnRevocationsReply, _abc.Awaitable[_accounts_api_pb2.ReturnRevocationsReply]]:
+        """To the leader: revocations that the caller remembers and the cluster lacks."""
 
     @_abc_1.abstractmethod
     def ReadBlob(

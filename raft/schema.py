@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from proto import objects_pb2 as objects
-from proto.accounts_pb2 import Account
+from proto.accounts_pb2 import Account, Revocation
 from proto.http_pb2 import Certificate, Fault, Issuer
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
 from proto.oidc_pb2 import OidcProvider, OidcRule
@@ -262,6 +262,7 @@ KINDS: tuple[Kind, ...] = (
         told=(CREATED, REMOVED),
     ),
     Kind(Account, "accounts", Owner.ADMINS, unique={"name": _name}, level=ACCESS_LEVEL),
+    Kind(Revocation, "revocations", Owner.ADMINS, level=ACCESS_LEVEL, for_hosts="revocation"),
     Kind(
         OidcProvider,
         "oidc_providers",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cli.catalogue.apps import APPS
+from cli.catalogue.auth import AUTH
 from cli.catalogue.budgets import BUDGETS
 from cli.catalogue.chaos import CHAOS
 from cli.catalogue.cluster import CLUSTER
@@ -31,6 +32,7 @@ GROUPS = {
     "monitoring and debugging": ("ls ps why show logs events stats top inspect doctor check metrics status", "chaos"),
     OTHERS: ("", ""),
     "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance"),
+    "people and access": ("audit", "auth tenant"),
     "consensus and backups": ("restore recover", "raft backup"),
     "client": ("completion version demo lab", "context schema"),
 }
@@ -54,6 +56,8 @@ FAMILIES = {
     "quota": "manage the quotas of tenants",
     "allow": "allow tasks to use host paths, devices and privileges",
     **OBJECT_FAMILIES,
+    "auth": "manage people, tokens and their rights",
+    "auth token": "create tokens for programs",
     "token": "manage join tokens",
     "raft": "manage Raft consensus",
     "backup": "manage backups of the cluster's state",
@@ -79,5 +83,6 @@ COMMANDS: tuple[Command, ...] = (
     *OBJECTS,
     *CLUSTER,
     *MAINTENANCE,
+    *AUTH,
     *STATE,
 )

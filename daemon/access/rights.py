@@ -6,8 +6,9 @@ from dataclasses import dataclass
 
 from daemon.errors import Kind, Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind
-from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant
-from proto.rules.roles import ROLES, Verb, least_role, role_name
+from daemon.ids import id_of
+from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant, Revocation
+from proto.rules.roles import ROLES, Verb, least_role, role_name, scope_text
 from raft.store import Store
 
 REVOKED, EXPIRED, MISSING_RIGHT = "revoked", "expired", "missing right"  # codes of refusals
@@ -17,6 +18,7 @@ REVOKED, EXPIRED, MISSING_RIGHT = "revoked", "expired", "missing right"  # codes
 class Rights:
     actor: str  # for people and for Transaction.actor: "user/anna", "token/ci", "operator/admin", "local/root"
     grants: tuple[Grant, ...] = (Grant(role=ROLE_ADMIN),)
+    expires_unix_ms: int = 0
 
     @property
     def is_admin(self) -> bool:
@@ -34,12 +36,20 @@ class Rights:
         """In the tenant, or in at least one of its apps."""
         return any(grant.tenant in ("", tenant) for grant in self.with_verb(verb))
 
+    def covers(self, other: Grant) -> bool:
+        """Whether these rights include all that a grant gives."""
+        return any(
+            set(ROLES.get(role_name(other.role), ())) <= set(ROLES.get(role_name(grant.role), ()))
+            and grant.tenant in ("", other.tenant)
+            and (not grant.app or (grant.app == other.app and set(other.uses) <= set(grant.uses)))
+            for grant in self.grants
+        )
+
     def refusal(self, verb: Verb, tenant: str = "", app: str = "") -> Refused:
         """Names the missing right and the command that grants it."""
-        where = f"app {app} of tenant {tenant}" if app else f"tenant {tenant}" if tenant else "the whole cluster"
         options = f"--role {least_role(verb)}" + f" --tenant {tenant}" * bool(tenant) + f" --app {app}" * bool(app)
         return Refused(
-            f"{self.actor} lacks the right '{verb.value}' in {where}; "
+            f"{self.actor} lacks the right '{verb.value}' in {scope_text(tenant, app)}; "
             f"an admin grants it with `fairway auth grant {self.actor.partition('/')[2]} {options}`",
             Kind.DENIED,
             MISSING_RIGHT,
@@ -50,6 +60,8 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
     """`peer` None: root on a voter. Raises Refused (DENIED) where the account is unknown, revoked or has expired."""
     if peer is None:
         return Rights("local/root")
+    if revocation := store.get(Revocation, revocation_id(peer)):
+        raise revoked(revocation.meta.name)
     accounts = store.table(Account)
     if peer.kind is PeerKind.OPERATOR:
         account = accounts.unique("name", peer.name)
@@ -59,10 +71,19 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
         raise Refused("this credential belongs to no account of the cluster; ask an admin", Kind.DENIED, REVOKED)
     actor = actor_of(account)
     if account.revoked_unix_ms:
-        raise Refused(f"{actor} was revoked; ask an admin for new credentials", Kind.DENIED, REVOKED)
+        raise revoked(actor)
     if 0 < account.expires_unix_ms <= now_unix_ms:
         raise Refused(f"{actor} has expired; ask an admin for new credentials", Kind.DENIED, EXPIRED)
-    return Rights(actor, tuple(account.grants))
+    return Rights(actor, tuple(account.grants), account.expires_unix_ms)
+
+
+def revoked(actor: str) -> Refused:
+    return Refused(f"{actor} was revoked; ask an admin for new credentials", Kind.DENIED, REVOKED)
+
+
+def revocation_id(peer: PeerIdentity) -> str:
+    """An operator's comes from its name, so that it is the same in every backup."""
+    return peer.name if peer.kind is PeerKind.ACCOUNT else id_of(peer.actor)
 
 
 def actor_of(account: Account) -> str:

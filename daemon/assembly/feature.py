@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from daemon.access.dispatch import Around
 from daemon.doctor.metrics import Collector
+from daemon.joining.join_server import Exchange
 from daemon.leader.loops import Loop
 
 
@@ -22,4 +23,5 @@ class Feature:
     host_handlers: Sequence[object] = ()
     control_handlers: Sequence[object] = ()
     around_calls: Sequence[Around] = ()  # of the control API; the first feature's is the outermost
+    exchanges: Mapping[str, Exchange] = field(default_factory=dict)  # by the kind of proof in ExchangeRequest
     metrics: Sequence[Collector] = ()

@@ -7,6 +7,9 @@ from functools import partial
 
 import trio
 
+from daemon.access.accounts import plan_prune
+from daemon.access.enforcement import Enforcement
+from daemon.access.exchange import AccountExchange
 from daemon.address_change import follow_own_address, tell_hosts
 from daemon.agent import project_file_access
 from daemon.agent.condition_agent import ConditionAgent
@@ -15,6 +18,7 @@ from daemon.agent.description_agent import DescriptionAgent
 from daemon.agent.device_agent import DeviceAgent
 from daemon.agent.unchanged_volumes import watch_unchanged
 from daemon.api.admin_contexts import keep_recording
+from daemon.api.control.accounts import ControlAccounts
 from daemon.api.control.apps import ControlApps
 from daemon.api.control.backup import ControlBackup
 from daemon.api.control.budgets import ControlBudgets
@@ -44,6 +48,7 @@ from daemon.api.host.garbage import GarbageApi
 from daemon.api.host.images import ImagesApi
 from daemon.api.host.maintenance import MaintenanceApi
 from daemon.api.host.membership import MembershipApi
+from daemon.api.host.revocations import RevocationsApi
 from daemon.api.host.routes import RoutesApi
 from daemon.api.host.secrets import SecretsApi
 from daemon.api.host.task_access import TaskAccessApi
@@ -57,7 +62,7 @@ from daemon.doctor.host_metrics import HostMetrics
 from daemon.doctor.http_metrics import http_metrics
 from daemon.doctor.raft_status import ControlRaft
 from daemon.ingress.leading import IngressKeeper
-from daemon.joining.join_registration import Registration
+from daemon.joining.join_registration import Registration, has_valid_token
 from daemon.joining.join_server import JoinServer, LeaderPlace
 from daemon.known_peers import keep_peers_known
 from daemon.leader.loops import Loop, changes_to
@@ -111,6 +116,29 @@ def contexts(parts: Parts) -> Iterator[Feature]:
         yield Feature(side_loops={"new admins": partial(keep_recording, voter)}, control_handlers=[ControlContexts()])
 
 
+def accounts(parts: Parts) -> Iterator[Feature]:
+    voter, memory = parts.voter, parts.revocations
+    yield Feature(
+        side_loops={"revocations": partial(memory.run, parts.peers, parts.link.leader)},
+        followers=[memory.view_changed],
+        host_handlers=[RevocationsApi(voter)],
+    )
+    if voter is None:
+        return
+
+    async def prune() -> None:
+        await voter.leading().writer.carry_out(plan_prune)
+
+    enforcement = Enforcement(voter, memory)
+    yield Feature(
+        vital_loops=[enforcement.run],
+        leader_loops=[Loop("old accounts", 600, prune)],
+        control_handlers=[ControlAccounts()],
+        around_calls=[enforcement.around],
+        exchanges={"account": AccountExchange(voter, memory)},
+    )
+
+
 def joining(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is None:
         return
@@ -128,6 +156,11 @@ def joining(parts: Parts) -> Iterator[Feature]:
         parts.machine.sockets,
         authorities=lambda: [each for cluster in voter.store.table(objects.Cluster) for each in cluster.authorities],
         renew_alone=partial(registration.renew_alone, voter.store),
+        exchanges=parts.exchanges,
+        is_genuine=lambda request: has_valid_token(voter.store, request),
+        is_voter=lambda address: any(
+            node.address == address and node.role == objects.NODE_ROLE_VOTER for node in voter.store.table(objects.Node)
+        ),
     )
     yield Feature(starts=[partial(server.run, parts.config.join.listen_address, parts.config.join.port)])
 
@@ -323,5 +356,6 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     events,
     backups,
     contexts,
+    accounts,
     joining,
 )

@@ -7,6 +7,7 @@ from functools import partial
 
 import trio
 
+from daemon.access.revocation_memory import RevocationMemory
 from daemon.agent.agent import Agent
 from daemon.agent.attachments import Attachments
 from daemon.agent.file_agent import FileAgent
@@ -45,6 +46,7 @@ from daemon.identity.renewal import Renewal
 from daemon.ingress.given_secrets import secret_sources
 from daemon.ingress.proxy_agent import ProxyAgent
 from daemon.joining.join_client import renew_by_join_port
+from daemon.joining.join_server import Exchange
 from daemon.machine import Machine
 from daemon.pulling.intake import Intake
 from daemon.pulling.pulls import ImagePulls
@@ -78,6 +80,8 @@ class Parts:
         self.trust = Trust(identity)
         self.metrics = Registry()
         self.events = EventLog()
+        self.revocations = RevocationMemory(config.host.state_folder, identity.cluster_id, view)
+        self.exchanges: dict[str, Exchange] = {}  # of all features, for the join port
         self.attachments = Attachments()
         self.task_folders = TaskFolders(config.host.run_folder / "tasks", config.host.state_folder / "task-files")
         self.runtime = runtime = machine.runtime()

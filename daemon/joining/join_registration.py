@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from daemon.errors import Kind, Refused
+from daemon.identity import tokens
 from daemon.identity.authority import cluster_of, open_authority
 from daemon.identity.certificates import load_certificate, validity_unix_ms
 from daemon.identity.identity import Identity
@@ -26,6 +27,10 @@ if TYPE_CHECKING:
     from daemon.leader.writer import Writer
 
 logger = logging.getLogger(__name__)
+
+
+def has_valid_token(store: Store, request: host_pb2.JoinRequest) -> bool:
+    return tokens.check(store.get(objects.JoinToken, request.token_id), request.token_secret, clock.unix_ms()) is None
 
 
 class Registration:

@@ -1,4 +1,4 @@
-"""The join port: lets hosts with a token in. The leader answers; other voters relay raw bytes to it.
+"""The join port: lets hosts in, and gives clients their certificates. The leader answers; other voters relay to it.
 
 One exchange a connection, TLS 1.3 with this node's certificate: greeting, request, reply (proto/host.proto).
 A relayed exchange is encrypted from the host to the leader; the relaying voter sees none of it.
@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import errno
 import logging
-from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 import trio
@@ -19,10 +18,11 @@ from daemon.identity.certificates import certificate_pem
 from daemon.identity.identity import Identity
 from daemon.identity.tls import NodeTls
 from daemon.joining.join_frames import REQUEST_BYTES_MAX, FrameError, receive_frame, send_frame
-from daemon.joining.join_limits import JoinLimits, WrongTokens
+from daemon.joining.join_limits import Connection, Connections, JoinLimits, Tally
 from daemon.joining.join_relay import relay
 from daemon.rpc.errors import is_removal
 from proto import host_pb2
+from proto.accounts_api_pb2 import ExchangeReply, ExchangeRequest
 from proto.process.sockets import Sockets
 from proto.rotation_pb2 import Authority
 
@@ -33,6 +33,8 @@ _CLOSE_S_MAX = 1.0
 
 # On the leader: adds the host to the cluster. Raises Refused; DENIED for a token that is wrong.
 Register = Callable[[host_pb2.JoinRequest, str], Awaitable[host_pb2.JoinReply]]
+# On the leader: checks one kind of proof from a client at this address. Raises Refused.
+Exchange = Callable[[ExchangeRequest, str], Awaitable[ExchangeReply]]
 
 
 @dataclass(frozen=True)
@@ -49,7 +51,8 @@ class JoinServer:
 
     `leader` says at each connection who leads, None where nobody is known to; `register(request, address of
     the peer)` is called only while this node leads. `authorities`: as in Cluster. `renew_alone` answers a request
-    without a token while no leader can.
+    without a token while no leader can. `is_genuine` tells whether a request has a valid token, and `is_voter` whether
+    an address is a voter's: strangers who share an address with those do not use up their limits.
     """
 
     def __init__(
@@ -62,16 +65,22 @@ class JoinServer:
         *,
         authorities: Callable[[], Sequence[Authority]] = tuple,
         renew_alone: Callable[[host_pb2.JoinRequest], host_pb2.JoinReply | None] = lambda _: None,
+        exchanges: Mapping[str, Exchange] | None = None,
+        is_genuine: Callable[[host_pb2.JoinRequest], bool] = lambda _: False,
+        is_voter: Callable[[str], bool] = lambda _: False,
     ) -> None:
+        self._exchanges = exchanges if exchanges is not None else {}
+        self._is_genuine, self._is_voter = is_genuine, is_voter
         self._authorities, self._renew_alone = authorities, renew_alone
         self._sockets = sockets
         self._identity = identity
         self._tls = NodeTls(identity)
         self._register = register
         self._leader = leader
-        self._limits = limits if limits is not None else JoinLimits()
-        self._wrong_tokens = WrongTokens(self._limits)
-        self._open: Counter[str] = Counter()  # connections by peer's address
+        self._limits = limits = limits if limits is not None else JoinLimits()
+        bounds = limits.wrong_tokens_max, limits.wrong_token_window_ms, limits.wrong_token_addresses_max
+        self._wrong_tokens, self._logged = Tally(*bounds), Tally(*bounds)
+        self._open = Connections(limits)
 
     async def run(
         self, listen_address: str, port: int, *, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED
@@ -98,22 +107,27 @@ class JoinServer:
                 address = str(stream.socket.getpeername()[0]).removeprefix("::ffff:")
             except OSError:
                 return  # gone before it was looked at
-            if self._open.total() >= self._limits.connections_max or (
-                self._open[address] >= self._limits.connections_per_address_max
-            ):
-                logger.warning("too many connections to the join port: one from %s was closed", address)
+            scope = trio.CancelScope()
+            connection = Connection(address, scope.cancel)
+            if not self._open.admit(connection, self._is_voter(address)):
+                self._log(address, "too many connections to the join port: one from %s was closed", address)
                 return
-            self._open[address] += 1
             try:
-                await self._answer_or_relay(stream, address)
+                with scope:
+                    await self._answer_or_relay(stream, address)
             except (FrameError, trio.BrokenResourceError, trio.ClosedResourceError) as error:
-                logger.info("the connection of %s to the join port failed: %s", address, _cause(error))
+                self._log(address, "the connection of %s to the join port failed: %s", address, _cause(error))
             except Exception:
                 logger.exception("answering %s on the join port failed", address)
             finally:
-                self._open[address] -= 1
-                if self._open[address] <= 0:
-                    del self._open[address]
+                self._open.remove(connection)
+
+    def _log(self, address: str, text: str, *values: object) -> None:
+        """What strangers can cause must not flood the log."""
+        now_ms = trio.current_time() * 1000
+        if not self._logged.wait_ms(address, now_ms):
+            self._logged.note(address, now_ms)
+            logger.info(text, *values)
 
     async def _answer_or_relay(self, stream: trio.SocketStream, address: str) -> None:
         place = self._leader()
@@ -145,7 +159,9 @@ class JoinServer:
         if scope.cancelled_caught:
             logger.info("%s was too slow on the join port", address)
             return
-        if problem:
+        if request.HasField("exchange"):
+            reply = host_pb2.JoinReply(exchange=await self._exchange(request.exchange, address, problem))
+        elif problem:
             reply = self._renew_alone(request) or host_pb2.JoinReply(error=problem)
         else:
             reply = await self._reply(request, address)
@@ -158,9 +174,23 @@ class JoinServer:
         issuer = self._identity.issuer_of(self._identity.certificate) or self._identity.ca_certificate
         return host_pb2.JoinGreeting(ca_certificate_pem=certificate_pem(issuer), authorities=self._authorities())
 
+    async def _exchange(self, request: ExchangeRequest, address: str, problem: str) -> ExchangeReply:
+        try:
+            if problem:
+                raise Refused(problem, Kind.UNAVAILABLE)
+            if (exchange := self._exchanges.get(request.WhichOneof("proof") or "")) is None:
+                raise Refused("the cluster does not know this kind of credential; is it of another version?")
+            with trio.move_on_after(self._limits.register_ms_max / 1000):
+                return await exchange(request, address)
+            raise Refused("the cluster did not answer in time; try again", Kind.UNAVAILABLE)
+        except Refused as refused:
+            self._log(address, "%s got no certificate: %s", address, refused.message)
+            code = refused.code or refused.kind.value
+            return ExchangeReply(error=refused.message, code=code, try_again=refused.kind is Kind.UNAVAILABLE)
+
     async def _reply(self, request: host_pb2.JoinRequest, address: str) -> host_pb2.JoinReply:
         wait_ms = self._wrong_tokens.wait_ms(address, trio.current_time() * 1000)
-        if wait_ms > 0:
+        if wait_ms > 0 and not self._is_genuine(request):
             seconds = f"{wait_ms / 1000:.0f} seconds"
             return host_pb2.JoinReply(error=f"too many wrong tokens came from {address}; try again in {seconds}")
         try:

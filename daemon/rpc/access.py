@@ -37,6 +37,7 @@ class Standing:
     leads: bool = False  # its word about who was removed is final
     votes: bool = True  # its own root has a say in the cluster
     trust: Trust | None = None
+    refuse_revoked: Callable[[PeerIdentity], None] = lambda _: None
 
 
 def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Standing) -> Caller:
@@ -49,6 +50,8 @@ def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Stan
     who, tenant = _who(caller, standing), metadata_of(context, TENANT)
     if who is Who.VOTER and callers & Who.OPERATOR and (actor := forwarded_actor(context)):
         return Caller(_passed_on(caller, actor), tenant, metadata_of(context, ORIGIN_KEY), open_calls=caller.open_calls)
+    if who is Who.OPERATOR and caller.peer is not None and not path.startswith("/fairway.v1.Control/"):
+        standing.refuse_revoked(caller.peer)  # daemon/access/ refuses calls of Control, where the audit log sees it
     if who & callers:
         return replace(caller, tenant=tenant, origin=origin_of(context))
     if who is NOBODY:

@@ -80,6 +80,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.OWN, "GetContext", Runs.ANY_VOTER),
         **_changes(Verb.VIEW, Scope.OWN, "RenewContext"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "RecordAdmin"),
+        **_reads(Verb.VIEW, Scope.OWN, "GetCaller CheckAccess"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks WatchTasks Why Inspect ListEvents"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListImages InspectImage ListRegistries ListFiles ExplainVolume"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes ReadTraffic"),
@@ -99,6 +100,8 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.MANAGE, Scope.TENANT, "RemoveImage PruneImages UpdateRegistry RemoveRegistry"),
         **_changes(Verb.MANAGE, Scope.TENANT, "ApplyPolicies RemovePolicy CreateObject RemoveObject RunChaos"),
         **_reads(Verb.ADMIN, Scope.CLUSTER, "ListTokens CreateBackup ReadMaintenanceLog"),
+        **_reads(Verb.ADMIN, Scope.CLUSTER, "ListAccounts"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "CreateAccount ChangeGrant RevokeAccount"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "UpdateNode RemoveNode CreateToken RevokeToken TransferLeadership"),
         **_reads(Verb.ADMIN, Scope.CLUSTER, "GetRotation"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartRotation"),
@@ -112,7 +115,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.ADMIN, Scope.CLUSTER, "RotateRouteCa"),
     },
     "fairway.v1.Host": {
-        **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy"),
+        **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy ReturnRevocations"),
         **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets ListPoints", changes=False),
         **_each(HOSTS, "RenewClaims Promise", changes=False),
         **_each(

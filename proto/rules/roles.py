@@ -31,3 +31,7 @@ def role_name(number: int) -> str:
 
 def least_role(verb: Verb) -> str:
     return next(name for name, verbs in ROLES.items() if verb in verbs)
+
+
+def scope_text(tenant: str, app: str = "") -> str:
+    return f"app {app} of tenant {tenant}" if app else f"tenant {tenant}" if tenant else "the whole cluster"

@@ -19,7 +19,7 @@ from daemon.identity.identity import Identity
 from daemon.identity.keys import certificate_request_pem, new_private_key
 from daemon.joining.join_client import join_cluster
 from daemon.joining.join_frames import REPLY_BYTES_MAX, receive_frame, send_frame
-from daemon.joining.join_limits import JoinLimits, WrongTokens
+from daemon.joining.join_limits import JoinLimits, Tally
 from daemon.joining.join_server import JoinServer, LeaderPlace
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
@@ -324,7 +324,7 @@ def _some_request() -> bytes:
 
 
 def test_wrong_tokens_are_forgotten_with_time_and_bounded() -> None:
-    counted = WrongTokens(JoinLimits(wrong_tokens_max=2, wrong_token_window_ms=1000, wrong_token_addresses_max=2))
+    counted = Tally(count_max=2, window_ms=1000, keys_max=2)
     counted.note("a", 0)
     assert counted.wait_ms("a", 0) == 0
     counted.note("a", 100)

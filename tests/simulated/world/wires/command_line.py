@@ -16,11 +16,12 @@ from typing import Any
 import outcome
 
 import cli.main
-from cli import connection
+from cli import connection, exchange
 from cli.addresses import probed
 from daemon.identity.places import place_text
 from tests.simulated.world.wires.channel import BlockingChannel
 from tests.simulated.world.wires.http2 import Credentials
+from tests.simulated.world.wires.join_port import BlockingSocket
 from tests.simulated.world.wires.sockets import error_of
 from tests.simulated.world.wires.tcp import Dial, End, Owner
 
@@ -51,6 +52,8 @@ class Command:
             (connection, "_probe", self._probe),
             (connection, "race", lambda places, probe: (probed(place, probe) for place in places)),  # without threads
             (connection, "_open", self._open),
+            (exchange, "_dial", self._dial_join_port),
+            (exchange, "_secured", lambda context, plain: plain.secured(context)),
         ]
 
     @property
@@ -93,11 +96,20 @@ class Command:
         """What it waits for may have come."""
 
     def _sleep(self, seconds: float) -> None:
+        self._wait_at_most(lambda: False, seconds)
+
+    def _wait_at_most(self, condition: Callable[[], object], seconds: float) -> None:
         over: list[None] = []
         self._simulation.later(seconds, lambda: (over.append(None), self._wake()))
-        self._wait(lambda: over, "a pause to end")
+        self._wait(lambda: over or condition(), "a pause to end")
 
     def _probe(self, place: str) -> None:
+        self._dial(place).close()
+
+    def _dial_join_port(self, host: str, port: int) -> BlockingSocket:
+        return BlockingSocket(self._dial(place_text(host, port)), self._wait_at_most, self._wake)
+
+    def _dial(self, place: str) -> End:
         answers: list[End | OSError] = []
 
         def answer(what: End | OSError) -> None:
@@ -111,7 +123,7 @@ class Command:
         dial.cancelled = True
         if isinstance(answers[0], OSError):
             raise answers[0]
-        answers[0].close()
+        return answers[0]
 
     def _open(self, target: connection.Target, place: str) -> BlockingChannel:
         options: list[tuple[str, Any]] = [*connection.OPTIONS, ("grpc.ssl_target_name_override", connection.API_NAME)]

@@ -1,0 +1,136 @@
+"""`auth invite`, `token create`, `ls`, `show`, `revoke` and `rm`."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from typing import Any
+
+from cli.commands.auth.grants import grant_of, grants_table, grants_text
+from cli.connection import connect
+from cli.exchange import parse_address
+from cli.failure import EXIT_OK
+from cli.moments import option_duration_ms
+from cli.printing import output, words
+from proto import accounts_api_pb2 as api
+from proto.accounts_pb2 import Account, Grant
+from proto.rules.account_states import State, ends_unix_ms, state_of
+from proto.rules.metadata import ALL_TENANTS
+from proto.rules.roles import role_name
+
+
+def invite(options: argparse.Namespace) -> int:
+    request = api.CreateAccountRequest(kind=Account.KIND_USER, valid_ms=_lifetime_ms("--expires", options.expires))
+    if options.valid is not None:
+        request.invitation_valid_ms = option_duration_ms("--valid", options.valid)
+    reply = _create(options, f"invite {options.name}", request)
+    until = _minute(reply.account.invitation_expires_unix_ms)
+    note = (
+        f"Invited {options.name} as {grants_text(reply.account.grants)}. Send them this; it works once, until {until}."
+    )
+    return _print_created(options, reply, note, f"fairway auth accept {reply.text}")
+
+
+def create_token(options: argparse.Namespace) -> int:
+    request = api.CreateAccountRequest(kind=Account.KIND_TOKEN, valid_ms=_lifetime_ms("--valid", options.valid))
+    reply = _create(options, f"create the token {options.name}", request)
+    note = (
+        f"Created {options.name} as {grants_text(reply.account.grants)}; expires: "
+        f"{_minute(reply.account.expires_unix_ms)}. Set FAIRWAY_TOKEN to this; it is not shown again."
+    )
+    return _print_created(options, reply, note, reply.text)
+
+
+def _lifetime_ms(name: str, text: str) -> int:
+    return 0 if text == "never" else option_duration_ms(name, text)
+
+
+def _create(options: argparse.Namespace, asked: str, request: api.CreateAccountRequest) -> api.CreateAccountReply:
+    request.name = options.name
+    request.grant.CopyFrom(grant_of(options))
+    request.addresses.extend(parse_address("--address", text) for text in options.address)
+    reply = connect(options).ask(asked).CreateAccount(request)
+    for warning in reply.warnings:
+        output.warn(warning)
+    return reply
+
+
+def _print_created(options: argparse.Namespace, reply: api.CreateAccountReply, note: str, line: str) -> int:
+    if options.output != "json" and not options.quiet:
+        print(note, file=sys.stderr)
+    return output.print_result(options, reply, reply.text if options.quiet else line)
+
+
+def ls(options: argparse.Namespace) -> int:
+    reply = connect(options).read("list accounts").ListAccounts(api.ListAccountsRequest())
+    now, tenant = reply.now_unix_ms, "" if options.tenant == ALL_TENANTS else options.tenant
+    accounts = [each for each in reply.accounts if not tenant or any(grant.tenant == tenant for grant in each.grants)]
+    if options.output == "json" and not options.quiet:
+        output.print_json([_plain(each, now) for each in accounts])
+        return EXIT_OK
+    return output.print_list(
+        options,
+        accounts,
+        lambda account: account.meta.name,
+        ("NAME", "KIND", "STATE", "EXPIRES", "AGE", "GRANTS"),
+        lambda account: (
+            account.meta.name,
+            words.enum(Account.Kind.DESCRIPTOR, account.kind),
+            state_of(account, now).value,
+            _time_left(account, now),
+            words.age(account.meta.created_unix_ms, now),
+            ", ".join(map(_brief, account.grants)) or "-",
+        ),
+    )
+
+
+def show(options: argparse.Namespace) -> int:
+    reply = connect(options).read(f"show {options.name}").ListAccounts(api.ListAccountsRequest(name=options.name))
+    account = reply.accounts[0]
+    facts = {
+        "Name": account.meta.name,
+        "Kind": words.enum(Account.Kind.DESCRIPTOR, account.kind),
+        "State": state_of(account, reply.now_unix_ms).value,
+        "Created": _minute(account.meta.created_unix_ms, "") + f" by {account.created_by}" * bool(account.created_by),
+        "Issuer": account.oidc.issuer,
+        "Subject": account.oidc.subject,
+        "Accept by": _minute(account.invitation_expires_unix_ms, ""),
+        "Expires": _minute(account.expires_unix_ms),
+        "Revoked": _minute(account.revoked_unix_ms, ""),
+    }
+    text = "".join(f"{name + ':':<11}{value}\n" for name, value in facts.items() if value)
+    return output.print_result(options, _plain(account, reply.now_unix_ms), f"{text}\n{grants_table(account.grants)}")
+
+
+def revoke(options: argparse.Namespace) -> int:
+    return _revoke(options, api.RevokeAccountRequest(name=options.name), f"Revoked {options.name}.")
+
+
+def remove(options: argparse.Namespace) -> int:
+    request = api.RevokeAccountRequest(name=options.name, remove=True)
+    return _revoke(options, request, f"Revoked and removed {options.name}.")
+
+
+def _revoke(options: argparse.Namespace, request: api.RevokeAccountRequest, done: str) -> int:
+    reply = connect(options).ask(f"revoke {options.name}", repeatable=not request.remove).RevokeAccount(request)
+    for warning in reply.warnings:
+        output.warn(warning)
+    return output.print_result(options, reply.account, done)
+
+
+def _plain(account: Account, now_unix_ms: int) -> dict[str, Any]:
+    return {"name": account.meta.name, "state": state_of(account, now_unix_ms).value, **output.plain(account)}
+
+
+def _brief(grant: Grant) -> str:
+    return role_name(grant.role) + f":{grant.tenant}" * bool(grant.tenant) + f"/{grant.app}" * bool(grant.app)
+
+
+def _time_left(account: Account, now_unix_ms: int) -> str:
+    if state_of(account, now_unix_ms) in (State.REVOKED, State.EXPIRED):
+        return "-"
+    return f"in {words.duration(ends - now_unix_ms)}" if (ends := ends_unix_ms(account)) else "never"
+
+
+def _minute(unix_ms: int, unset: str = "never") -> str:
+    return words.timestamp(unix_ms)[:16].replace("T", " ") if unix_ms else unset

@@ -1,0 +1,80 @@
+"""Which method of the API decides whether somebody may run a command, for `auth can-i`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from cli.catalogue.families import COMMANDS
+from cli.failure import EXIT_USAGE, CommandFailed
+from cli.typing_slips import meant
+from proto.rules.roles import Verb
+
+# Method -> commands. A family stands for those of its commands that have no entry of their own.
+_COMMANDS_OF = {
+    "ListApps": "ls, ps, why, show, inspect, events, service ls, service history, volume ls, volume inspect,"
+    "volume why, network ls, network inspect, image ls, image inspect, registry ls, secret ls, secret inspect, config ls,"
+    "config inspect, net policy ls, net policy show, net policy test, route ls, route test, route logs, webhook ls,"
+    "webhook inspect, fault ls, fault inspect",
+    "GetCluster": "status, node ls, node show, quota ls, quota show, allow ls, tenant ls, tenant show, volume pools,"
+    "issuer ls, issuer inspect, auth whoami, auth can-i",
+    "Logs": "logs",
+    "ReadUsage": "stats",
+    "ListProcesses": "top",
+    "TracePath": "net trace",
+    "Doctor": "doctor",
+    "ReadMetrics": "metrics",
+    "ReadSpace": "df, maintenance ls, maintenance show, maintenance schedule ls, signer ls, signer inspect",
+    "RaftStatus": "raft status",
+    "GetEncryption": "net encryption status",
+    "PlanApp": "plan",
+    "DeployApp": "deploy",
+    "RemoveApp": "rm, down",
+    "RemoveService": "service rm",
+    "ScaleService": "scale",
+    "RestartTasks": "restart",
+    "SteerRollout": "rollback, service",
+    "TriggerJob": "trigger",
+    "StopTask": "stop",
+    "SignalTasks": "signal",
+    "LoadImage": "build, image load, image push",
+    "PullImage": "image pull",
+    "TagImage": "image tag",
+    "Exec": "exec, attach, debug",
+    "RunOnce": "run",
+    "CopyTo": "cp",
+    "Forward": "port-forward",
+    "RemoveImage": "image rm, image prune",
+    "UpdateRegistry": "registry",
+    "CreateFile": "secret, config",
+    "ChangeVolume": "volume",
+    "CreatePart": "network",
+    "ApplyPolicies": "net policy",
+    "CreateObject": "webhook, fault",
+    "RunChaos": "chaos",
+    Verb.ADMIN.value: "node, token, quota, allow, tenant, rebalance, prune, net encryption, upgrade, maintenance, raft,"
+    "backup, signer, issuer, auth",
+}
+ACTIONS = {
+    **{command.strip(): method for method, commands in _COMMANDS_OF.items() for command in commands.split(",")},
+    **{verb.value: verb.value for verb in Verb},
+}
+
+
+def action_of(given: Sequence[str]) -> tuple[str, str]:
+    """(action, object) of CheckAccessRequest, from the words after `can-i`."""
+    words = " ".join(given).split()
+    paths = {*ACTIONS, *(command.path for command in COMMANDS)}
+    length = max((count for count in range(1, len(words) + 1) if " ".join(words[:count]) in paths), default=0)
+    known = [ACTIONS[path] for count in range(length, 0, -1) if (path := " ".join(words[:count])) in ACTIONS]
+    if not known:
+        near = meant(" ".join(words[:1]), ACTIONS)
+        hint = f"did you mean {' or '.join(near)}?" if near else f"use {', '.join(verb.value for verb in Verb)}"
+        raise CommandFailed(
+            "auth can-i", f"{' '.join(words)!r} is no right and no command that needs one; {hint}", EXIT_USAGE
+        )
+    if len(words) > length + 1:
+        raise CommandFailed("auth can-i", "name at most one object", EXIT_USAGE)
+    named = "".join(words[length:])
+    if named and words[0] in ("secret", "config", "volume", "network"):
+        named = f"{words[0]}/{named}"
+    return known[0], named

@@ -1,0 +1,53 @@
+"""`auth grant` and `ungrant`, and grants as options and as text."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Iterable, Sequence
+
+from cli.connection import connect
+from cli.failure import EXIT_USAGE, CommandFailed
+from cli.printing import output
+from proto.accounts_api_pb2 import AccountReply, ChangeGrantRequest
+from proto.accounts_pb2 import Grant, Role
+from proto.rules.roles import role_name, scope_text
+
+
+def grant(options: argparse.Namespace) -> int:
+    request = ChangeGrantRequest(name=options.name, grant=grant_of(options))
+    return _changed(options, connect(options).ask(f"grant a role to {options.name}").ChangeGrant(request))
+
+
+def ungrant(options: argparse.Namespace) -> int:
+    request = ChangeGrantRequest(name=options.name, grant=grant_of(options), remove=True)
+    return _changed(options, connect(options).ask(f"take a grant from {options.name}").ChangeGrant(request))
+
+
+def grant_of(options: argparse.Namespace) -> Grant:
+    """FAIRWAY_TENANT does not count: a command grants the same in every shell."""
+    for name in ("tenant", "app"):
+        if getattr(options, name) == "":  # an unset shell variable must not widen the grant
+            raise CommandFailed(f"--{name}", "the name is empty", EXIT_USAGE)
+    if options.app and not options.tenant:
+        raise CommandFailed("--app", "also name the app's tenant, such as --tenant default", EXIT_USAGE)
+    if not options.tenant and os.environ.get("FAIRWAY_TENANT"):
+        output.warn("FAIRWAY_TENANT does not apply to grants: without --tenant, this is about the whole cluster")
+    role = Role.Value(f"ROLE_{(options.role or 'unspecified').upper()}")
+    return Grant(role=role, tenant=options.tenant, app=options.app, uses=options.use)
+
+
+def grants_text(grants: Iterable[Grant]) -> str:
+    """ "viewer in the whole cluster, deployer in app web of tenant shop" """
+    return ", ".join(f"{role_name(each.role)} in {scope_text(each.tenant, each.app)}" for each in grants) or "no grants"
+
+
+def grants_table(grants: Sequence[Grant]) -> str:
+    rows = [(role_name(each.role), each.tenant or "*", each.app or "*", ",".join(each.uses) or "-") for each in grants]
+    return "\n".join(output.table(("ROLE", "TENANT", "APP", "USES"), rows)) if rows else "No grants."
+
+
+def _changed(options: argparse.Namespace, reply: AccountReply) -> int:
+    for warning in reply.warnings:
+        output.warn(warning)
+    return output.print_result(options, reply.account, grants_table(reply.account.grants))

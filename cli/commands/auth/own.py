@@ -1,0 +1,82 @@
+"""`auth accept`, `whoami` and `can-i`: what people do about their own account."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import sys
+from pathlib import Path
+
+from cli import contexts, exchange
+from cli.commands.auth.command_rights import action_of
+from cli.commands.auth.grants import grants_table, grants_text
+from cli.connection import connect
+from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.printing import output, words
+from proto.accounts_api_pb2 import CheckAccessRequest, GetCallerRequest
+from proto.formats import keys, tickets
+from proto.process import durable
+
+_ACCEPT = "accept the invitation"
+
+
+def accept(options: argparse.Namespace) -> int:
+    text = sys.stdin.read(tickets.TEXT_CHARACTERS_MAX) if options.invitation == ["-"] else "".join(options.invitation)
+    try:
+        ticket = tickets.decode(tickets.INVITATION, re.sub(r"fairway\s+auth\s+accept", "", text))
+    except ValueError as error:
+        raise CommandFailed(_ACCEPT, str(error), EXIT_USAGE) from None
+    ticket = exchange.with_addresses(ticket, "--address", options.address)
+    folder = contexts.folder_of(os.environ)
+    # The invitation is bound to the first key that arrives, so the key must outlast a lost reply or a crash.
+    pending = folder / f".invitation-{tickets.digest(ticket.secret).hex()[:16]}.key"
+    key = _pending_key(pending)
+    answer = exchange.redeem(_ACCEPT, ticket, key)
+    caller, known = answer.reply.credential.caller, contexts.read(folder)
+    name = _unused(known, options.name or caller.cluster_name, caller.actor.partition("/")[2])
+    name = contexts.add(known, name, answer.addresses, answer.pem(key), caller.cluster_id, answer.voters)
+    pending.unlink(missing_ok=True)
+    done = f"You are {caller.actor}: {grants_text(caller.grants)}. Stored the context {name}."
+    if known.current not in ("", name):
+        done += f"\nSwitch to it with `fairway context use {name}`."
+    return output.print_result(options, {"context": name, **output.plain(caller)}, done)
+
+
+def _pending_key(path: Path) -> keys.PrivateKey:
+    try:
+        if not path.exists():
+            durable.make_folder(path.parent, 0o700)
+            durable.write(path, keys.private_key_pem(keys.new_private_key()))
+        return keys.load_private_key(path.read_bytes())
+    except (OSError, ValueError) as error:
+        raise CommandFailed(_ACCEPT, f"cannot keep a private key in {path}: {error}") from error
+
+
+def _unused(known: contexts.Contexts, wanted: str, account: str) -> str:
+    """Never that of an existing context, which may hold the only admin key of the same cluster."""
+    longer = re.sub(r"[^\w.-]", "-", f"{wanted}-{account}")[:58]
+    candidates = (wanted, longer, *(f"{longer}-{number}" for number in range(2, len(known.known) + 2)))
+    return next(name for name in candidates if name not in known.known)
+
+
+def whoami(options: argparse.Namespace) -> int:
+    cluster = connect(options)
+    cluster.tenant = ""  # the answer helps most where the chosen tenant is the wrong one
+    caller = cluster.read("ask who you are").GetCaller(GetCallerRequest())
+    until = f", until {words.timestamp(caller.expires_unix_ms)}" if caller.expires_unix_ms else ""
+    text = f"{caller.actor} in cluster {caller.cluster_name}{until}\n\n{grants_table(caller.grants)}"
+    return output.print_result(options, caller, caller.actor if options.quiet else text)
+
+
+def can_i(options: argparse.Namespace) -> int:
+    action, named = action_of([options.verb, *options.object])
+    cluster = connect(options)
+    request = CheckAccessRequest(action=action, tenant=cluster.tenant, object=named)
+    cluster.tenant = ""
+    reply = cluster.read("check your rights").CheckAccess(request)
+    if not options.quiet:
+        output.print_result(options, reply, "yes" if reply.allowed else "no")
+        if reply.reason and options.output != "json":
+            print(reply.reason, file=sys.stderr)
+    return EXIT_OK if reply.allowed else EXIT_FAILED

@@ -1,0 +1,202 @@
+"""Trades a token, an invitation or another proof for a certificate, at the join port of any voter."""
+
+from __future__ import annotations
+
+import random
+import re
+import socket
+import ssl
+import time
+from collections.abc import Iterable
+from contextlib import closing
+from dataclasses import dataclass
+from typing import TypeVar
+
+from cryptography import x509
+from google.protobuf.message import DecodeError, Message
+
+from cli.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from proto.accounts_api_pb2 import AccountProof, ExchangeReply, ExchangeRequest, Ticket, VoterAddress
+from proto.formats import keys, tickets
+from proto.formats.authorities import issuer_among, verified
+from proto.host_pb2 import JoinGreeting, JoinReply, JoinRequest
+
+M = TypeVar("M", bound=Message)
+
+CONNECT_SECONDS_MAX = 3.0
+GREETING_SECONDS_MAX = 5.0  # a voter may take 3 s to find that it cannot reach the leader
+REPLY_SECONDS_MAX = 25.0
+RETRY_SECONDS_MAX = 10.0  # outlasts an election
+RETRY_PAUSE_SECONDS = 0.5
+FRAME_BYTES_MAX = 1 << 20
+_LENGTH_BYTES = 4
+
+
+@dataclass(frozen=True)
+class Answer:
+    reply: ExchangeReply
+    addresses: list[str]  # of the API, as host:port; first the voter that answered
+
+    @property
+    def voters(self) -> list[str]:
+        return [api_place(each) for each in self.reply.credential.voters]
+
+    def pem(self, key: keys.PrivateKey) -> dict[str, bytes]:
+        """As a context has it."""
+        credential = self.reply.credential
+        return {
+            "certificate": credential.certificate_pem,
+            "key": keys.private_key_pem(key),
+            "ca": credential.ca_certificate_pem,
+        }
+
+
+class ExchangeRefused(CommandFailed):
+    def __init__(self, asked: str, reply: ExchangeReply) -> None:
+        super().__init__(asked, reply.error)
+        self.reply = reply
+
+
+class _Unusable(Exception):
+    """One address gave no answer that counts."""
+
+    def __init__(self, reason: str, *, passing: bool = False, exit_code: int = EXIT_UNREACHABLE) -> None:
+        super().__init__(reason)
+        self.passing, self.exit_code = passing, exit_code
+
+
+def redeem(asked: str, ticket: Ticket, key: keys.PrivateKey, *, patient: bool = True) -> Answer:
+    """A certificate for `key` and the ticket's account."""
+    request_pem = keys.certificate_request_pem(key)
+    masked = tickets.mask(ticket.secret, tickets.digest(ticket.secret), request_pem)
+    proof = AccountProof(account_id=ticket.account_id, masked_secret=masked)
+    return exchange(asked, ticket, ExchangeRequest(certificate_request_pem=request_pem, account=proof), patient=patient)
+
+
+def exchange(asked: str, ticket: Ticket, request: ExchangeRequest, *, patient: bool = True) -> Answer:
+    """Asks the ticket's addresses in turn, and if `patient` again while the cluster is busy or electing. The request
+    may arrive more than once. Raises CommandFailed."""
+    until_s = time.monotonic() + RETRY_SECONDS_MAX * patient
+    failures: dict[str, _Unusable] = {}
+    while True:
+        for address in ticket.addresses:
+            place = _place(address.host, address.join_port)
+            if place in failures and not failures[place].passing:
+                continue
+            try:
+                reply = _ask(address, ticket.ca_sha256, request)
+            except _Unusable as failure:
+                failures[place] = failure
+                continue
+            if reply.error:
+                raise ExchangeRefused(asked, reply)
+            return Answer(reply, _api_addresses(address, ticket, reply.credential.voters))
+        if time.monotonic() >= until_s or not any(each.passing for each in failures.values()):
+            reasons = "; ".join(f"{place} {failure}" for place, failure in failures.items())
+            exit_code = max((each.exit_code for each in failures.values()), default=EXIT_FAILED)
+            raise CommandFailed(asked, reasons or "no address is known", exit_code)
+        time.sleep(RETRY_PAUSE_SECONDS * random.SystemRandom().uniform(0.5, 1.5))
+
+
+def parse_address(name: str, text: str) -> VoterAddress:
+    """HOST[:API_PORT[:JOIN_PORT]], from the option or variable `name`. A port that is not given is 0."""
+    text = text.strip()
+    match = re.fullmatch(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9][\w.-]{0,252})(?::(\d{1,5}))?(?::(\d{1,5}))?", text, re.ASCII)
+    if match is None or not all(0 < int(port) < 1 << 16 for port in match.groups()[1:] if port):
+        problem = "expected HOST, HOST:API_PORT or HOST:API_PORT:JOIN_PORT, with an IPv6 address in brackets"
+        raise CommandFailed(name, problem, EXIT_USAGE)
+    return VoterAddress(host=match[1].strip("[]"), api_port=int(match[2] or 0), join_port=int(match[3] or 0))
+
+
+def with_addresses(ticket: Ticket, name: str, texts: Iterable[str]) -> Ticket:
+    """With these addresses, if there are any, in place of its own."""
+    changed = Ticket()
+    changed.CopyFrom(ticket)
+    if given := [parse_address(name, text) for text in texts]:
+        del changed.addresses[:]
+        for address in given:
+            changed.addresses.extend(ticket.addresses[:1] or [VoterAddress()])
+            changed.addresses[-1].MergeFrom(address)
+    return changed
+
+
+def _api_addresses(answered: VoterAddress, ticket: Ticket, voters: Iterable[VoterAddress]) -> list[str]:
+    """Behind NAT or a DNS name, the voters' own addresses are the last resort; otherwise they replace stale ones."""
+    current = list(voters)
+    others = current if answered in current else [*ticket.addresses, *current]
+    return list(dict.fromkeys(api_place(each) for each in (answered, *others)))
+
+
+def api_place(address: VoterAddress) -> str:
+    return _place(address.host, address.api_port)
+
+
+def _place(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _ask(address: VoterAddress, ca_sha256: bytes, request: ExchangeRequest) -> ExchangeReply:
+    try:
+        plain = _dial(address.host, address.join_port)
+    except (OSError, UnicodeError) as error:
+        raise _Unusable(f"does not answer ({getattr(error, 'strerror', '') or error})") from None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # `_verify` does, before anything is sent
+    try:
+        with closing(plain):
+            plain.settimeout(GREETING_SECONDS_MAX)
+            with closing(_secured(context, plain)) as secure:
+                _verify(_receive(secure, JoinGreeting), secure.getpeercert(binary_form=True) or b"", ca_sha256)
+                secure.settimeout(REPLY_SECONDS_MAX)
+                data = JoinRequest(exchange=request).SerializeToString()
+                secure.sendall(len(data).to_bytes(_LENGTH_BYTES) + data)
+                reply = _receive(secure, JoinReply)
+    except (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError):
+        raise _Unusable("closed the connection", passing=True) from None
+    except TimeoutError:
+        raise _Unusable("did not answer in time", passing=True) from None
+    except (OSError, ValueError, DecodeError):
+        raise _Unusable("is not the join port of a voter") from None
+    if not reply.HasField("exchange"):
+        raise _Unusable("runs a version of Fairway without accounts; upgrade it", exit_code=EXIT_FAILED)
+    if reply.exchange.try_again:
+        raise _Unusable(f"says: {reply.exchange.error}", passing=True)
+    return reply.exchange
+
+
+def _dial(host: str, port: int) -> socket.socket:
+    return socket.create_connection((host, port), timeout=CONNECT_SECONDS_MAX)
+
+
+def _secured(context: ssl.SSLContext, plain: socket.socket) -> ssl.SSLSocket:
+    return context.wrap_socket(plain)
+
+
+def _verify(greeting: JoinGreeting, leaf_der: bytes, ca_sha256: bytes) -> None:
+    if not (cas := verified(greeting, [ca_sha256])):
+        raise _Unusable("belongs to another cluster (its CA has another fingerprint)", exit_code=EXIT_FAILED)
+    leaf, uris = x509.load_der_x509_certificate(leaf_der), []
+    if issuer_among(leaf, cas) is not None:
+        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    if not any(re.fullmatch(r"fairway://\w+/node/\w+", uri) for uri in uris):
+        raise _Unusable("did not prove to be a host of the cluster", exit_code=EXIT_FAILED)
+    if not leaf.not_valid_before_utc.timestamp() <= time.time_ns() / 1e9 <= leaf.not_valid_after_utc.timestamp():
+        raise _Unusable("has a certificate that is not valid now; check this machine's clock")
+
+
+def _receive(secure: ssl.SSLSocket, kind: type[M]) -> M:
+    size_bytes = int.from_bytes(_receive_exactly(secure, _LENGTH_BYTES))
+    if size_bytes > FRAME_BYTES_MAX:
+        raise ValueError("the frame is too large")
+    return kind.FromString(_receive_exactly(secure, size_bytes))
+
+
+def _receive_exactly(secure: ssl.SSLSocket, size_bytes: int) -> bytes:
+    received = b""
+    while len(received) < size_bytes:
+        if not (data := secure.recv(size_bytes - len(received))):
+            raise ConnectionResetError
+        received += data
+    return received

@@ -1,0 +1,61 @@
+"""The cluster that FAIRWAY_TOKEN leads to. Key and certificate stay in memory."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Mapping
+
+from cli import exchange
+from cli.failure import EXIT_UNREACHABLE, CommandFailed
+from proto.formats import keys, tickets
+
+VARIABLE = "FAIRWAY_TOKEN"
+ADDRESS_VARIABLE = "FAIRWAY_ADDRESS"
+REUSE_SECONDS_MAX = 30  # of a certificate, for new connections: voters and the CA may change during a long command
+
+
+class TokenSession:
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        """Raises CommandFailed. An empty variable is an error: a missing secret must not select another identity."""
+        if not environment[VARIABLE].strip():
+            raise CommandFailed(VARIABLE, "the variable is empty; set it to a token, or unset it")
+        try:
+            ticket = tickets.decode(tickets.TOKEN, environment[VARIABLE])
+        except ValueError as error:
+            raise CommandFailed(VARIABLE, str(error)) from None
+        given = environment.get(ADDRESS_VARIABLE, "").replace(",", " ").split()
+        self._ticket = exchange.with_addresses(ticket, ADDRESS_VARIABLE, given)
+        self._key = keys.new_private_key()
+        self._answer: exchange.Answer | None = None
+        self._answered_s = 0.0
+        self._lock = threading.Lock()
+
+    @property
+    def addresses(self) -> list[str]:
+        """Of the API, as the token has them."""
+        return [exchange.api_place(each) for each in self._ticket.addresses]
+
+    def current(self) -> tuple[list[str], dict[str, bytes]]:
+        """The addresses and PEM texts for a new connection. Raises CommandFailed."""
+        with self._lock:
+            now_s = time.time_ns() / 1e9  # unlike the monotonic clock, it runs while a laptop sleeps
+            age_s = abs(now_s - self._answered_s)
+            usable = self._answer is not None and age_s < self._answer.reply.credential.valid_ms / 1000
+            if not usable or age_s > REUSE_SECONDS_MAX:
+                try:
+                    self._renew(now_s, patient=not usable)
+                except CommandFailed as failure:
+                    if not usable or failure.exit_code != EXIT_UNREACHABLE:
+                        raise
+            assert self._answer is not None
+            return self._answer.addresses, self._answer.pem(self._key)
+
+    def _renew(self, now_s: float, patient: bool) -> None:
+        ticket = exchange.with_addresses(self._ticket, ADDRESS_VARIABLE, ())
+        if self._answer is not None:
+            ticket.addresses.extend(
+                each for each in self._answer.reply.credential.voters if each not in ticket.addresses
+            )
+        self._answer = exchange.redeem(VARIABLE, ticket, self._key, patient=patient)
+        self._answered_s = now_s

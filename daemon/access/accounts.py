@@ -1,0 +1,299 @@
+"""Plans changes to accounts and their grants. Pure."""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import Iterable
+from copy import deepcopy
+
+from daemon.access.host_powers import strictness_warnings
+from daemon.access.revocations import add_revocation, new_proof, revocation_id_of
+from daemon.access.rights import actor_of
+from daemon.errors import Kind, Refused
+from daemon.identity.authority import cluster_of
+from daemon.identity.certificates import is_operator_name, load_certificate
+from daemon.ids import new_id
+from daemon.joining.initialise import FIRST_OPERATOR
+from daemon.lookup import did_you_mean
+from daemon.state.tenants import isolated_tenants
+from proto import accounts_api_pb2 as api
+from proto import objects_pb2 as objects
+from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant, Revocation
+from proto.formats import tickets
+from proto.formats.authorities import ca_fingerprint
+from proto.rules.account_states import State, ends_unix_ms, state_of
+from proto.rules.roles import ROLES, role_name, scope_text
+from raft.cluster_level import level_of
+from raft.features import ACCESS_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.app import DEFAULT_TENANT, app_name_problem
+
+HOUR_MS = 3_600_000
+INVITATION_VALID_MS_DEFAULT = 72 * HOUR_MS
+VALID_MS_MAX = 10 * 365 * 24 * HOUR_MS
+ACCOUNTS_PER_KIND_MAX = 2_000  # so that pipelines cannot crowd out people
+GRANTS_MAX = 64  # of an account
+USES_MAX = 64  # of a grant
+LISTED_AFTER_END_MS = 30 * 24 * HOUR_MS
+PIPELINE_LISTED_AFTER_END_MS = HOUR_MS
+PRUNED_AT_ONCE_MAX = 200
+
+_USE = re.compile(r"(secret|config|volume|network)/[A-Za-z0-9][A-Za-z0-9_.-]{0,252}")
+_HOST = re.compile(r"[A-Za-z0-9_.:-]{1,253}")
+_BY_OIDC = (Account.KIND_LOGIN, Account.KIND_PIPELINE)
+
+
+def require_level(store: Store) -> None:
+    if level_of(store) < ACCESS_LEVEL:
+        raise Refused(
+            f"accounts need feature level {ACCESS_LEVEL}, and the cluster is at {level_of(store)}: older builds take "
+            "every caller for an admin. Upgrade Fairway on all hosts (`fairway node ls -o wide` shows their versions)",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def public(account: Account) -> Account:
+    shown = deepcopy(account)
+    shown.ClearField("secret_sha256")
+    shown.ClearField("revocation_proof")
+    return shown
+
+
+def listed(store: Store) -> list[Account]:
+    """Without secrets. The first admin is there although no account stands for it."""
+    accounts = [*store.table(Account)]
+    if store.table(Account).unique("name", FIRST_OPERATOR) is None:
+        accounts.append(_unrecorded_operator(store, FIRST_OPERATOR))
+    return sorted(map(public, accounts), key=lambda account: account.meta.name)
+
+
+def find_account(store: Store, text: str) -> Account:
+    """By NAME, KIND/NAME or id. An operator that has no account yet is found as operator/NAME, and has no id."""
+    table = store.table(Account)
+    kind, _, name = text.rpartition("/")
+    account = table.unique("name", text) or table.unique("name", name) or table.get(name)
+    if account is not None and text in (account.meta.name, actor_of(account), account.meta.id):
+        return account
+    if account is None and (text == FIRST_OPERATOR or (kind == "operator" and is_operator_name(name))):
+        return _unrecorded_operator(store, name)
+    near = did_you_mean(text[:64], (each.meta.name for each in table))
+    raise Refused(f"there is no account {text[:64]!r}{near}; `fairway auth ls` lists them", Kind.NOT_FOUND)
+
+
+def _unrecorded_operator(store: Store, name: str) -> Account:
+    account = Account(meta=objects.Meta(name=name), kind=Account.KIND_OPERATOR, grants=[Grant(role=ROLE_ADMIN)])
+    if revocation := store.get(Revocation, revocation_id_of(account)):
+        account.revoked_unix_ms = revocation.meta.created_unix_ms
+    return account
+
+
+def new_account(name: str, kind: Account.Kind.ValueType, grants: Iterable[Grant], expires_unix_ms: int) -> Account:
+    meta = objects.Meta(id=new_id(), name=name, format=1)
+    return Account(meta=meta, kind=kind, grants=grants, expires_unix_ms=expires_unix_ms, revocation_proof=new_proof())
+
+
+def check_room(store: Store, kind: Account.Kind.ValueType) -> None:
+    if sum(account.kind == kind for account in store.table(Account)) >= ACCOUNTS_PER_KIND_MAX:
+        raise Refused(
+            f"there are {ACCOUNTS_PER_KIND_MAX} accounts of this kind already; remove some with `fairway auth rm`",
+            Kind.EXHAUSTED,
+        )
+
+
+def check_grant(store: Store, grant: Grant) -> None:
+    if not role_name(grant.role):
+        raise Refused(f"a grant needs a role: {', '.join(ROLES)}")
+    if grant.tenant not in ("", DEFAULT_TENANT, *isolated_tenants(store)):
+        if store.table(objects.Tenant).unique("name", grant.tenant) is not None:
+            problem = f"tenant {grant.tenant} is not isolated; `fairway tenant create {grant.tenant}` isolates it"
+            raise Refused(problem, Kind.NOT_POSSIBLE)
+        raise Refused(f"there is no tenant {grant.tenant[:64]!r}; `fairway tenant create` makes one", Kind.NOT_FOUND)
+    if grant.app and not grant.tenant:
+        raise Refused("a grant for an app must name its tenant")
+    if grant.app and (problem := app_name_problem(grant.app)):
+        raise Refused(f"{grant.app[:64]!r} cannot be the name of an app: {problem}")
+    if grant.uses and not grant.app:
+        raise Refused("--use needs --app: a grant for a whole tenant includes all its secrets, configs and volumes")
+    if len(grant.uses) > USES_MAX:
+        raise Refused(f"a grant can use at most {USES_MAX} objects", Kind.EXHAUSTED)
+    if wrong := [use for use in grant.uses if not _USE.fullmatch(use)]:
+        raise Refused(f"--use takes secret/NAME, config/NAME, volume/NAME or network/NAME, not {wrong[0][:64]!r}")
+
+
+def grant_warnings(store: Store, grant: Grant) -> list[str]:
+    """What an admin may not expect of a grant."""
+    warnings = strictness_warnings(store, [grant])
+    if grant.role == ROLE_ADMIN and grant.tenant:
+        warnings.append("within a tenant, an admin can do no more than a developer")
+    return warnings
+
+
+def plan_create(
+    store: Store, request: api.CreateAccountRequest, actor: str, cluster_key: bytes, now_unix_ms: int
+) -> tuple[api.CreateAccountReply, TransactionBuilder]:
+    """A user with an invitation, or a token. It takes over the name of an account that nobody is using."""
+    require_level(store)
+    if request.kind not in (Account.KIND_USER, Account.KIND_TOKEN):
+        raise Refused("only users and tokens can be created")
+    if not is_operator_name(request.name):
+        raise Refused(
+            f"{request.name[:64]!r} cannot be the name of an account: use at most 63 lower-case letters, digits, "
+            "'.', '_' and '-', with a letter or digit at both ends"
+        )
+    if not all(0 <= each <= VALID_MS_MAX for each in (request.valid_ms, request.invitation_valid_ms)):
+        raise Refused("an account or invitation can be valid for ten years at most")
+    grant = _manual(request.grant)
+    check_grant(store, grant)
+    builder = _plan_free_name(store, request, cluster_key, now_unix_ms)
+    if not len(builder):
+        check_room(store, request.kind)
+    account = new_account(request.name, request.kind, [grant], request.valid_ms and now_unix_ms + request.valid_ms)
+    secret = secrets.token_bytes(tickets.SECRET_BYTES)
+    account.secret_sha256, account.created_by = tickets.digest(secret), actor
+    if request.kind == Account.KIND_USER:
+        account.invitation_expires_unix_ms = now_unix_ms + (request.invitation_valid_ms or INVITATION_VALID_MS_DEFAULT)
+    ticket = cluster_ticket(store, request.addresses)
+    ticket.account_id, ticket.secret = account.meta.id, secret
+    text = tickets.encode(tickets.INVITATION if request.kind == Account.KIND_USER else tickets.TOKEN, ticket)
+    reply = api.CreateAccountReply(account=public(account), text=text, warnings=grant_warnings(store, grant))
+    return reply, builder.create(account)
+
+
+def _plan_free_name(
+    store: Store, request: api.CreateAccountRequest, cluster_key: bytes, now_unix_ms: int
+) -> TransactionBuilder:
+    builder, name = TransactionBuilder(), request.name
+    if name != FIRST_OPERATOR and store.table(Account).unique("name", name) is None:
+        return builder
+    holder = find_account(store, name)
+    state = state_of(holder, now_unix_ms)
+    if state is State.ACTIVE or (state is State.INVITED and request.kind != holder.kind):
+        raise Refused(
+            f"{actor_of(holder)} exists already; choose another name, or first run `fairway auth revoke {name}`",
+            Kind.CONFLICT,
+        )
+    if state is State.INVITED:
+        add_revocation(builder, store, holder, cluster_key)
+    return builder.delete(holder) if holder.meta.id else builder
+
+
+def voters_of(store: Store) -> list[api.VoterAddress]:
+    """Hosts with a join port; first those that are up and have a vote."""
+    nodes = [node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER and node.join_port]
+    nodes.sort(key=lambda node: (node.state != objects.NODE_STATE_READY, not node.voter, node.meta.name))
+    return [
+        api.VoterAddress(host=node.address, api_port=node.api_port, join_port=node.join_port)
+        for node in nodes[: tickets.ADDRESSES_MAX]
+    ]
+
+
+def cluster_ticket(store: Store, given: Iterable[api.VoterAddress] = ()) -> api.Ticket:
+    """How to find and recognise the cluster; `given` are addresses in place of the voters' own."""
+    voters = voters_of(store)
+    ticket = api.Ticket(ca_sha256=ca_fingerprint(load_certificate(cluster_of(store).ca_certificate_pem)))
+    for address in given:
+        if not _HOST.fullmatch(address.host) or max(address.api_port, address.join_port) >= 1 << 16:
+            raise Refused(f"{address.host[:64]!r} with its ports is not a valid address")
+        ticket.addresses.append(next((voter for voter in voters if voter.host == address.host), voters[0]))
+        ticket.addresses[-1].MergeFrom(address)
+    if len(ticket.addresses) > tickets.ADDRESSES_MAX:
+        raise Refused(f"give at most {tickets.ADDRESSES_MAX} addresses")
+    if not ticket.addresses:
+        ticket.addresses.extend(voters)
+    return ticket
+
+
+def plan_change_grant(
+    store: Store, request: api.ChangeGrantRequest, now_unix_ms: int
+) -> tuple[api.AccountReply, TransactionBuilder]:
+    require_level(store)
+    account, grant = deepcopy(find_account(store, request.name)), _manual(request.grant)
+    if account.kind == Account.KIND_OPERATOR:
+        problem = f"{actor_of(account)} is always an admin; invite its holder with `fairway auth invite` and revoke it"
+        raise Refused(problem, Kind.NOT_POSSIBLE)
+    same = next((each for each in account.grants if _scope(each) == _scope(grant)), None)
+    warnings = []
+    if request.remove:
+        _take_back(account, same, grant)
+    else:
+        state = state_of(account, now_unix_ms)
+        if state is State.REVOKED or (state is State.EXPIRED and account.kind not in _BY_OIDC):
+            raise Refused(f"{actor_of(account)} is {state.value}; create it again", Kind.NOT_POSSIBLE)
+        warnings = _give(store, account, same, grant)
+    return api.AccountReply(account=public(account), warnings=warnings), TransactionBuilder().update(account)
+
+
+def _give(store: Store, account: Account, same: Grant | None, grant: Grant) -> list[str]:
+    if same is None and len(account.grants) >= GRANTS_MAX:
+        raise Refused(f"an account can have at most {GRANTS_MAX} grants", Kind.EXHAUSTED)
+    if same is None:
+        same = account.grants.add(tenant=grant.tenant, app=grant.app)
+    warnings = [f"this lowers the role from {role_name(same.role)}"] if same.role > grant.role > 0 else []
+    same.role = grant.role
+    same.uses[:] = dict.fromkeys([*same.uses, *grant.uses])
+    check_grant(store, same)
+    return warnings + grant_warnings(store, grant)
+
+
+def _take_back(account: Account, same: Grant | None, grant: Grant) -> None:
+    where = scope_text(grant.tenant[:64], grant.app[:64])
+    if same is None or grant.role not in (0, same.role):
+        by_rule = any(each.rule_id and (each.tenant, each.app) == (grant.tenant, grant.app) for each in account.grants)
+        hint = "an OIDC rule gives it one" if by_rule else f"see `fairway auth show {account.meta.name}`"
+        raise Refused(f"no admin has given {actor_of(account)} such a grant in {where}; {hint}", Kind.NOT_FOUND)
+    if missing := [use for use in grant.uses if use not in same.uses]:
+        raise Refused(f"the grant of {actor_of(account)} in {where} does not use {missing[0][:64]}", Kind.NOT_FOUND)
+    if grant.uses:
+        same.uses[:] = [use for use in same.uses if use not in grant.uses]
+    else:
+        account.grants.remove(same)
+
+
+def _manual(grant: Grant) -> Grant:
+    return Grant(role=grant.role, tenant=grant.tenant, app=grant.app, uses=dict.fromkeys(grant.uses))
+
+
+def _scope(grant: Grant) -> tuple[str, str, str]:
+    return grant.tenant, grant.app, grant.rule_id
+
+
+def plan_revoke(
+    store: Store, request: api.RevokeAccountRequest, actor: str, cluster_key: bytes, now_unix_ms: int
+) -> tuple[api.AccountReply, TransactionBuilder]:
+    require_level(store)
+    before = find_account(store, request.name)
+    account, builder = deepcopy(before), TransactionBuilder()
+    account.revoked_unix_ms = account.revoked_unix_ms or now_unix_ms
+    add_revocation(builder, store, account, cluster_key)
+    if request.remove:
+        if account.meta.id:
+            builder.delete(before)
+    elif not account.meta.id:
+        account.meta.id = new_id()
+        builder.create(account)
+    elif not before.revoked_unix_ms:
+        builder.update(account)
+    reply = api.AccountReply(account=public(account))
+    if actor_of(account) == actor:
+        reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context create`")
+    return reply, builder
+
+
+def plan_prune(store: Store, now_unix_ms: int) -> TransactionBuilder:
+    """Deletes accounts that ended long ago, and revocations of accounts that have expired in every backup too."""
+    builder = TransactionBuilder()
+    old: list[Account | Revocation] = [each for each in store.table(Account) if _is_over(each, now_unix_ms)]
+    old += [each for each in store.table(Revocation) if 0 < each.expires_unix_ms < now_unix_ms - LISTED_AFTER_END_MS]
+    for each in old[:PRUNED_AT_ONCE_MAX]:
+        builder.delete(each)
+    return builder
+
+
+def _is_over(account: Account, now_unix_ms: int) -> bool:
+    by_admin = any(not grant.rule_id for grant in account.grants)
+    if account.kind == Account.KIND_OPERATOR or (account.kind in _BY_OIDC and (account.revoked_unix_ms or by_admin)):
+        return False  # the next login must find it
+    kept_ms = PIPELINE_LISTED_AFTER_END_MS if account.kind == Account.KIND_PIPELINE else LISTED_AFTER_END_MS
+    return 0 < (account.revoked_unix_ms or ends_unix_ms(account)) < now_unix_ms - kept_ms

@@ -1,0 +1,122 @@
+"""Makes a loss of rights take effect within seconds: ends open streams, and refuses limited callers on a voter that
+cannot tell whether they were revoked."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+from typing import Any
+
+import trio
+
+from daemon.access.call import Call
+from daemon.access.revocation_memory import RevocationMemory
+from daemon.access.rights import Rights, rights_of
+from daemon.context import VoterContext
+from daemon.errors import Kind, NotLeading, Refused
+from daemon.identity.certificates import PeerIdentity, PeerKind
+from proto.accounts_pb2 import Account
+from proto.process import clock
+
+STALE_S_MAX = 4.5  # of the store, while streams of limited callers stay open; outlasts an election
+ADMITTING_STALE_S_MAX = 1.0  # of the store, when a limited caller's call begins
+CONFIRM_S_MAX = 1.0
+LOOK_S = 0.25
+
+OUT_OF_TOUCH = (
+    "this host has lost touch with the cluster's leader and cannot check your rights; try again, or use another voter"
+)
+
+
+@dataclass(eq=False)
+class _Stream:
+    call: Call
+    rights: Rights  # as they were last checked
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    refusal: Refused | None = None
+
+
+class Enforcement:
+    def __init__(self, voter: VoterContext, memory: RevocationMemory) -> None:
+        self._voter = voter
+        self._memory = memory
+        self._streams: dict[_Stream, None] = {}
+        self._opened = trio.Event()
+        self._confirming = trio.Lock()
+        self._confirmed_s = -math.inf  # the store holds all that was committed before this
+
+    @contextlib.asynccontextmanager
+    async def around(self, call: Call, _request: Any) -> AsyncIterator[None]:
+        if (peer := call.caller.peer) is None:
+            yield
+            return
+        self._memory.check(peer)
+        if self._must_confirm(peer):
+            with trio.move_on_after(2 * CONFIRM_S_MAX):
+                await self._confirm(ADMITTING_STALE_S_MAX)
+            if trio.current_time() > self._confirmed_s + ADMITTING_STALE_S_MAX + CONFIRM_S_MAX:
+                raise NotLeading(OUT_OF_TOUCH)
+        if not (call.method.descriptor.server_streaming or call.method.descriptor.client_streaming):
+            yield  # the writer checks the rights again for each change
+            return
+        stream = _Stream(call, call.access.rights)
+        self._set_deadline(stream)
+        self._streams[stream] = None
+        self._opened.set()
+        try:
+            with stream.scope:
+                yield
+        finally:
+            del self._streams[stream]
+        if stream.scope.cancelled_caught:
+            raise stream.refusal or Refused(OUT_OF_TOUCH, Kind.UNAVAILABLE)
+
+    async def run(self) -> None:
+        while True:
+            if not self._streams:
+                self._opened = trio.Event()
+                await self._opened.wait()
+            await trio.sleep(LOOK_S)
+            if any(not stream.rights.is_admin for stream in self._streams):
+                await self._confirm(LOOK_S)
+            for stream in self._streams:
+                try:
+                    self._check(stream)
+                except Refused as refusal:
+                    stream.refusal = refusal
+                    stream.scope.cancel()
+                self._set_deadline(stream)
+
+    def _must_confirm(self, peer: PeerIdentity) -> bool:
+        """Admins must be able to examine a cluster that has no majority."""
+        if peer.kind is not PeerKind.ACCOUNT:
+            return False
+        account = self._voter.store.get(Account, peer.name)
+        return account is None or not Rights("", tuple(account.grants)).is_admin
+
+    async def _confirm(self, stale_s_max: float) -> None:
+        asked_s = trio.current_time()
+        async with self._confirming:
+            if self._confirmed_s >= asked_s - stale_s_max:
+                return
+            began_s = trio.current_time()
+            with trio.move_on_after(CONFIRM_S_MAX), contextlib.suppress(Refused):
+                if await self._voter.is_up_to_date():
+                    self._confirmed_s = began_s
+
+    def _set_deadline(self, stream: _Stream) -> None:
+        stream.scope.deadline = math.inf if stream.rights.is_admin else self._confirmed_s + STALE_S_MAX
+
+    def _check(self, stream: _Stream) -> None:
+        call, before = stream.call, stream.call.access
+        rights = rights_of(self._voter.store, call.caller.peer, clock.unix_ms())
+        if rights == stream.rights:
+            return
+        call.access_now()
+        # The stream reads through a view that was made for the rights that it began with.
+        used = [grant for grant in before.rights.grants if not grant.tenant or before.reaches(grant.tenant)]
+        if not all(map(rights.covers, used)):
+            raise Refused(f"the rights of {rights.actor} were reduced; try again", Kind.UNAVAILABLE)
+        stream.rights = rights

@@ -1,0 +1,113 @@
+"""The leader's part of the exchange at the join port: a proof of identity for a certificate."""
+
+from __future__ import annotations
+
+import hmac
+import logging
+from collections.abc import Callable
+from copy import deepcopy
+
+import trio
+
+from daemon.access.accounts import HOUR_MS, voters_of
+from daemon.access.revocation_memory import RevocationMemory
+from daemon.access.rights import EXPIRED, REVOKED, actor_of, rights_of
+from daemon.context import VoterContext
+from daemon.errors import Kind, Refused
+from daemon.identity import keys
+from daemon.identity.authority import cluster_of, open_authority
+from daemon.identity.certificates import PeerIdentity, PeerKind
+from daemon.identity.client_renewal_plan import DAY_MS, renewed_end_unix_ms
+from daemon.identity.identity import Identity
+from daemon.joining.join_limits import Tally
+from proto.accounts_api_pb2 import Credential, ExchangeReply, ExchangeRequest, GetCallerReply
+from proto.accounts_pb2 import Account
+from proto.formats import tickets
+from proto.process import clock
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+logger = logging.getLogger(__name__)
+
+SHORT_CERTIFICATE_MS = HOUR_MS
+EXCHANGES_PER_SECOND_MAX = 20  # of one account; each command that uses a token makes one
+_ACCOUNTS_TALLIED_MAX = 1024
+
+
+def requested_key(request: ExchangeRequest) -> keys.PublicKey:
+    try:
+        return keys.requested_key(request.certificate_request_pem)
+    except ValueError as error:
+        raise Refused(f"the certificate request was refused: {error}") from error
+
+
+def credential(store: Store, identity: Identity, account: Account, key: keys.PublicKey, now_unix_ms: int) -> Credential:
+    """Signs a certificate that never outlasts the account. Only a token's is shorter than its account allows."""
+    end_unix_ms = renewed_end_unix_ms(account, now_unix_ms) or account.expires_unix_ms
+    if account.kind == Account.KIND_TOKEN or not end_unix_ms:
+        end_unix_ms = min(filter(None, (end_unix_ms, now_unix_ms + SHORT_CERTIFICATE_MS)))
+    cluster, valid_ms = cluster_of(store), end_unix_ms - now_unix_ms
+    authority = open_authority(cluster, identity.cluster_key)
+    caller = GetCallerReply(
+        actor=actor_of(account),
+        grants=account.grants,
+        expires_unix_ms=account.expires_unix_ms,
+        cluster_name=cluster.meta.name,
+        cluster_id=cluster.meta.id,
+    )
+    return Credential(
+        certificate_pem=authority.sign_account(key, cluster.meta.id, account.meta.id, now_unix_ms, valid_ms / DAY_MS),
+        ca_certificate_pem=identity.ca_pem,
+        valid_ms=valid_ms,
+        voters=voters_of(store),
+        caller=caller,
+    )
+
+
+class AccountExchange:
+    """For tokens, invitations, and the keys of users."""
+
+    def __init__(self, voter: VoterContext, memory: RevocationMemory) -> None:
+        self._voter = voter
+        self._memory = memory
+        self._exchanges = Tally(EXCHANGES_PER_SECOND_MAX, 1000, _ACCOUNTS_TALLIED_MAX)
+
+    async def __call__(self, request: ExchangeRequest, address: str) -> ExchangeReply:
+        key, voter = requested_key(request), self._voter
+        account = _proven(await voter.current_store(), request, key, clock.unix_ms())
+        self._memory.check(PeerIdentity(PeerKind.ACCOUNT, account.meta.id))
+        now_ms = trio.current_time() * 1000
+        if self._exchanges.wait_ms(account.meta.id, now_ms):
+            problem = f"{actor_of(account)} is used more than {EXCHANGES_PER_SECOND_MAX} times a second; try again"
+            raise Refused(problem, Kind.UNAVAILABLE)
+        self._exchanges.note(account.meta.id, now_ms)
+        if account.invitation_expires_unix_ms:
+
+            def plan(store: Store, now_unix_ms: int, _id: Callable[[], str]) -> tuple[TransactionBuilder, None]:
+                accepted = deepcopy(_proven(store, request, key, now_unix_ms))
+                accepted.public_key_sha256, accepted.invitation_expires_unix_ms = keys.public_key_sha256(key), 0
+                return TransactionBuilder().update(accepted), None
+
+            await voter.leading().writer.commit(plan, actor_of(account))
+            logger.info("%s accepted its invitation from %s", actor_of(account), address)
+        return ExchangeReply(credential=credential(voter.store, voter.identity, account, key, clock.unix_ms()))
+
+
+def _proven(store: Store, request: ExchangeRequest, key: keys.PublicKey, now_unix_ms: int) -> Account:
+    """Raises Refused (DENIED). Only a caller who has the secret or the key learns anything about the account."""
+    account = store.get(Account, request.account.account_id) or Account()
+    secret = tickets.mask(request.account.masked_secret, account.secret_sha256, request.certificate_request_pem)
+    has_key = account.public_key_sha256 == keys.public_key_sha256(key)
+    if not has_key and not hmac.compare_digest(tickets.digest(secret), account.secret_sha256):
+        problem = "the cluster does not know this credential: it was replaced or removed; ask an admin for a new one"
+        raise Refused(problem, Kind.DENIED, REVOKED)
+    rights_of(store, PeerIdentity(PeerKind.ACCOUNT, account.meta.id), now_unix_ms)
+    if 0 < account.invitation_expires_unix_ms <= now_unix_ms:
+        raise Refused("the invitation has expired; ask an admin for a new one", Kind.DENIED, EXPIRED)
+    if account.public_key_sha256 and not has_key:
+        raise Refused(
+            "the invitation was already used. If that was not you, ask an admin to run "
+            f"`fairway auth revoke {account.meta.name}` and to invite you again",
+            Kind.DENIED,
+        )
+    return account

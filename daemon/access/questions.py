@@ -1,0 +1,73 @@
+"""Answers `auth can-i` by the rules that decide real calls. Pure."""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import replace
+
+from daemon import lookup
+from daemon.access.admission import Access, admit
+from daemon.access.rights import Rights
+from daemon.access.views import may_use, reading_view
+from daemon.errors import Kind, Refused
+from daemon.rpc.service import CONTROL
+from daemon.state.tenants import app_of
+from proto import objects_pb2 as objects
+from proto.accounts_api_pb2 import CheckAccessReply, CheckAccessRequest
+from proto.rules.callers import METHODS, OPERATORS, Rule, Scope
+from proto.rules.roles import Verb, scope_text
+from raft.store import Store
+from spec.app import app_name_problem
+
+
+def check_access(store: Store, rights: Rights, request: CheckAccessRequest) -> CheckAccessReply:
+    """`store`: the whole one. The answer is the same for what the caller cannot see and what does not exist."""
+    rule = _rule(request.action)
+    reply = CheckAccessReply(verb=rule.verb.value)
+    try:
+        access = admit(store, rights, rule, request.tenant)
+        if rule.scope is Scope.TENANT and not rights.has(rule.verb, access.tenant):
+            reply.reason = _check_within_tenant(store, access, request.object[:256])
+        reply.allowed = True
+    except Refused as refused:
+        if refused.kind is not Kind.DENIED:
+            raise
+        reply.reason = refused.message
+    return reply
+
+
+def _rule(action: str) -> Rule:
+    if rule := METHODS[CONTROL.full_name].get(action):
+        return rule
+    try:
+        verb = Verb(action)
+    except ValueError:
+        raise Refused(f"{action[:64]!r} is neither a right nor a method of this version") from None
+    return Rule(OPERATORS, verb is not Verb.VIEW, verb, Scope.CLUSTER if verb is Verb.ADMIN else Scope.TENANT)
+
+
+def _check_within_tenant(store: Store, access: Access, named: str) -> str:
+    """For a caller who has the verb in some apps only. Raises Refused; returns a limit to mention."""
+    rights, verb, tenant = access.rights, access.verb, access.tenant
+    grants = [grant for grant in rights.with_verb(verb) if grant.tenant in ("", tenant)]
+    if not named:
+        return "only in " + " and ".join(scope_text(grant.tenant, grant.app) for grant in grants)
+    if verb in (Verb.VIEW, Verb.DEPLOY) and any(named in grant.uses for grant in grants):
+        return ""
+    found = _find(reading_view(store, replace(access, verb=Verb.VIEW)), named)
+    app = app_of(found[0]) if found else named.partition("/")[0]
+    if all(may_use(access, each) for each in found) if found else rights.has(verb, tenant, app):
+        return ""
+    is_app = not app_name_problem(app) and app not in ("secret", "config", "volume", "network")
+    raise rights.refusal(verb, tenant, app if is_app else "")
+
+
+def _find(view: Store, named: str) -> list[objects.App | objects.Service | objects.Task | objects.Volume]:
+    kind, _, name = named.partition("/")
+    with contextlib.suppress(Refused):
+        return [lookup.find_volume(view, name) if kind == "volume" else lookup.find_app(view, named)]
+    with contextlib.suppress(Refused):
+        return [*lookup.find_services(view, named)]
+    with contextlib.suppress(Refused):
+        return [*lookup.find_tasks(view, named)]
+    return []

@@ -1,0 +1,76 @@
+"""Tokens and invitations as text: `fairway-KIND-`, then a Ticket and its CRC-32 in base 32. Pure."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import re
+import zlib
+
+from google.protobuf.message import DecodeError
+
+from proto.accounts_api_pb2 import Ticket
+
+TOKEN, INVITATION = "token", "invitation"
+SECRET_BYTES = 32
+ADDRESSES_MAX = 9
+TEXT_CHARACTERS_MAX = 8192
+
+_CHECKSUM_BYTES = 4
+_OTHER_KINDS = {
+    TOKEN: "this is a token; set FAIRWAY_TOKEN to use it",
+    INVITATION: "this is an invitation; pass it to `fairway auth accept`",
+    **dict.fromkeys(("voter", "worker"), "this is a join token for hosts; pass it to `fairway join`"),
+}
+
+
+def encode(kind: str, ticket: Ticket) -> str:
+    data = ticket.SerializeToString()
+    body = base64.b32encode(data + _checksum(data)).decode().rstrip("=").lower()
+    return f"fairway-{kind}-{body}"
+
+
+def decode(kind: str, text: str) -> Ticket:
+    """Raises ValueError, whose message never repeats the text."""
+    found, body = _split(text)
+    if found != kind:
+        raise ValueError(_OTHER_KINDS.get(found, f"this is not a valid {kind}: it must begin with 'fairway-{kind}-'"))
+    try:
+        raw = base64.b32decode(body + "=" * (-len(body) % 8), casefold=True)
+        data = raw[:-_CHECKSUM_BYTES]
+        if data and raw[-_CHECKSUM_BYTES:] == _checksum(data):
+            return Ticket.FromString(data)
+    except (ValueError, DecodeError):
+        pass
+    raise ValueError(f"the {kind} is incomplete or mistyped; copy all of it again")
+
+
+def kind_of(text: str) -> str:
+    """The word after "fairway-"; empty where there is none."""
+    return _split(text)[0]
+
+
+def digest(secret: bytes) -> bytes:
+    """All that the cluster stores of a secret."""
+    return hashlib.sha256(secret).digest()
+
+
+def mask(value: bytes, secret_sha256: bytes, certificate_request_pem: bytes) -> bytes:
+    """Masks a secret, or unmasks it: the ClientProof of SCRAM (RFC 5802, section 3).
+
+    Any host of the cluster can pose as a join port. This way a worker that does so learns nothing, and can use what
+    it received only to get a certificate for the client's own key."""
+    pad = hmac.digest(secret_sha256, certificate_request_pem, hashlib.sha256)
+    return bytes(one ^ other for one, other in zip(value, pad, strict=False))
+
+
+def _split(text: str) -> tuple[str, str]:
+    """Mail and terminals wrap long lines, and files of variables keep their quotes."""
+    bare = re.sub(r"[\s\ufeff\u200b]", "", text[:TEXT_CHARACTERS_MAX]).strip("'\"`")
+    match = re.fullmatch(r"fairway-([a-z]+)-(.*)", bare)
+    return (match[1], match[2]) if match else ("", "")
+
+
+def _checksum(data: bytes) -> bytes:
+    return zlib.crc32(data).to_bytes(_CHECKSUM_BYTES)
