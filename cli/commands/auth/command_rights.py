@@ -12,9 +12,9 @@ from proto.rules.roles import Verb
 # Method -> commands. A family stands for those of its commands that have no entry of their own.
 _COMMANDS_OF = {
     "ListApps": "ls, ps, why, show, inspect, events, service ls, service history, volume ls, volume inspect,"
-    "volume why, network ls, network inspect, image ls, image inspect, registry ls, secret ls, secret inspect, config ls,"
-    "config inspect, net policy ls, net policy show, net policy test, route ls, route test, route logs, webhook ls,"
-    "webhook inspect, fault ls, fault inspect",
+    "volume why, network ls, network inspect, image ls, image inspect, registry ls, secret ls, secret inspect,"
+    "config ls, config inspect, net policy ls, net policy show, net policy test, route ls, route test, route logs,"
+    "webhook ls, webhook inspect, fault ls, fault inspect",
     "GetCluster": "status, node ls, node show, quota ls, quota show, allow ls, tenant ls, tenant show, volume pools,"
     "issuer ls, issuer inspect, auth whoami, auth can-i",
     "Logs": "logs",
