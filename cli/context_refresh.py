@@ -34,7 +34,7 @@ def refresh(
         if reply.ca_pem:
             _store(folder, name, used, {"ca": reply.ca_pem})
         if reply.renewal_due:
-            _store(folder, name, used, _renewed(control))
+            _store(folder, name, used, _renewed(name, control))
     except CommandFailed as failure:
         ends_unix_ms = reply.certificate_expires_unix_ms
         if reply.ca_pem:
@@ -43,7 +43,7 @@ def refresh(
             output.warn(f"context {name} expires on {context_expiry.date(ends_unix_ms)} and was not renewed: {failure}")
 
 
-def _renewed(control: ControlStub) -> dict[str, bytes]:
+def _renewed(name: str, control: ControlStub) -> dict[str, bytes]:
     # Slow to load, and most commands need none.
     from proto.formats.keys import certificate_request_pem, new_private_key, private_key_pem
 
@@ -53,6 +53,9 @@ def _renewed(control: ControlStub) -> dict[str, bytes]:
         reply = control.RenewContext(request, timeout=RENEW_SECONDS_MAX)
     except grpc.RpcError as error:
         raise CommandFailed("", error.details() or "the leader does not answer") from error
+    validity = context_expiry.Validity.of(reply.certificate_pem)
+    if validity is None or validity.problem(name):  # it would stop working when the leader's clock is corrected
+        raise CommandFailed("", "the new certificate is not valid now; check the clocks of this machine and the hosts")
     return {"certificate": reply.certificate_pem, "key": private_key_pem(key), "ca": reply.ca_pem}
 
 

@@ -89,14 +89,14 @@ def read(folder: Path) -> Contexts:
 
 
 @contextlib.contextmanager
-def locked(folder: Path, *, reading: bool = False) -> Iterator[None]:
+def locked(folder: Path) -> Iterator[None]:
     """Keeps other commands from the folder's files; reentrant. A read-only folder needs no lock and gets none."""
     if getattr(_held, "folder", None) == folder:
         yield
         return
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError):
-            descriptor = os.open(folder / ".lock", os.O_RDWR | (0 if reading else os.O_CREAT), 0o600)
+            descriptor = os.open(folder / ".lock", os.O_RDWR | (os.O_CREAT if _is_ours(folder) else 0), 0o600)
             stack.callback(os.close, descriptor)
             _wait_for_lock(descriptor, folder)
             stack.callback(setattr, _held, "folder", getattr(_held, "folder", None))
@@ -192,7 +192,7 @@ def learn_addresses(folder: Path, name: str, used: Mapping[str, bytes], working:
         kept = [each for each in listed if each in voters or each not in before]
         return replace(context, addresses=kept), kept != context.addresses or before != voters
 
-    if not voters or not planned(read(folder))[1] or not _is_ours(folder):
+    if not voters or not planned(read(folder))[1] or not _is_ours(_file_of(folder).parent):
         return
     with _changing(folder) as now:
         context = planned(now)[0]
@@ -219,7 +219,7 @@ def read_pem(contexts: Contexts, context: Context) -> dict[str, bytes]:
     if context.is_ssh:
         return {}
     found = {}
-    with locked(contexts.folder, reading=True):
+    with locked(contexts.folder):
         if interrupted := _next_pem(contexts, context):
             if _is_ours(contexts.folder):
                 with contextlib.suppress(CommandFailed):
@@ -305,6 +305,11 @@ def load_export(contexts: Contexts, text: str | bytes, name: str = "") -> str:
     return add(contexts, chosen, addresses, pem, cluster_id, voters)
 
 
+def _file_of(folder: Path) -> Path:
+    """contexts.json may be a link into the user's dotfiles."""
+    return Path(os.path.realpath(folder / "contexts.json"))
+
+
 def _own_paths(name: str) -> dict[str, str]:
     return {kind: f"{name}/{kind}.pem" for kind in _PEM_FILES}
 
@@ -331,8 +336,8 @@ def _write(folder: Path, current: str, known: Mapping[str, Context]) -> None:
         contexts[name] = {key: value for key, value in asdict(context).items() if key != "name"}
     _make_private_folder(folder)
     text = json.dumps({"current": current, "contexts": contexts}, indent=2) + "\n"
-    path = folder / "contexts.json"
-    _write_private(path.resolve() if _is_ours(folder) else path, text.encode())  # it may be a link to dotfiles
+    path = _file_of(folder)
+    _write_private(path if _is_ours(path.parent) else folder / "contexts.json", text.encode())
 
 
 def _write_private(path: Path, data: bytes) -> None:

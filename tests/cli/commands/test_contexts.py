@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import json
 import os
 import socket
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from cli import addresses, contexts
-from cli.connection import choose_target
+from cli.connection import Cluster, Target, choose_target
 from cli.failure import CommandFailed
 from cli.ssh import Destination
 from proto import control_pb2
@@ -231,3 +233,45 @@ def test_ssh_contexts_are_stored_and_copied(
     for command in ("ls", "check"):
         ended = fairway("--context", "copy", command)
         assert (ended.code, "install OpenSSH" in ended.err) == (3, True)
+
+
+def fake_ssh(folder: Path, monkeypatch: pytest.MonkeyPatch, script: str) -> None:
+    (folder / "ssh").write_text(f"#!/bin/sh\n{script}\n")
+    (folder / "ssh").chmod(0o700)
+    monkeypatch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
+
+
+@pytest.mark.parametrize(
+    ("script", "cause"),
+    [
+        ("echo there is no command >&2; exit 2", "too old for ssh contexts"),
+        ("echo Please log in as ec2-user; exit 142", "Please log in as ec2-user"),
+        ("exec yes", "login scripts print more than"),
+        (r"printf '\0fairway dial-stdio 1\0'; head -c 1 >/dev/null; echo Broken pipe >&2", "was closed (Broken pipe)"),
+    ],
+)
+def test_an_ssh_session_that_goes_wrong_says_why(
+    fairway: Callable[..., Ended], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, cause: str
+) -> None:
+    fake_ssh(tmp_path, monkeypatch, script)
+    monkeypatch.setenv("FAIRWAY_CONTEXT", "ssh://host")
+    ended = fairway("ls")
+    assert ended.code == 3 and cause in ended.err, ended.err
+
+
+def test_ssh_goes_on_to_the_next_host_and_logs_in_again_after_a_restart(
+    server: ControlServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script = f'case "$*" in *down*) exit 255;; esac; exec {sys.executable} -m cli.main context dial-stdio'
+    fake_ssh(tmp_path, monkeypatch, script)
+    reply = control_pb2.ListAppsReply()
+    server.on("ListApps", reply)
+    with contextlib.closing(Cluster(Target(addresses=["ssh://down", "ssh://up"]))) as cluster:
+        assert cluster.read("list").ListApps(control_pb2.ListAppsRequest()) == reply
+        server.stop()
+        restarted = ControlServer(server.socket)
+        restarted.on("ListApps", reply)
+        try:
+            assert cluster.read("list").ListApps(control_pb2.ListAppsRequest()) == reply
+        finally:
+            restarted.stop()

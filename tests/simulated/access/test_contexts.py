@@ -208,6 +208,13 @@ def test_a_context_that_ends_soon_is_named_and_an_expired_one_says_the_way_back(
     assert works(single, "late")
 
 
+def test_a_certificate_from_a_clock_that_is_ahead_is_not_stored(single: Cluster) -> None:
+    single.fairway("context", "create", "prod")
+    client, before = single.new_host(), pem_of(single, "prod")
+    single.hosts[0].jump_clock(40 * DAY_MS / 1000)
+    assert works(single, "prod", client) and pem_of(single, "prod") == before
+
+
 def test_a_read_only_folder_is_left_alone(single: Cluster) -> None:
     old_context(single, "fixed", 10)
     folder = stored(single).folder
