@@ -65,9 +65,7 @@ def account(cluster: Cluster, name: str) -> Account | None:
 
 
 def revoke(cluster: Cluster, name: str) -> None:
-    revoked = Account(revoked_unix_ms=now_unix_ms(cluster))
-    revoked.MergeFrom(account(cluster, name))
-    put(cluster, revoked)
+    cluster.fairway("auth", "revoke", name)
 
 
 def old_context(cluster: Cluster, name: str, days: int, account_id: str = "") -> None:
@@ -95,6 +93,7 @@ def test_root_creates_admins_that_are_revoked_one_by_one(single: Cluster) -> Non
     assert "two" not in stored(single).known
     single.fairway("context", "import", "-", stdin="\ufeff" + exported.replace("\n", "\r\n"))
     assert one.startswith("admin-anna-s-laptop-") and account(single, one).issued_on == "host-1"
+    assert one in single.fairway("auth", "ls").stdout
     assert works(single, "one") and works(single, "two")
     revoke(single, one)
     assert "revoked" in single.fairway("ls", "--context", "one", ok=False).stderr
