@@ -16,12 +16,13 @@ KINDS = {
     "JOB": "JOB",
     "APP[/SERVICE]": "APP|APP/SERVICE",
     "CONTEXT": "CONTEXT",
+    "TENANT": "TENANT",
     "FILE": "FILE",  # of this machine: the shells know them
     "FOLDER": "FILE",
     **{each.word.upper(): each.word.upper() for each in STORED},
 }
 TEXT = "-"  # a value that nothing is known of
-EVERYWHERE = {"--context": "CONTEXT", "--socket": "FILE"}
+EVERYWHERE = {"--context": "CONTEXT", "--socket": "FILE", "--tenant": "TENANT"}
 
 
 @dataclass

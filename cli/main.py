@@ -9,6 +9,7 @@ import sys
 from collections.abc import Sequence
 
 from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, CommandFailed
+from cli.printing import hints
 from cli.printing.plain_text import harmless, harmless_streams
 
 
@@ -27,7 +28,7 @@ def _main(given: list[str]) -> int:
         sys.stdout.flush()
     except CommandFailed as failure:
         _flush()
-        print(f"fairway: {harmless(str(failure))}", file=sys.stderr)
+        print(f"fairway: {harmless(hints.with_tenant(str(failure)))}", file=sys.stderr)
         if failure.exit_code == EXIT_FAILED:
             _say_names(given)
         return failure.exit_code
@@ -42,11 +43,12 @@ def _main(given: list[str]) -> int:
 
 
 def _run(given: list[str]) -> int:
+    hints.TENANT.set("")
     if given[:1] == ["lab"]:
         from cli.commands import about
 
         return about.lab_main(given[1:])
-    if "__complete" in given[:5]:
+    if "__complete" in given[:7]:
         os.environ["GRPC_VERBOSITY"] = "NONE"
         from cli.commands import complete
 
@@ -56,6 +58,7 @@ def _run(given: list[str]) -> int:
     from cli import arguments
 
     options = arguments.parse(given)
+    hints.TENANT.set(options.tenant or "")
     module, _, function = str(options.run).partition(":")
     code = getattr(importlib.import_module(module), function)(options)
     assert isinstance(code, int)

@@ -1167,6 +1167,7 @@ class RouteView(_message.Message):
     EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     BACKENDS_FIELD_NUMBER: _builtins.int
+    TENANT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """APP/SERVICE/ROUTE"""
     host: _builtins.str
@@ -1175,6 +1176,7 @@ class RouteView(_message.Message):
     expires_unix_ms: _builtins.int
     """of an issued certificate"""
     problem: _builtins.str
+    tenant: _builtins.str
     @_builtins.property
     def route(self) -> Global___Route: ...
     @_builtins.property
@@ -1189,10 +1191,11 @@ class RouteView(_message.Message):
         expires_unix_ms: _builtins.int = ...,
         problem: _builtins.str = ...,
         backends: _abc.Iterable[Global___BackendView] | None = ...,
+        tenant: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["route", b"route"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backends", b"backends", "expires_unix_ms", b"expires_unix_ms", "host", b"host", "name", b"name", "problem", b"problem", "route", b"route", "tls", b"tls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backends", b"backends", "expires_unix_ms", b"expires_unix_ms", "host", b"host", "name", b"name", "problem", b"problem", "route", b"route", "tenant", b"tenant", "tls", b"tls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -469,7 +469,7 @@ class Tenant(_message.Message):
     locked_memory_bytes_max: _builtins.int
     """of one process; 0: 64 MiB"""
     drain_wait_ms_max: _builtins.int
-    """after which a drain stops its tasks, whatever their budgets; 0: an hour"""
+    """after which a drain stops its tasks, whatever their budgets; 0: 10 minutes"""
     @_builtins.property
     def meta(self) -> Global___Meta: ...
     @_builtins.property

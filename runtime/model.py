@@ -101,6 +101,7 @@ class ContainerRequest:
     joined: Joins | None = None  # None: it has namespaces of its own
     confined: bool = False  # by Fairway's AppArmor profile, unless it is privileged or spec names another
     own_log_receiver: bool = True  # its logs may go to an address of this host, or to its metadata service
+    closed_to_logs: tuple[str, ...] = ()  # further CIDRs that count as this host for that
     tenant: str = ""  # tenants take turns when many containers wait to be created
 
 

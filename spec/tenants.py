@@ -22,7 +22,7 @@ from spec.words import cpu_text
 
 PROCESSES_DEFAULT = 4096
 LOCKED_MEMORY_BYTES_DEFAULT = 64 << 20
-DRAIN_WAIT_MS_DEFAULT = 3_600_000
+DRAIN_WAIT_MS_DEFAULT = 600_000
 
 _LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
 
@@ -148,7 +148,7 @@ TENANT = Table(
         "max-drain-wait",
         "drain_wait_ms_max",
         Duration(1000),
-        "how long its tasks may hold up a drain (default 1h)",
+        "how long its tasks may hold up a drain (default 10m)",
         "DURATION",
     ),
 )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Sequence
 
 _UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
@@ -51,3 +53,20 @@ def names_text(names: Sequence[str], noun: str, shown_max: int = 3) -> str:
 
 def plural(count: int, noun: str) -> str:
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
+def in_tenant(name: str, tenant: str) -> str:
+    """For those who look at all tenants; the default one goes without saying."""
+    return name if tenant in ("", "default") else f"{name} (tenant {tenant})"
+
+
+_IN_A_TENANT = (
+    "attach build config cp debug deploy down events exec fault image inspect logs ls net network plan ps registry "
+    "restart rm route run scale secret service show stop trigger volume webhook why"
+)
+_HINT = re.compile(rf"(?<![\w/.-])fairway (?=(?:{'|'.join(_IN_A_TENANT.split())})\b(?![^`'\n]*--tenant))")
+
+
+def for_tenant(text: str, tenant: str) -> str:
+    """With --tenant in the commands that a message suggests."""
+    return _HINT.sub(lambda _: f"fairway --tenant {shlex.quote(tenant)} ", text) if tenant else text

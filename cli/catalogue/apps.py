@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cli.catalogue.command import (
+    ALL_TENANTS,
     BUILDER,
     COMPOSE,
     DETACH,
@@ -192,7 +193,7 @@ APPS: tuple[Command, ...] = (
         ("fairway trigger shop/report", "fairway trigger report --detach"),
         (option("service", metavar="JOB"), DETACH, TIMEOUT, OUTPUT),
     ),
-    Command("ls", "cli.commands.apps:ls", "List apps.", ("fairway ls", "fairway ls -q"), (QUIET, OUTPUT)),
+    Command("ls", "cli.commands.apps:ls", "List apps.", ("fairway ls", "fairway ls -q"), (ALL_TENANTS, QUIET, OUTPUT)),
     Command(
         "ps",
         "cli.commands.apps:ps",
@@ -202,6 +203,7 @@ APPS: tuple[Command, ...] = (
             option("targets", metavar="APP|SERVICE|TASK", nargs="*"),
             flag("-a", "--all", help="include stopped and finished tasks"),
             option("--node", metavar="NODE", default="", help="only tasks on this node"),
+            ALL_TENANTS,
             QUIET,
             WIDE,
         ),
@@ -267,6 +269,7 @@ APPS: tuple[Command, ...] = (
             flag("-f", "--follow", help="follow new events"),
             option("--app", metavar="APP", default="", help="show only events of this app"),
             SINCE,
+            ALL_TENANTS,
             OUTPUT,
         ),
     ),

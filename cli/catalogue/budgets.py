@@ -43,7 +43,7 @@ BUDGETS: tuple[Command, ...] = (
     ),
     Command(
         "quota set",
-        "cli.commands.quotas:change",
+        "cli.commands.tenants.quotas:change",
         "Set the quota of a tenant. Use none to remove a limit. Tasks over the quota stay pending; running tasks stay.",
         (
             "fairway quota set default --tasks 50 --cpu 16 --memory 64g",
@@ -57,21 +57,21 @@ BUDGETS: tuple[Command, ...] = (
     ),
     Command(
         "quota ls",
-        "cli.commands.quotas:ls",
+        "cli.commands.tenants.quotas:ls",
         "List the quota and usage of each tenant.",
         ("fairway quota ls", "fairway quota ls -o json"),
         (QUIET, OUTPUT),
     ),
     Command(
         "quota show",
-        "cli.commands.quotas:show",
+        "cli.commands.tenants.quotas:show",
         "Show the quota and usage of a tenant.",
         ("fairway quota show default",),
         (_TENANT, OUTPUT),
     ),
     Command(
         "quota rm",
-        "cli.commands.quotas:remove",
+        "cli.commands.tenants.quotas:remove",
         "Remove the quota of a tenant.",
         ("fairway quota rm team-a",),
         (_TENANT, OUTPUT),

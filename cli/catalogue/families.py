@@ -21,6 +21,7 @@ from cli.catalogue.services import SERVICES
 from cli.catalogue.state import STATE
 from cli.catalogue.stored import STORED
 from cli.catalogue.tasks import HANDS
+from cli.catalogue.tenants import TENANTS
 
 # The headings of `fairway --help`: the commands under each, and the families. What none has is under OTHERS.
 OTHERS = "services, images, secrets and other objects"
@@ -53,6 +54,7 @@ FAMILIES = {
     "secret": "manage secrets",
     "config": "manage configs",
     "chaos": "test how a service copes with faults",
+    "tenant": "manage tenants",
     "quota": "manage the quotas of tenants",
     "allow": "allow tasks to use host paths, devices and privileges",
     **OBJECT_FAMILIES,
@@ -78,6 +80,7 @@ COMMANDS: tuple[Command, ...] = (
     *DOCTOR,
     *POLICY,
     *ROUTES,
+    *TENANTS,
     *BUDGETS,
     *PERMISSIONS,
     *OBJECTS,

@@ -2,7 +2,19 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import BUILDER, COMPOSE, OUTPUT, QUIET, WIDE, Command, accepted, flag, option, repeated
+from cli.catalogue.command import (
+    ALL_TENANTS,
+    BUILDER,
+    COMPOSE,
+    OUTPUT,
+    QUIET,
+    WIDE,
+    Command,
+    accepted,
+    flag,
+    option,
+    repeated,
+)
 
 _CONTAINERD = "/run/containerd/containerd.sock"
 _IMAGE = option("image", metavar="IMAGE", help="image name or digest prefix")
@@ -68,7 +80,7 @@ IMAGES: tuple[Command, ...] = (
         "cli.commands.images:ls",
         "List images.",
         ("fairway image ls",),
-        (flag("-a", "--all", help="include project files, which are stored as images"), QUIET, WIDE),
+        (flag("-a", "--all", help="include project files, which are stored as images"), ALL_TENANTS, QUIET, WIDE),
     ),
     Command(
         "image inspect",
@@ -176,7 +188,7 @@ IMAGES: tuple[Command, ...] = (
         "cli.commands.registries:ls",
         "List registries with settings or credentials.",
         ("fairway registry ls",),
-        (QUIET, OUTPUT),
+        (ALL_TENANTS, QUIET, OUTPUT),
     ),
     Command(
         "registry rm",

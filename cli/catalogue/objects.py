@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from cli.catalogue.command import OUTPUT, QUIET, Command, option
+from cli.catalogue.command import ALL_TENANTS, OUTPUT, QUIET, Command, option
 from spec.stored import STORED, Stored
 
 
@@ -25,7 +25,7 @@ def _commands(row: Stored) -> Iterator[Command]:
         "cli.commands.objects:ls",
         f"List {row.plural}.",
         (f"fairway {word} ls",),
-        (QUIET, OUTPUT),
+        (ALL_TENANTS, QUIET, OUTPUT),
     )
     yield Command(
         f"{word} inspect",

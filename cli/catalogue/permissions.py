@@ -7,6 +7,7 @@ from cli.catalogue.command import OUTPUT, Command, Option, flag, option
 _RUN = "cli.commands.allow:"
 _NODE = option("--node", metavar="NODE", default="", help="limit to this node (default: all nodes)")
 _APP = option("--app", metavar="APP[/SERVICE]", default="", help="limit to this app or service (default: all apps)")
+_ADMINS = flag("--admins-only", help="with --tenant: not for those who may only deploy or exec there")
 _TARGET = option(
     "target", metavar="APP[/SERVICE]", nargs="?", default="", help="app or service to allow (default: all apps)"
 )
@@ -77,12 +78,12 @@ PERMISSIONS: tuple[Command, ...] = (
             f"{_RUN}allow_value",
             help,
             examples,
-            (option("value", metavar=metavar), *more, _APP, _NODE, OUTPUT),
+            (option("value", metavar=metavar), *more, _APP, _ADMINS, _NODE, OUTPUT),
         )
         for word, metavar, help, examples, more in _OF_VALUES
     ),
     *(
-        Command(f"allow {word}", f"{_RUN}allow_target", help, (example,), (_TARGET, _NODE, OUTPUT))
+        Command(f"allow {word}", f"{_RUN}allow_target", help, (example,), (_TARGET, _ADMINS, _NODE, OUTPUT))
         for word, help, example in _OF_TARGETS
     ),
     Command(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import OUTPUT, QUIET, WIDE, Command, flag, option
+from cli.catalogue.command import ALL_TENANTS, OUTPUT, QUIET, WIDE, Command, flag, option
 
 _POLICY = option("policy", metavar="POLICY", help="name, TENANT/NAME or ID; APP/SERVICE for a policy in a Compose file")
 
@@ -23,7 +23,7 @@ POLICY: tuple[Command, ...] = (
         "cli.commands.policies:ls",
         "List network policies, including those in Compose files.",
         ("fairway net policy ls", "fairway net policy ls -o wide"),
-        (QUIET, WIDE),
+        (ALL_TENANTS, QUIET, WIDE),
     ),
     Command(
         "net policy show",

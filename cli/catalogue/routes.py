@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeated
+from cli.catalogue.command import ALL_TENANTS, OUTPUT, QUIET, Command, flag, option, repeated
 
 ROUTES: tuple[Command, ...] = (
     Command(
@@ -10,7 +10,7 @@ ROUTES: tuple[Command, ...] = (
         "cli.commands.routes:ls",
         "List HTTP routes in the order in which they are tried, with their certificates.",
         ("fairway route ls",),
-        (QUIET, OUTPUT),
+        (ALL_TENANTS, QUIET, OUTPUT),
     ),
     Command(
         "route test",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import OUTPUT, QUIET, Command, Option, flag, option, repeated
+from cli.catalogue.command import ALL_TENANTS, OUTPUT, QUIET, Command, Option, flag, option, repeated
 
 
 def _name(word: str) -> Option:
@@ -19,7 +19,7 @@ def _create(word: str, help: str, examples: tuple[str, ...]) -> Command:
 
 
 def _ls(word: str, help: str) -> Command:
-    return Command(f"{word} ls", "cli.commands.files:ls", help, (f"fairway {word} ls",), (QUIET, OUTPUT))
+    return Command(f"{word} ls", "cli.commands.files:ls", help, (f"fairway {word} ls",), (ALL_TENANTS, QUIET, OUTPUT))
 
 
 def _inspect(word: str, help: str, name: str) -> Command:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import DETACH, OUTPUT, QUIET, TIMEOUT, Command, accepted, flag, option
+from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, QUIET, TIMEOUT, Command, accepted, flag, option
 
 _SERVICE = option("service", metavar="SERVICE|APP/SERVICE")
 
@@ -12,7 +12,12 @@ SERVICES: tuple[Command, ...] = (
         "cli.commands.service:ls",
         "List services.",
         ("fairway service ls", "fairway service ls shop"),
-        (option("app", metavar="APP", nargs="?", default="", help="list only services of this app"), QUIET, OUTPUT),
+        (
+            option("app", metavar="APP", nargs="?", default="", help="list only services of this app"),
+            ALL_TENANTS,
+            QUIET,
+            OUTPUT,
+        ),
     ),
     Command(
         "service rm",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import NODE, OUTPUT, QUIET, TIMEOUT, Command, flag, option, repeated
+from cli.catalogue.command import ALL_TENANTS, NODE, OUTPUT, QUIET, TIMEOUT, Command, flag, option, repeated
 
 _APP = option("app", metavar="APP", nargs="?", default="", help="limit to this app")
 _NAMES = option("names", metavar="NAME", nargs="+")
@@ -16,7 +16,7 @@ STORED: tuple[Command, ...] = (
         "cli.commands.stored:ls_volumes",
         "List volumes. For the space they use, run 'fairway df -v'.",
         ("fairway volume ls", "fairway volume ls shop"),
-        (_APP, QUIET, OUTPUT),
+        (_APP, ALL_TENANTS, QUIET, OUTPUT),
     ),
     Command(
         "volume inspect",
@@ -30,7 +30,7 @@ STORED: tuple[Command, ...] = (
         "cli.commands.stored:ls_networks",
         "List networks.",
         ("fairway network ls", "fairway network ls shop"),
-        (_APP, QUIET, OUTPUT),
+        (_APP, ALL_TENANTS, QUIET, OUTPUT),
     ),
     Command(
         "network inspect",

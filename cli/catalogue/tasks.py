@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import DETACH, OUTPUT, TIMEOUT, WIDE, Command, flag, option, repeated
+from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, TIMEOUT, WIDE, Command, flag, option, repeated
 from spec.stored import STORED
 
 INSPECTED = tuple(each.word for each in STORED)
@@ -145,6 +145,7 @@ HANDS: tuple[Command, ...] = (
             option("targets", metavar="APP|SERVICE|TASK", nargs="*"),
             flag("--no-stream", help="print the first result and exit"),
             flag("--http", help="print rate, errors and latency of HTTP requests in the last minute instead"),
+            ALL_TENANTS,
             OUTPUT,
         ),
     ),

@@ -45,7 +45,7 @@ def limit(options: argparse.Namespace) -> int:
 
 def ls(options: argparse.Namespace) -> int:
     views = (
-        connect(options)
+        connect(options, all_tenants=True)
         .read("list what is allowed")
         .ListPermissions(permissions_pb2.ListPermissionsRequest())
         .permissions
@@ -80,7 +80,9 @@ def remove(options: argparse.Namespace) -> int:
 
 
 def _allow(options: argparse.Namespace, permission: Permission) -> int:
-    request = control_pb2.AllowRequest(permission=permission, node=options.node)
+    request = control_pb2.AllowRequest(
+        permission=permission, node=options.node, admins_only=getattr(options, "admins_only", False)
+    )
     reply = connect(options).ask(f"allow {_WORDS[permission.kind]}", repeatable=True).Allow(request)
     for warning in reply.warnings:
         output.warn(warning)
@@ -99,11 +101,14 @@ def _permission(word: str, value: str, target: str) -> Permission:
 def _sentence(permission: Permission, node: str) -> str:
     what = " ".join(filter(None, [_WORDS.get(permission.kind, "?"), permission.value]))
     access = ", read-only," if permission.read_only else ""
-    return f"{what}{access} for {_target(permission) or 'all apps'} on {node or 'every host'}"
+    return f"{what}{access} for {_target(permission)} on {node or 'every host'}"
 
 
 def _target(permission: Permission) -> str:
-    return "/".join(filter(None, [permission.app, permission.service]))
+    apps = "/".join(filter(None, [permission.app, permission.service])) or "all apps"
+    if not permission.tenant or (permission.tenant == "default" and permission.app and not permission.delegated):
+        return apps
+    return f"{apps} (tenant {permission.tenant}{'' if permission.delegated or permission.limit else ', admins only'})"
 
 
 def _row(view: PermissionView) -> list[str]:
@@ -114,4 +119,4 @@ def _row(view: PermissionView) -> list[str]:
         value = "only those that are named"
     by = "its fairwayd.toml" if view.configured else each.actor
     since = f", {words.timestamp(each.since_unix_ms)}" if each.since_unix_ms else ""
-    return [word, value or "-", _target(each) or "all apps", view.node or "every host", f"{by}{since}"]
+    return [word, value or "-", _target(each), view.node or "every host", f"{by}{since}"]

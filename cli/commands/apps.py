@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 import argparse
+import sys
 import time
 from collections.abc import Iterator, Sequence
 
-from cli.connection import Cluster, connect
+from cli.connection import Cluster, chosen_tenant, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.progress.stages import ended, restarts_always
 from cli.targets import list_apps
 from proto import control_pb2, objects_pb2
+from proto.rules.metadata import ALL_TENANTS
 from spec.placement import REPLICAS_MAX
 
 
 def ls(options: argparse.Namespace) -> int:
-    apps = list_apps(connect(options))
+    cluster = connect(options)
+    apps = list_apps(cluster)
     now = time.time_ns() // 1_000_000
-    return output.print_list(
+    code = output.print_list(
         options,
         apps,
         lambda view: view.app.meta.name,
@@ -31,11 +34,21 @@ def ls(options: argparse.Namespace) -> int:
             str(view.app.generation),
             words.age(view.app.meta.updated_unix_ms, now),
         ),
+        lambda view: view.app.meta.tenant,
     )
+    if not cluster.tenant and not options.quiet and options.output != "json":
+        cluster.tenant, shown = ALL_TENANTS, {view.app.meta.id for view in apps}
+        if hidden := sum(view.app.meta.id not in shown for view in list_apps(cluster)):
+            sys.stdout.flush()
+            print(
+                f"{words.plural(hidden, 'more app')} in other tenants; see: fairway ls --all-tenants", file=sys.stderr
+            )
+    return code
 
 
 def ps(options: argparse.Namespace) -> int:
-    cluster = connect(options)
+    on_host = bool(options.node) and not options.targets and not chosen_tenant(options)
+    cluster = connect(options, all_tenants=on_host)
     tasks: dict[str, objects_pb2.Task] = {}
     nodes: dict[str, objects_pb2.Node] = {}
     for request in _requests(options, cluster):
@@ -44,12 +57,13 @@ def ps(options: argparse.Namespace) -> int:
         tasks.update((task.meta.id, task) for task in reply.tasks)
         nodes.update((node.meta.id, node) for node in reply.nodes)
     found = sorted(tasks.values(), key=_order)
+    several = options.all_tenants or any(task.meta.tenant not in ("", "default") for task in found if on_host)
     if options.quiet:
         print("".join(f"{task.meta.id}\n" for task in found), end="")
     elif options.output == "json":
         output.print_items(found)
     else:
-        print_tasks(found, [*nodes.values()], wide=options.output == "wide")
+        print_tasks(found, [*nodes.values()], wide=options.output == "wide", tenants=several)
     return EXIT_OK
 
 
@@ -65,11 +79,13 @@ def _requests(options: argparse.Namespace, cluster: Cluster) -> Iterator[control
         yield control_pb2.ListTasksRequest(node=options.node, all=options.all, app=app, service=service)
 
 
-def _order(task: objects_pb2.Task) -> tuple[str, str, int, bool, int]:
-    return task.app, task.service, task.slot, ended(task), -task.meta.created_unix_ms
+def _order(task: objects_pb2.Task) -> tuple[str, str, str, int, bool, int]:
+    return task.meta.tenant, task.app, task.service, task.slot, ended(task), -task.meta.created_unix_ms
 
 
-def print_tasks(tasks: Sequence[objects_pb2.Task], nodes: Sequence[objects_pb2.Node], *, wide: bool) -> None:
+def print_tasks(
+    tasks: Sequence[objects_pb2.Task], nodes: Sequence[objects_pb2.Node], *, wide: bool, tenants: bool = False
+) -> None:
     """A table of tasks; `nodes` gives the names of the hosts."""
     now = time.time_ns() // 1_000_000
     names = {node.meta.id: node.meta.name for node in nodes}
@@ -88,8 +104,8 @@ def print_tasks(tasks: Sequence[objects_pb2.Task], nodes: Sequence[objects_pb2.N
         ]
         if wide:
             row[5:5] = [task.meta.id, task.address or "-", str(task.run or "-"), task.spec.container.image]
-        rows.append(row)
-    output.print_table(headings, rows)
+        rows.append([task.meta.tenant, *row] if tenants else row)
+    output.print_table(["TENANT", *headings] if tenants else headings, rows)
 
 
 def _ready_word(task: objects_pb2.Task) -> str:

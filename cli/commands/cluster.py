@@ -126,7 +126,7 @@ def labels_of(texts: list[str]) -> dict[str, str]:
 
 
 def status(options: argparse.Namespace) -> int:
-    cluster = connect(options)
+    cluster = connect(options, all_tenants=True)
     host = None
     if cluster.is_local:
         host = cluster.ask_local("show the status").Status(control_pb2.LocalStatusRequest())

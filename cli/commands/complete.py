@@ -24,6 +24,7 @@ def complete(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--context")
     parser.add_argument("--socket")
+    parser.add_argument("--tenant")
     parser.add_argument("kinds")
     options = parser.parse_args(arguments)
     kinds, names = options.kinds.split("|"), set[str]()
@@ -31,7 +32,7 @@ def complete(arguments: Sequence[str]) -> int:
         if "CONTEXT" in kinds:
             names.update(contexts.read(contexts.folder_of(os.environ)).known)
         if _OF_TASKS & set(kinds) or any(kind in _LISTS for kind in kinds):
-            names.update(_names(connect(options, prompts=False), kinds))
+            names.update(_names(connect(options, prompts=False, all_tenants="TENANT" in kinds), kinds))
     print("".join(f"{name}\n" for name in sorted(names)), end="")
     return EXIT_OK
 
@@ -74,6 +75,11 @@ def _nodes(cluster: Cluster) -> Iterable[str]:
     return (view.node.meta.name for view in reply.nodes)
 
 
+def _tenants(cluster: Cluster) -> Iterable[str]:
+    reply = cluster.ask("tenants").ListQuotas(control_pb2.ListQuotasRequest(), timeout=CALL_SECONDS_MAX)
+    return (view.tenant for view in reply.quotas)
+
+
 def _images(cluster: Cluster) -> Iterable[str]:
     request = control_pb2.ListImagesRequest()
     reply = cluster.ask("images").ListImages(request, timeout=CALL_SECONDS_MAX)
@@ -102,6 +108,7 @@ def _stored(row: Stored) -> Callable[[Cluster], Iterable[str]]:
 _LISTS: Mapping[str, Callable[[Cluster], Iterable[str]]] = {
     **{each.word.upper(): _stored(each) for each in STORED if each.word.upper() not in _OF_TASKS},
     "NODE": _nodes,
+    "TENANT": _tenants,
     "IMAGE": _images,
     "SECRET": _files(objects_pb2.FILE_KIND_SECRET),
     "CONFIG": _files(objects_pb2.FILE_KIND_CONFIG),

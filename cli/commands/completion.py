@@ -20,7 +20,7 @@ _fairway_look() {
   _fairway_facts ""
   for word in "$@"; do
     if [ -n "$taker" ]; then
-      case $taker in --context|--socket) fw_where="$fw_where $taker $word" ;; esac
+      case $taker in --context|--socket|--tenant) fw_where="$fw_where $taker $word" ;; esac
       taker=""
       continue
     fi
@@ -122,7 +122,7 @@ function __fairway_complete
     __fairway_facts ""
     for word in (commandline -opc)[2..]
         if test -n "$taker"
-            contains -- $taker --context --socket; and set -a where $taker $word
+            contains -- $taker --context --socket --tenant; and set -a where $taker $word
             set taker ""
             continue
         end

@@ -87,6 +87,7 @@ def ls(options: argparse.Namespace) -> int:
             ", ".join(view.services) or "-",
             words.age(view.file.meta.created_unix_ms, now),
         ),
+        lambda view: view.file.meta.tenant,
     )
 
 

@@ -27,7 +27,7 @@ NAMES = {
 def df(options: argparse.Namespace) -> int:
     request = control_pb2.ReadSpaceRequest(nodes=options.nodes, items=options.verbose)
     reply = ask_or_own(
-        connect(options),
+        connect(options, all_tenants=True),
         "read what is on the disks",
         lambda control: control.ReadSpace(request, timeout=CALL_SECONDS_MAX),
         lambda local: control_pb2.ReadSpaceReply(hosts=[local.ReadOwnSpace(request, timeout=CALL_SECONDS_MAX)]),
@@ -91,7 +91,7 @@ def prune(options: argparse.Namespace) -> int:
         nodes=options.nodes, plan_only=options.dry_run, logs=options.logs, volumes=options.volumes
     )
     reply = ask_or_own(
-        connect(options),
+        connect(options, all_tenants=True),
         "prune",
         lambda control: control.CollectGarbage(request, timeout=PRUNE_SECONDS_MAX),
         lambda local: control_pb2.CollectGarbageReply(

@@ -18,7 +18,6 @@ from cli.moments import option_duration_ms
 from cli.own_host import ask_or_own
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
-from spec.app import DEFAULT_TENANT
 
 CHUNK_BYTES = 512 << 10
 
@@ -91,32 +90,22 @@ def ls(options: argparse.Namespace) -> int:
         repeatable=True,
     )
     images = sorted(reply.images, key=lambda image: (image.meta.name, image.meta.tenant, image.app))
-    if options.quiet:
-        print("".join(f"{image.meta.name}\n" for image in images), end="")
-    elif options.output == "json":
-        output.print_items(images)
-    else:
-        headings = ["IMAGE", "DIGEST", "SIZE", "HOSTS"]
-        if options.output == "wide":
-            headings += ["PLATFORM", "ID"]
-        of_tenants = len({image.meta.tenant or DEFAULT_TENANT for image in images}) > 1
-        of_apps = any(image.app for image in images)
-        headings += ["TENANT"] * of_tenants + ["APP"] * of_apps
-        rows = []
-        for image in images:
-            digest = image.manifest_digest
-            row = [
-                image.meta.name,
-                digest if options.output == "wide" else digest.removeprefix("sha256:")[:12],
-                words.size(image.size_bytes),
-                f"{len(image.node_ids)}/{reply.node_count}",
-            ]
-            if options.output == "wide":
-                row += [f"{image.operating_system}/{image.architecture}", image.meta.id]
-            row += [image.meta.tenant or DEFAULT_TENANT] * of_tenants + [image.app or "-"] * of_apps
-            rows.append(row)
-        output.print_table(headings, rows)
-    return EXIT_OK
+    wide = options.output == "wide"
+    of_apps = any(image.app for image in images)
+
+    def row(image: objects_pb2.Image) -> list[str]:
+        digest = image.manifest_digest
+        return [
+            image.meta.name,
+            digest if wide else digest.removeprefix("sha256:")[:12],
+            words.size(image.size_bytes),
+            f"{len(image.node_ids)}/{reply.node_count}",
+            *([f"{image.operating_system}/{image.architecture}", image.meta.id] if wide else []),
+            *[image.app or "-"] * of_apps,
+        ]
+
+    headings = ["IMAGE", "DIGEST", "SIZE", "HOSTS", *(["PLATFORM", "ID"] if wide else []), *["APP"] * of_apps]
+    return output.print_list(options, images, lambda image: image.meta.name, headings, row, output.tenant_of)
 
 
 def rm(options: argparse.Namespace) -> int:

@@ -24,6 +24,7 @@ from cli.failure import (
 from cli.feature_level import ATTACHING_LEVEL
 from cli.moments import option_duration_ms
 from cli.printing import output, words
+from cli.printing.hints import with_tenant
 from cli.progress.live import Live
 from cli.progress.stages import Progress, job_line
 from cli.progress.tasks import WaitedTooLong, watch_tasks
@@ -66,7 +67,7 @@ def trigger(options: argparse.Namespace) -> int:
         message = f"not done after {words.duration(timeout_ms)}; it continues in the cluster: fairway show {name}"
         raise CommandFailed(asked, message, EXIT_TIMED_OUT) from None
     except KeyboardInterrupt:
-        print(f"\nDetached. The run continues; see: fairway show {name}", file=sys.stderr)
+        print(with_tenant(f"\nDetached. The run continues; see: fairway show {name}"), file=sys.stderr)
         return EXIT_INTERRUPTED
     return EXIT_FAILED
 

@@ -30,7 +30,7 @@ def run(options: argparse.Namespace) -> int:
     request = maintenance.StartMaintenanceRequest()
     read_options(rules.RUN, options, request.spec)
     request.script = _script(request.spec)
-    return start(connect(options), request, options)
+    return start(connect(options, all_tenants=True), request, options)
 
 
 def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, options: argparse.Namespace) -> int:
@@ -99,7 +99,7 @@ def ls(options: argparse.Namespace) -> int:
     now = time.time_ns() // 1_000_000
     return output.print_list(
         options,
-        _runs(connect(options), ""),
+        _runs(connect(options, all_tenants=True), ""),
         lambda each: each.meta.name,
         ["RUN", "STATE", "DONE", "AGE", "STARTED BY", "ACTION"],
         lambda each: [
@@ -114,7 +114,7 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def show(options: argparse.Namespace) -> int:
-    cluster = connect(options)
+    cluster = connect(options, all_tenants=True)
     found = _find(cluster, options.run_name)
     said = f"{found.meta.name}, started by {found.started_by}: {rules.work_text(found.spec)}"
     if options.follow:
@@ -126,7 +126,7 @@ def show(options: argparse.Namespace) -> int:
 
 
 def logs(options: argparse.Namespace) -> int:
-    cluster = connect(options)
+    cluster = connect(options, all_tenants=True)
     found = _find(cluster, options.run_name)
     names = {host.name for host in found.hosts}
     if unknown := sorted(set(options.host) - names):
@@ -147,24 +147,24 @@ def logs(options: argparse.Namespace) -> int:
 
 
 def pause(options: argparse.Namespace) -> int:
-    changed = _steer(connect(options), options, SteerMaintenanceRequest.VERB_PAUSE)
+    changed = _steer(connect(options, all_tenants=True), options, SteerMaintenanceRequest.VERB_PAUSE)
     return output.print_result(options, changed, f"Paused {changed.meta.name}. Hosts that are in progress finish.")
 
 
 def resume(options: argparse.Namespace) -> int:
-    cluster = connect(options)
+    cluster = connect(options, all_tenants=True)
     changed = _steer(cluster, options, SteerMaintenanceRequest.VERB_RESUME)
     said = f"Resumed {changed.meta.name}."
     return output.print_result(options, changed, said) if options.detach else _follow(cluster, options, changed, said)
 
 
 def skip(options: argparse.Namespace) -> int:
-    changed = _steer(connect(options), options, SteerMaintenanceRequest.VERB_SKIP, options.node)
+    changed = _steer(connect(options, all_tenants=True), options, SteerMaintenanceRequest.VERB_SKIP, options.node)
     return output.print_result(options, changed, f"Skipped {options.node}. {_summary(changed)}")
 
 
 def abort(options: argparse.Namespace) -> int:
-    changed = _steer(connect(options), options, SteerMaintenanceRequest.VERB_ABORT)
+    changed = _steer(connect(options, all_tenants=True), options, SteerMaintenanceRequest.VERB_ABORT)
     return output.print_result(options, changed, f"Aborted {changed.meta.name} and removed its cordons.")
 
 
@@ -173,7 +173,7 @@ def schedule_set(options: argparse.Namespace) -> int:
     read_options(rules.SCHEDULE, options, request.schedule)
     request.schedule.sealed_script = _script(request.schedule.spec)
     _refuse(rules.schedule_problems(request.schedule))
-    reply = connect(options).ask(f"set schedule {options.name}").SetSchedule(request)
+    reply = connect(options, all_tenants=True).ask(f"set schedule {options.name}").SetSchedule(request)
     return output.print_result(
         options, reply.schedule, f"The next window of {options.name} opens {_next(reply.schedule)}."
     )
@@ -182,7 +182,7 @@ def schedule_set(options: argparse.Namespace) -> int:
 def schedule_ls(options: argparse.Namespace) -> int:
     return output.print_list(
         options,
-        sorted(fetch(connect(options), "schedule", "").schedules, key=lambda each: each.meta.name),
+        sorted(fetch(connect(options, all_tenants=True), "schedule", "").schedules, key=lambda each: each.meta.name),
         lambda each: each.meta.name,
         ["SCHEDULE", "WINDOWS", "NEXT", "LAST", "ACTION"],
         lambda each: [
@@ -197,7 +197,7 @@ def schedule_ls(options: argparse.Namespace) -> int:
 
 def schedule_rm(options: argparse.Namespace) -> int:
     request = maintenance.RemoveScheduleRequest(name=options.name)
-    connect(options).ask(f"remove schedule {options.name}").RemoveSchedule(request)
+    connect(options, all_tenants=True).ask(f"remove schedule {options.name}").RemoveSchedule(request)
     print(options.name)
     return EXIT_OK
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 import time
+from collections.abc import Sequence
 
 from cli.commands.inspect import fetch
 from cli.connection import Cluster, connect
@@ -21,7 +22,7 @@ REASONS_SECONDS = 2.0  # how often a drain asks why replacements are pending
 
 
 def ls(options: argparse.Namespace) -> int:
-    nodes = sorted(_list(connect(options), "list nodes", ""), key=lambda view: view.node.meta.name)
+    nodes = sorted(_list(connect(options, all_tenants=True), "list nodes", ""), key=lambda view: view.node.meta.name)
     if options.quiet:
         print("".join(f"{view.node.meta.name}\n" for view in nodes), end="")
     elif options.output == "json":
@@ -86,7 +87,7 @@ def role_words(view: control_pb2.NodeView) -> str:
 
 
 def show(options: argparse.Namespace) -> int:
-    cluster = connect(options)
+    cluster = connect(options, all_tenants=True)
     view = _one(cluster, f"show node {options.node}", options.node)
     if options.output == "json":
         output.print_json(output.plain(view))
@@ -108,6 +109,7 @@ def show(options: argparse.Namespace) -> int:
             for each in node.cordons
         ),
         ("Lacks", "; ".join(description.missing_features)),
+        ("Reserved", f"for tenant {', '.join(node.reserved_for)}" if node.reserved_for else ""),
         ("Role", role_words(view)),
         ("Address", f"{node.address} (API port {node.api_port})"),
         ("Tasks", f"{view.task_count} on the addresses {node.network.block}"),
@@ -158,7 +160,7 @@ def activate(options: argparse.Namespace) -> int:
 
 def drain(options: argparse.Namespace) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
-    cluster = connect(options)
+    cluster = connect(options, all_tenants=True)
     node = _set_availability(options, "drain", objects_pb2.AVAILABILITY_DRAINING, cluster)
     as_json = options.output == "json"
     _changed(options, node, "is draining; each task is replaced before it stops")
@@ -185,7 +187,7 @@ def _wait_until_empty(cluster: Cluster, node: objects_pb2.Node, timeout_ms: int,
     for reply in watch_tasks(cluster, f"drain {node.meta.name}", request, started + timeout_ms / 1000, REASONS_SECONDS):
         progress = drain_progress(reply, node, why)
         if not progress.done and time.monotonic() - asked_at >= REASONS_SECONDS:
-            why = _pending_reasons(cluster, {(task.app, task.service) for task in reply.tasks})
+            why = _pending_reasons(cluster, reply.tasks)
             asked_at = time.monotonic()
             progress = drain_progress(reply, node, why)
         live.show(progress)
@@ -207,24 +209,22 @@ def _wait_for_volumes(cluster: Cluster, node: objects_pb2.Node, until_s: float) 
         time.sleep(0.2)
 
 
-def _pending_reasons(cluster: Cluster, services: set[tuple[str, str]]) -> dict[str, list[str]]:
-    """By APP/SERVICE; nothing where the cluster does not answer now: the watch goes on and asks again."""
+def _pending_reasons(cluster: Cluster, tasks: Sequence[objects_pb2.Task]) -> dict[str, list[str]]:
+    """By service id; nothing where the cluster does not answer now: the watch goes on and asks again."""
     found: dict[str, list[str]] = {}
-    for app in sorted({app for app, _ in services}):
+    for app in sorted({task.app for task in tasks}):
         request = control_pb2.ListServicesRequest(app=app)
         try:
             views = cluster.ask(f"list services of {app}").ListServices(request).services
         except CommandFailed:
             continue
-        for view in views:
-            if (app, view.service.meta.name) in services:
-                found[f"{app}/{view.service.meta.name}"] = list(view.pending_reasons)
+        found.update((view.service.meta.id, list(view.pending_reasons)) for view in views)
     return found
 
 
 def rm(options: argparse.Namespace) -> int:
     request = control_pb2.RemoveNodeRequest(node=options.node, force=options.force)
-    reply = connect(options).ask(f"remove node {options.node}").RemoveNode(request)
+    reply = connect(options, all_tenants=True).ask(f"remove node {options.node}").RemoveNode(request)
     return output.print_result(options, reply, reply.message or f"Removed {options.node}.")
 
 
@@ -241,7 +241,7 @@ def label(options: argparse.Namespace) -> int:
             if options.node in ("add", "set"):  # as if there were a verb
                 message += f"; type: fairway node label {' '.join(options.labels)}"
             raise CommandFailed("node label", message, EXIT_USAGE)
-    reply = connect(options).ask(f"label node {options.node}", repeatable=True).UpdateNode(request)
+    reply = connect(options, all_tenants=True).ask(f"label node {options.node}", repeatable=True).UpdateNode(request)
     labels = ", ".join(f"{key}={value}" for key, value in sorted(reply.node.meta.labels.items()))
     return _changed(options, reply.node, f"has the labels {labels}" if labels else "has no labels")
 
@@ -255,7 +255,12 @@ def _set_availability(
     request = control_pb2.UpdateNodeRequest(
         node=options.node, availability=availability, reason=getattr(options, "reason", "")
     )
-    return (cluster or connect(options)).ask(f"{verb} node {options.node}", repeatable=True).UpdateNode(request).node
+    return (
+        (cluster or connect(options, all_tenants=True))
+        .ask(f"{verb} node {options.node}", repeatable=True)
+        .UpdateNode(request)
+        .node
+    )
 
 
 def _changed(options: argparse.Namespace, node: objects_pb2.Node, words_: str) -> int:

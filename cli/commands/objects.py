@@ -56,6 +56,7 @@ def ls(options: argparse.Namespace) -> int:
             *((worded[name].key if name in worded else name.replace("_", " ")).upper() for name in shown),
         ],
         lambda each: [each.meta.name, *(_cell(each, name, worded.get(name)) for name in shown)],
+        output.tenant_of,
     )
 
 

@@ -61,6 +61,7 @@ def ls(options: argparse.Namespace) -> int:
             "dry run" if view.policy.dry_run else "enforced",
             *([str(view.packets)] if wide else []),
         ],
+        lambda view: view.policy.meta.tenant,
     )
 
 

@@ -113,6 +113,7 @@ def ls(options: argparse.Namespace) -> int:
             registry.user or registry.credential_helper or "-",
             ", ".join(registry.mirrors) or "-",
         ),
+        output.tenant_of,
     )
 
 

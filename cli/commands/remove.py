@@ -23,6 +23,7 @@ from cli.failure import (
 from cli.moments import option_duration_ms
 from cli.origin import origin_of
 from cli.printing import output, words
+from cli.printing.hints import with_tenant
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.targets import full_name, list_services
 from proto import control_pb2, objects_pb2
@@ -141,7 +142,9 @@ def down(options: argparse.Namespace) -> int:
         message = f"not done after {words.duration(timeout_ms)}; it continues: fairway ps {spec.name}"
         raise CommandFailed(asked, message, EXIT_TIMED_OUT) from None
     except KeyboardInterrupt:
-        print(f"\nDetached. The removal continues; to watch it, run: fairway ps {spec.name}", file=sys.stderr)
+        print(
+            with_tenant(f"\nDetached. The removal continues; to watch it, run: fairway ps {spec.name}"), file=sys.stderr
+        )
         return EXIT_INTERRUPTED
     if not as_json:
         print(f"Removed {spec.name} in {time.monotonic() - started:.1f}s.")

@@ -28,6 +28,7 @@ def ls(options: argparse.Namespace) -> int:
         lambda view: view.name,
         ["HOST", "MATCH", "ROUTE", "TO", "TLS", "MESSAGE"],
         lambda view: [view.host, match_text(view.route), view.name, _action(view), _tls(view), view.problem],
+        lambda view: view.tenant,
     )
 
 

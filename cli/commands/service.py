@@ -22,7 +22,14 @@ _Rollout = objects_pb2.Rollout
 
 def ls(options: argparse.Namespace) -> int:
     views = list_services(connect(options), "list services", options.app)
-    return output.print_list(options, views, full_name, ("SERVICE", "TASKS", "IMAGE", "PORTS", "CHANGED"), _service_row)
+    return output.print_list(
+        options,
+        views,
+        full_name,
+        ("SERVICE", "TASKS", "IMAGE", "PORTS", "CHANGED"),
+        _service_row,
+        lambda view: view.service.meta.tenant,
+    )
 
 
 def _service_row(view: control_pb2.ServiceView) -> tuple[str, ...]:

@@ -9,7 +9,6 @@ from typing import TypeVar
 
 from cli.commands.inspect import fetch, print_found
 from cli.connection import Cluster, connect
-from cli.failure import EXIT_OK
 from cli.printing import output, words
 from cli.targets import list_services
 from proto import control_pb2, objects_pb2
@@ -24,20 +23,20 @@ _ONE_FOR_EACH_HOST = (objects_pb2.SERVICE_KIND_GLOBAL, objects_pb2.SERVICE_KIND_
 def ls_volumes(options: argparse.Namespace) -> int:
     cluster = connect(options)
     volumes = _of_app(fetch(cluster, "volume", "").volumes, options.app)
-    if options.quiet or options.output == "json":
-        return _print_plain(options, volumes)
-    hosts = {node.meta.id: node.meta.name for node in list_nodes(cluster)}
-    users: dict[tuple[str, str], list[str]] = {}
-    for view in list_services(cluster, "list volumes"):
-        for mount in view.service.spec.container.mounts:
+    as_table = not options.quiet and options.output != "json"
+    hosts = {node.meta.id: node.meta.name for node in list_nodes(cluster)} if as_table else {}
+    users: dict[tuple[str, ...], list[str]] = {}
+    for service in (view.service for view in (list_services(cluster, "list volumes") if as_table else ())):
+        for mount in service.spec.container.mounts:
             if mount.kind == objects_pb2.Mount.KIND_VOLUME:
-                external = view.service.spec.external_volumes.get(mount.source)
-                own = view.service.spec.HasField("stateful") or view.service.spec.kind in _ONE_FOR_EACH_HOST
-                key = ("", external) if external else (view.service.app, mount.source + ".*" * own)
-                users.setdefault(key, []).append(view.service.meta.name)
+                external = service.spec.external_volumes.get(mount.source)
+                own = service.spec.HasField("stateful") or service.spec.kind in _ONE_FOR_EACH_HOST
+                key = (external,) if external else (service.meta.tenant, service.app, mount.source + ".*" * own)
+                users.setdefault(key, []).append(service.meta.name)
     now = time.time_ns() // 1_000_000
-    rows = [
-        (
+
+    def row(volume: objects_pb2.Volume) -> tuple[str, ...]:
+        return (
             full_name(volume),
             hosts.get(volume.node_id, volume.node_id) or "-",
             ", ".join(dict.fromkeys(name for key in _user_keys(volume) for name in users.get(key, []))) or "-",
@@ -47,39 +46,37 @@ def ls_volumes(options: argparse.Namespace) -> int:
             ", ".join(hosts.get(copy.node_id, copy.node_id) for copy in volume.copies if not copy.discard) or "-",
             state_words(volume) if volume.node_id or volume.removing else "",
         )
-        for volume in volumes
-    ]
-    output.print_table(("VOLUME", "NODE", "USED BY", "AGE", "DRIVER", "SIZE", "COPIES", "MESSAGE"), rows)
-    return EXIT_OK
+
+    headings = ("VOLUME", "NODE", "USED BY", "AGE", "DRIVER", "SIZE", "COPIES", "MESSAGE")
+    return output.print_list(options, volumes, full_name, headings, row, output.tenant_of)
 
 
-def _user_keys(volume: objects_pb2.Volume) -> list[tuple[str, str]]:
+def _user_keys(volume: objects_pb2.Volume) -> list[tuple[str, ...]]:
     """Services name it by its id, its name, or as NAME.* if each of their slots has its own."""
     stem, _, slot = volume.meta.name.rpartition(".")
     slots = f"{stem}.*" if slot.isdecimal() else "" if volume.node_id else f"{volume.meta.name}.*"
-    return [("", volume.meta.id), (volume.app, volume.meta.name), (volume.app, slots)]
+    return [(volume.meta.id,), *((volume.meta.tenant, volume.app, name) for name in (volume.meta.name, slots))]
 
 
 def ls_networks(options: argparse.Namespace) -> int:
     cluster = connect(options)
     networks = _of_app(fetch(cluster, "network", "").networks, options.app)
-    if options.quiet or options.output == "json":
-        return _print_plain(options, networks)
-    users: dict[tuple[str, str], list[str]] = {}
-    for view in list_services(cluster, "list networks"):
-        for name in view.service.spec.networks:
-            users.setdefault((view.service.app, name), []).append(view.service.meta.name)
-    rows = [
-        (
+    as_table = not options.quiet and options.output != "json"
+    users: dict[tuple[str, str, str], list[str]] = {}
+    for service in (view.service for view in (list_services(cluster, "list networks") if as_table else ())):
+        for name in service.spec.networks:
+            users.setdefault((service.meta.tenant, service.app, name), []).append(service.meta.name)
+
+    def row(network: objects_pb2.Network) -> tuple[str, ...]:
+        return (
             full_name(network),
             network.shared_name or f"{network.app}_{network.meta.name}",
-            ", ".join(users.get((network.app, network.meta.name), [])) or "-",
+            ", ".join(users.get((network.meta.tenant, network.app, network.meta.name), [])) or "-",
             ", ".join(_traits(network)) or "-",
         )
-        for network in networks
-    ]
-    output.print_table(("NETWORK", "EXTERNAL NAME", "USED BY", "OPTIONS"), rows)
-    return EXIT_OK
+
+    headings = ("NETWORK", "EXTERNAL NAME", "USED BY", "OPTIONS")
+    return output.print_list(options, networks, full_name, headings, row, output.tenant_of)
 
 
 def _traits(network: objects_pb2.Network) -> Iterator[str]:
@@ -93,14 +90,6 @@ def _traits(network: objects_pb2.Network) -> Iterator[str]:
 
 def _of_app(stored: Sequence[Stored], app: str) -> list[Stored]:
     return sorted((each for each in stored if app in ("", each.app)), key=lambda each: (each.app, each.meta.name))
-
-
-def _print_plain(options: argparse.Namespace, stored: Sequence[objects_pb2.Volume | objects_pb2.Network]) -> int:
-    if options.quiet:
-        print("".join(f"{full_name(each)}\n" for each in stored), end="")
-    else:
-        output.print_items(stored)
-    return EXIT_OK
 
 
 def list_nodes(cluster: Cluster) -> list[objects_pb2.Node]:

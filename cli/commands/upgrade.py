@@ -13,4 +13,4 @@ from spec.maintenance import UPGRADE
 def upgrade(options: argparse.Namespace) -> int:
     request = StartMaintenanceRequest()
     read_options(UPGRADE, options, request.spec)
-    return start(connect(options), request, options)
+    return start(connect(options, all_tenants=True), request, options)

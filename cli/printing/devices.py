@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from proto import objects_pb2
 from proto.rules.device_rules import request_words
+from spec.words import in_tenant
 
 HEADINGS = ("DEVICE", "SHARED", "PROPERTIES", "HELD BY")
 
@@ -18,7 +19,7 @@ def rows(node: objects_pb2.Node, tasks: Iterable[objects_pb2.Task]) -> list[tupl
     there = {(device.kind, device.name) for device in node.description.devices}
     for task in tasks:
         if task.node_id == node.meta.id and task.address:  # else nothing of it is left
-            name = f"{task.app}/{task.meta.name}"
+            name = in_tenant(f"{task.app}/{task.meta.name}", task.meta.tenant)
             for held in task.devices:
                 for unit in held.units:
                     holders.setdefault(unit, []).append(name)

@@ -12,9 +12,11 @@ from typing import Any, TextIO, TypeVar
 
 from google.protobuf.message import Message
 
-from cli.failure import EXIT_OK
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import words
+from cli.printing.hints import with_tenant
 from cli.printing.plain_text import harmless
+from proto.rules.metadata import ALL_TENANTS
 
 M = TypeVar("M", bound=Message)
 _COLOURS = {
@@ -66,8 +68,18 @@ def print_list(
     name: Callable[[M], str],
     headings: Sequence[str],
     row: Callable[[M], Sequence[str]],
+    tenant: Callable[[M], str] | None = None,
 ) -> int:
-    """What `ls` prints: a name per line with --quiet, else JSON or a table. Returns the exit status."""
+    """What `ls` prints: a name per line with --quiet, else JSON or a table. `tenant`: of an item, for the column that
+    --all-tenants adds. Returns the exit status."""
+    if tenant is not None and (getattr(options, "all_tenants", False) or getattr(options, "tenant", "") == ALL_TENANTS):
+        if options.quiet:  # a script would pass the names to a command in another tenant
+            raise CommandFailed(
+                "--all-tenants", "names are unique only within a tenant; use -o json, not -q", EXIT_USAGE
+            )
+        items, plain_row = sorted(items, key=tenant), row
+        if "TENANT" not in headings:
+            headings, row = ["TENANT", *headings], lambda each: [tenant(each) or "default", *plain_row(each)]
     if options.quiet:
         print("".join(f"{name(each)}\n" for each in items), end="")
     elif options.output == "json":
@@ -75,6 +87,10 @@ def print_list(
     else:
         print_table(headings, map(row, items))
     return EXIT_OK
+
+
+def tenant_of(stored: Any) -> str:
+    return str(stored.meta.tenant)
 
 
 def print_result(options: argparse.Namespace, result: Message | dict[str, Any], text: str) -> int:
@@ -150,4 +166,4 @@ def write_all(descriptor: int, data: bytes) -> None:
 
 def warn(text: str) -> None:
     sys.stdout.flush()
-    print(paint(f"warning: {harmless(text)}", "yellow", colours(sys.stderr)), file=sys.stderr)
+    print(paint(f"warning: {harmless(with_tenant(text))}", "yellow", colours(sys.stderr)), file=sys.stderr)

@@ -21,6 +21,7 @@ from cli.failure import (
     CommandFailed,
 )
 from cli.printing import words
+from cli.printing.hints import with_tenant
 from cli.printing.plain_text import harmless
 from cli.progress.live import Live
 from cli.progress.settling import Settling
@@ -61,7 +62,7 @@ class Following:
             raise CommandFailed(self.asked, message, EXIT_TIMED_OUT) from None
         except KeyboardInterrupt:
             print(
-                f"\nDetached. The {self.asked.split()[0]} continues; to watch it, run: fairway ps {app}",
+                with_tenant(f"\nDetached. The {self.asked.split()[0]} continues; to watch it, run: fairway ps {app}"),
                 file=sys.stderr,
             )
             return EXIT_INTERRUPTED

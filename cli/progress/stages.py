@@ -10,6 +10,7 @@ from cli.printing import jobs as job_lines
 from cli.printing import words
 from cli.printing.output import paint
 from proto import control_pb2, objects_pb2
+from spec.words import in_tenant
 
 REASONS_SHOWN_MAX = 3  # of one service
 TRIES_MAX = 3  # with the waits between them some two seconds
@@ -216,16 +217,16 @@ def reason(task: objects_pb2.Task) -> str:
 
 
 def drain_progress(reply: control_pb2.ListTasksReply, node: objects_pb2.Node, why: dict[str, list[str]]) -> Progress:
-    """Done when no task that goes on is left on the node. `why`: pending reasons by APP/SERVICE."""
-    left: Counter[str] = Counter()
+    """Done when no task that goes on is left on the node. `why`: pending reasons by service id."""
+    left: Counter[tuple[str, str]] = Counter()
     for task in reply.tasks:
         if task.node_id == node.meta.id and not ended(task):
-            left[f"{task.app}/{task.service}"] += 1
+            left[in_tenant(f"{task.app}/{task.service}", task.meta.tenant), task.service_id] += 1
     if not left:
         return Progress((Line(node.meta.name, "done", "no tasks left"),))
     lines = []
-    for name, count in sorted(left.items()):
-        reasons = tuple(why.get(name, [])[:REASONS_SHOWN_MAX])
+    for (name, service_id), count in sorted(left.items()):
+        reasons = tuple(why.get(service_id, [])[:REASONS_SHOWN_MAX])
         lines.append(Line(name, "going", f"{words.plural(count, 'task')} left on {node.meta.name}", reasons))
     return Progress(tuple(lines))
 

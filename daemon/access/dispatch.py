@@ -13,6 +13,7 @@ from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.rpc.caller import Caller
 from daemon.rpc.service import CONTROL, Method, Receive, Send
+from proto.rules.callers import Scope
 from proto.rules.roles import Verb
 
 # Encloses a call, also one that is about to be refused: `call.access` raises then. It is given the request as well,
@@ -56,6 +57,9 @@ async def _serve(
             rights, verb = access.rights, access.verb
             if refused.kind is Kind.NOT_FOUND and verb is not Verb.VIEW and not rights.has(verb, access.tenant):
                 hint = rights.refusal(verb, access.tenant).message  # what was named may belong to another app
+                raise Refused(f"{refused.message}. {hint}", refused.kind, refused.code) from refused
+            if refused.kind is Kind.NOT_FOUND and access.hidden and method.rule.scope is Scope.TENANT:
+                hint = "Isolated tenants are searched only with --tenant"
                 raise Refused(f"{refused.message}. {hint}", refused.kind, refused.code) from refused
             raise
         meter.charge_for(reply)

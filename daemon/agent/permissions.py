@@ -19,6 +19,7 @@ from daemon.state.permissions import (
     refused,
 )
 from proto import objects_pb2 as objects
+from proto.rules.addresses import pools_of
 from proto.rules.log_receivers import receiver_of
 from storage.volumes import AllowedPaths
 
@@ -48,6 +49,11 @@ class HostGuard:
         """Whether the task's logs are sent even if their receiver turns out to be this host."""
         ask = Ask(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
         return not refused([ask], Asker.of(task), task.node_id, self._own, self._permissions())
+
+    def closed_to_logs(self, task: objects.Task) -> tuple[str, ...]:
+        """CIDRs that count as this host for its log receiver: from here, the tasks of all tenants can be reached."""
+        cluster = self._view.cluster
+        return pools_of(cluster.network) if cluster is not None and Asker.of(task).is_strict else ()
 
     def mounts(self, task: objects.Task) -> AllowedPaths:
         found = self._paths(task, MOUNT)

@@ -198,6 +198,7 @@ class ContainerHost:
             joined=joined_by(task),
             confined=self._guard.confined(task),
             own_log_receiver=self._guard.own_log_receiver(task),
+            closed_to_logs=self._guard.closed_to_logs(task),
             tenant=task.meta.tenant,
         )
 

@@ -9,6 +9,7 @@ from copy import deepcopy
 from daemon.errors import Kind, Refused
 from daemon.state.claims import is_lost
 from daemon.state.tasks import ended
+from daemon.state.tenants import name_in_cluster
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
@@ -159,7 +160,7 @@ def _add_volumes(plan: control.DisasterPlan, store: Store, node_names: Iterable[
     by_id = {node.meta.id: node.meta.name for node in store.table(objects.Node)}
     wanted = set(node_names)
     held = sorted(
-        f"{volume.app}/{volume.meta.name} on {by_id[volume.node_id]}"
+        f"{name_in_cluster(volume)} on {by_id[volume.node_id]}"
         for volume in store.table(objects.Volume)
         if by_id.get(volume.node_id) in wanted
     )

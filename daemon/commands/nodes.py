@@ -16,13 +16,13 @@ from daemon.state.leases import leases_held_by
 from daemon.state.routes import serves_ingress
 from daemon.state.task_steps import mark_lost
 from daemon.state.tasks import ended
+from daemon.state.tenants import name_in_cluster
 from daemon.state.volume_group import Group
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
 from raft.store import Store
 from raft.transaction import TransactionBuilder
-from spec.volumes.storage import full_name
 from spec.words import names_text
 
 REASON_CHARACTERS_MAX = 300
@@ -155,7 +155,7 @@ def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: lis
 
 
 def _volumes(volumes: list[objects.Volume]) -> str:
-    names = sorted(map(full_name, volumes))
+    names = sorted(map(name_in_cluster, volumes))
     return f"volume{'s' * (len(names) > 1)} {names_text(names, 'volumes', len(names))}"
 
 

@@ -8,11 +8,13 @@ from daemon import lookup
 from daemon.errors import Kind, Refused
 from daemon.orchestration.balancing.rebalance import Move, OutOfTime, in_scope, left_alone, planned_moves
 from daemon.state.draft import Draft
+from daemon.state.tenants import name_in_cluster, tenant_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from raft.view import StoreView
 
 MOVES_A_MINUTE_MAX = 600
 AFTER_MS_MAX = 86_400_000
@@ -24,14 +26,17 @@ def plan_rebalance(
     now_unix_ms: int,
     new_id: Callable[[], str],
     out_of_time: OutOfTime = lambda: False,
+    tenant: str = "",
 ) -> tuple[control.RebalanceReply, TransactionBuilder]:
-    """The moves as they would be made, as far as the time goes, and the transaction that begins. Raises Refused."""
+    """The moves as they would be made, as far as the time goes, and the transaction that begins. `tenant`: of the
+    target, where the call names one. Raises Refused."""
     before = next(iter(store.table(objects.Cluster)), None)
     if before is None:
         raise Refused("there is no cluster", Kind.NOT_POSSIBLE)
     after = objects.Cluster()
     after.CopyFrom(before)
-    service = lookup.find_service(store, request.target) if request.target else None
+    named = StoreView(store, lambda each: each if tenant_of(each) == tenant else None) if tenant else store
+    service = lookup.find_service(named, request.target) if request.target else None
     reply = control.RebalanceReply()
     if request.HasField("settings"):
         _check(request.settings)
@@ -51,7 +56,7 @@ def plan_rebalance(
             _say(after.rebalancing, asked=True)
             after.rebalancing.moves = 0
             after.rebalancing.service_id = service_id
-            after.rebalancing.target = f"{service.app}/{service.meta.name}" if service is not None else ""
+            after.rebalancing.target = name_in_cluster(service) if service is not None else ""
     reply.settings.CopyFrom(after.rebalance)
     reply.state.CopyFrom(after.rebalancing)
     builder = TransactionBuilder()
@@ -73,7 +78,7 @@ def _check(settings: objects.RebalanceSettings) -> None:
 
 def _moves(moves: list[Move]) -> Iterator[control.PlannedMove]:
     for move in moves:
-        name = f"{move.task.app}/{move.task.meta.name}"
+        name = name_in_cluster(move.task)
         source, target = move.source.meta.name, move.target.meta.name
         yield control.PlannedMove(task=name, from_node=source, to_node=target, why=move.why)
 
@@ -81,4 +86,4 @@ def _moves(moves: list[Move]) -> Iterator[control.PlannedMove]:
 def _left_alone(draft: Draft, services: Sequence[objects.Service], nodes: Mapping[str, objects.Node]) -> Iterator[str]:
     for service in services:
         if why := left_alone(draft, service, nodes):
-            yield f"{service.app}/{service.meta.name}: {why}"
+            yield f"{name_in_cluster(service)}: {why}"

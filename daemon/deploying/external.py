@@ -8,7 +8,6 @@ from typing import Any, TypeVar
 from daemon.errors import Kind, Refused
 from daemon.state.services import Part, called, has_own_volumes
 from daemon.state.tasks import named_volumes
-from daemon.state.tenants import tenant_option
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -84,7 +83,7 @@ def _check_there(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mappi
         (first, *others) = missing.values()
         lacking = "are external, and no app has them" if others else f"is external, and no app has a {what} {first!r}"
         problems.append(f"{keys} {lacking} ({there})")
-        commands.append(f"  fairway {what} create {' '.join(dict.fromkeys(missing.values()))}{tenant_option(tenant)}")
+        commands.append(f"  fairway {what} create {' '.join(dict.fromkeys(missing.values()))}")
     if problems:
         raise Refused(
             "\n".join([*problems, "to create it outside any app, and deploy again:", *commands])

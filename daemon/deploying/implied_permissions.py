@@ -23,11 +23,11 @@ from daemon.state.permissions import (
     permissions_of,
     refused_on,
 )
-from daemon.state.tenants import host_refusal, isolated_tenant
+from daemon.state.tenants import host_refusal, isolated_tenant, isolated_tenants
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules import log_receivers
-from proto.rules.addresses import address_in
+from proto.rules.addresses import address_in, is_in, pools_of
 from raft.store import Store
 from spec.sharing import owner_of_tasks
 from spec.tenants import LOCKED_MEMORY_BYTES_DEFAULT, ceilings_of
@@ -106,7 +106,9 @@ def implied_asks(store: Store, tenant: objects.Tenant | None, spec: objects.Serv
     receiver = log_receivers.receiver_of(container.logging)
     if receiver is not None and (address := address_in(receiver.host)) is not None:
         owned = (each for node in store.table(objects.Node) for each in (node.address, *node.description.addresses))
-        if address in map(address_in, owned):
+        # The host dials the receiver, and it reaches the tasks of all tenants.
+        pools = [pool for cluster in store.table(objects.Cluster) for pool in pools_of(cluster.network)]
+        if address in map(address_in, owned) or ((tenant or isolated_tenants(store)) and is_in(receiver.host, pools)):
             found.append(Ask(LOG_RECEIVER, str(receiver)))
     named = asks(container) if found else ()
     return [ask for ask in dict.fromkeys(found) if ask not in named]

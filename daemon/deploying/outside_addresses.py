@@ -11,6 +11,7 @@ from daemon.state.permissions import ADDRESS, Ask, Asker, applies, is_strict, pe
 from daemon.state.tenants import isolated_tenant
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.rules.addresses import is_in, pools_of
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
 
@@ -21,10 +22,7 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
     if not wanted:
         return
     pools = [
-        ipaddress.ip_network(pool)
-        for cluster in store.table(objects.Cluster)
-        for pool in (cluster.network.host_pool, cluster.network.vip_pool, cluster.network.ipv6_prefix)
-        if pool
+        ipaddress.ip_network(pool) for cluster in store.table(objects.Cluster) for pool in pools_of(cluster.network)
     ]
     hosts = {node.address: node.meta.name for node in store.table(objects.Node)}
     for text, name in wanted.items():
@@ -85,10 +83,6 @@ def check_fixed_addresses(store: Store, app: control.AppSpec) -> None:
     if not wanted:
         return
     for cluster in store.table(objects.Cluster):
-        settings = cluster.network
-        pools = [
-            ipaddress.ip_network(pool) for pool in (settings.host_pool, settings.vip_pool, settings.ipv6_prefix) if pool
-        ]
         for name, address in wanted:
-            if any(ipaddress.ip_address(address) in pool for pool in pools):
+            if is_in(address, pools_of(cluster.network)):
                 raise Refused(f"service {name}: {address} is one of the addresses that the cluster assigns itself")

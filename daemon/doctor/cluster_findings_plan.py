@@ -15,6 +15,7 @@ from daemon.leader.conditions_plan import PATH_KINDS
 from daemon.state.misfits import misplaced
 from daemon.state.services import is_job, serving_wanted
 from daemon.state.tasks import alive
+from daemon.state.tenants import advice_on, name_in_cluster
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
 from proto.doctor_pb2 import ExamineReply, Finding
@@ -23,7 +24,7 @@ from proto.storage_pb2 import VolumeProblem
 from proto.webhooks_pb2 import Webhook
 from spec.pages import Page
 from spec.volumes.storage import full_name
-from spec.words import names_text
+from spec.words import in_tenant, names_text
 
 CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000
 CA_LEFT_MS_WARN = 90 * 86_400_000
@@ -125,7 +126,9 @@ def _volumes(facts: ClusterFacts) -> Iterator[Finding]:
         name = full_name(volume)
         for each in volume.problems:
             advice = each.advice or f"see `fairway volume why {name}`"
-            yield makers.get(each.level, note)("volumes", f"volume {name}: {each.message}", advice)
+            yield makers.get(each.level, note)(
+                "volumes", f"volume {name_in_cluster(volume)}: {each.message}", advice_on(volume, advice)
+            )
 
 
 def _webhooks(facts: ClusterFacts) -> list[Finding]:
@@ -294,33 +297,36 @@ def _services(facts: ClusterFacts) -> Iterator[Finding]:
         name = f"{service.app}/{service.meta.name}"
         yield make(
             "services",
-            f"{name}: {have} of {wanted} tasks are ready ({why})",
-            f"`fairway ps {name}` and `fairway logs {name}` say more",
+            f"{name_in_cluster(service)}: {have} of {wanted} tasks are ready ({why})",
+            advice_on(service, f"`fairway ps {name}` and `fairway logs {name}` say more"),
         )
 
 
 def _misplaced(facts: ClusterFacts) -> list[Finding]:
     """Tasks that may not be where they are and cannot move."""
     nodes = {node.meta.id: node for node in facts.nodes}
-    services: dict[tuple[str, str], list[str]] = {}
+    services: dict[tuple[str, str, str], list[objects.Task]] = {}
     for task, why in misplaced(facts.tasks, nodes):
-        services.setdefault((f"{task.app}/{task.service}", why), []).append(task.meta.name)
+        services.setdefault((task.meta.tenant, f"{task.app}/{task.service}", why), []).append(task)
     return [
         warning(
             "services",
-            f"{name}: {several(sorted(tasks))} may not run there any more: {why}",
-            f"they move when another host fits that has room, unless their data are there; `fairway why {name}`",
+            f"{in_tenant(name, tenant)}: {several(sorted(each.meta.name for each in tasks))} may not run there any "
+            f"more: {why}",
+            "they move when another host fits that has room, unless their data are there; "
+            + advice_on(tasks[0], f"`fairway why {name}`"),
         )
-        for (name, why), tasks in sorted(services.items())
+        for (tenant, name, why), tasks in sorted(services.items())
     ][:SERVICES_MAX]
 
 
 def _failed_run(service: objects.Service, run: objects.JobRun) -> Finding:
     name = f"{service.app}/{service.meta.name}"
+    advice = f"`fairway ps -a {name}` and `fairway logs {name}` say more; `fairway trigger {name}` runs it again"
     return warning(
         "services",
-        f"job {name}: its last run, {run.number}, has failed ({run.message})",
-        f"`fairway ps -a {name}` and `fairway logs {name}` say more; `fairway trigger {name}` runs it again",
+        f"job {name_in_cluster(service)}: its last run, {run.number}, has failed ({run.message})",
+        advice_on(service, advice),
     )
 
 
@@ -330,7 +336,7 @@ def _published(facts: ClusterFacts) -> Iterator[Finding]:
     told = all(node.description.addresses for node in facts.nodes if node.state == objects.NODE_STATE_READY)
     floating = {address for service in facts.services for address in service.spec.floating_addresses}
     for service in facts.services:
-        name = f"{service.app}/{service.meta.name}"
+        name = name_in_cluster(service)
         for port in service.spec.ports:
             lost = port.host_ip and port.host_ip not in known | floating and not port.host_ip.startswith("127.")
             if told and port.published and lost and port.host_ip != "::1":

@@ -17,6 +17,7 @@ from net.errors import NetworkError
 from proto import objects_pb2 as objects
 from proto.process import clock
 from raft.member import Member
+from spec.words import in_tenant
 
 RAFT_ROLES = ("leader", "follower", "candidate", "learner", "stopped")
 
@@ -88,9 +89,14 @@ class HostMetrics:
 
     def _policies(self) -> Iterator[Family]:
         view = self._subject.view
-        names = {item.policy.meta.id: item.policy.meta.name for _, item in view.items_of("policy")}
+        names = {
+            item.policy.meta.id: in_tenant(item.policy.meta.name, item.policy.meta.tenant)
+            for _, item in view.items_of("policy")
+        }
         for _, item in view.items_of("frontend"):
-            names[item.frontend.service_id] = f"{item.frontend.app}/{item.frontend.service}"
+            names[item.frontend.service_id] = in_tenant(
+                f"{item.frontend.app}/{item.frontend.service}", item.frontend.tenant
+            )
         try:
             denied = self._subject.network.denied_packets()
         except (NetworkError, OSError):

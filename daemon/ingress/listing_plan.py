@@ -20,7 +20,9 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
         name = certified_as(table, host)
         tls, issued = tls_of(table.get(name, ())), whole(store).table(http.Certificate).unique("name", name)
         for entry in entries:
-            view = http.RouteView(name=names.shown(entry.name), host=host, route=entry.route)
+            view = http.RouteView(
+                name=names.shown(entry.name), host=host, route=entry.route, tenant=entry.service.tenant
+            )
             view.backends.extend(_backends(store, entry))
             view.route.ClearField("hosts")
             if any(each.weight and not each.addresses for each in view.backends):

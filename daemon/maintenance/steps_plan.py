@@ -20,12 +20,13 @@ from daemon.state.draft import Draft
 from daemon.state.images import on_its_way
 from daemon.state.services import is_job, slots_of
 from daemon.state.tasks import alive, done_well, gone, serving, settled, wanted
-from daemon.state.tenants import name_in_cluster
+from daemon.state.tenants import isolated_tenant, name_in_cluster
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, ProgramStatus, VerifyHostReply
 from spec.maintenance import DEADLINE_MS, action_text, hosts_in, may_reboot, step_of, step_text
-from spec.words import duration_text
+from spec.tenants import drain_wait_ms
+from spec.words import duration_text, in_tenant
 
 Step: TypeAlias = maintenance.MaintenanceStep.ValueType
 PREFLIGHT = maintenance.MAINTENANCE_STEP_PREFLIGHT
@@ -280,10 +281,14 @@ class Visit:
             service, tasks = self.draft.get(objects.Service, each.service_id), self.draft.tasks_of(each.service_id)
             if service is None or service.removing or each.slot not in slots_of(service, self.nodes, tasks):
                 continue
+            tenant = isolated_tenant(self.draft.store, service.meta.tenant)
+            if tenant is not None and self._in_step_ms() >= drain_wait_ms(tenant):
+                continue
             there = [task for task in tasks if task.slot == each.slot and wanted(task)]
             if not any(settled(task, self.draft.now_unix_ms) or done_well(task) for task in there):
                 why = next((f": {task.status.message}" for task in there if task.status.message), "")
-                return Outcome(f"{service.app}/{service.meta.name}.{each.slot} is not ready yet{why}")
+                name = in_tenant(f"{service.app}/{service.meta.name}.{each.slot}", service.meta.tenant)
+                return Outcome(f"{name} is not ready yet{why}")
         return None
 
 

@@ -13,6 +13,7 @@ from proto.rules.roles import ROLES, Verb, role_name
 from raft.store import Store
 from raft.view import whole
 from spec.app import DEFAULT_TENANT
+from spec.words import for_tenant, in_tenant
 
 
 def tenant_of(stored: Any) -> str:
@@ -78,8 +79,7 @@ def host_refusal(node: objects.Node, tenant: str) -> str:
 
 def name_in_cluster(stored: Any) -> str:
     """Of a service, task or volume, for those who look at all tenants."""
-    name, tenant = f"{stored.app}/{stored.meta.name}".lstrip("/"), tenant_of(stored)
-    return name if tenant == DEFAULT_TENANT else f"{name} (tenant {tenant})"
+    return in_tenant(f"{stored.app}/{stored.meta.name}".lstrip("/"), stored.meta.tenant)
 
 
 def name_for(tenant: str, task: objects.Task) -> str:
@@ -87,6 +87,6 @@ def name_for(tenant: str, task: objects.Task) -> str:
     return f"{task.app}/{task.meta.name}" if task.meta.tenant == tenant else "a task of another tenant"
 
 
-def tenant_option(tenant: str) -> str:
-    """To append to a command in a hint."""
-    return "" if tenant in ("", DEFAULT_TENANT) else f" --tenant {tenant}"
+def advice_on(stored: Any, text: str) -> str:
+    """With the object's tenant in the commands that it suggests, for those who look at all tenants."""
+    return text if tenant_of(stored) == DEFAULT_TENANT else for_tenant(text, tenant_of(stored))

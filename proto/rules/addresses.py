@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import socket
-from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address
+from collections.abc import Iterable
+from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address, ip_network
+from typing import Any
 
 IpAddress = IPv4Address | IPv6Address
 
@@ -36,6 +38,16 @@ def is_metadata(host: str) -> bool:
     """Also every other link-local address: clouds have further services for the host there."""
     address = address_in(host)
     return address is not None and (address.is_link_local or str(address) in METADATA_SERVICES)
+
+
+def pools_of(settings: Any) -> tuple[str, ...]:
+    """The CIDRs of tasks and services, of a cluster's NetworkSettings."""
+    return tuple(filter(None, (settings.host_pool, settings.vip_pool, settings.ipv6_prefix)))
+
+
+def is_in(host: str, cidrs: Iterable[str]) -> bool:
+    address = address_in(host)
+    return address is not None and any(address in ip_network(cidr) for cidr in cidrs)
 
 
 def _ascii(host: str) -> str:

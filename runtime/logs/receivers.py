@@ -28,6 +28,7 @@ class Receiver:
     options: Mapping[str, str]
     words: Mapping[str, str]  # what a tag may speak of, by log_receivers.TAG_WORDS
     own: bool = True  # it may be on this host
+    closed: tuple[str, ...] = ()  # further CIDRs that count as this host
 
     @functools.cached_property
     def address(self) -> log_receivers.Address:
@@ -55,7 +56,7 @@ def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
         "Service": service,
         "DaemonName": node,
     }
-    return Receiver(driver, dict(said.options), words, request.own_log_receiver)
+    return Receiver(driver, dict(said.options), words, request.own_log_receiver, request.closed_to_logs)
 
 
 def keep(folder: Path, receiver: Receiver) -> None:
@@ -69,7 +70,9 @@ def kept(folder: Path) -> Receiver | None:
     """None where there is none, or all was sent."""
     try:
         found = json.loads((folder / _DESCRIPTION).read_bytes())
-        receiver = Receiver(found["driver"], found["options"], found["words"], found.get("own", True))
+        receiver = Receiver(
+            found["driver"], found["options"], found["words"], found.get("own", True), tuple(found.get("closed", ()))
+        )
         _ = receiver.address
     except (OSError, ValueError, KeyError, TypeError):
         return None

@@ -24,7 +24,7 @@ import trio
 from proto.host_pb2 import LogLine
 from proto.process.own_addresses import reaches_this_host
 from proto.rules import log_receivers
-from proto.rules.addresses import is_metadata
+from proto.rules.addresses import is_in, is_metadata
 from runtime.logs import encoders as log_encoders
 from runtime.logs.receivers import Receiver
 
@@ -61,7 +61,7 @@ async def _hosts(receiver: Receiver) -> list[str]:
     found = await trio.socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
     hosts = [str(each[4][0]) for each in found]
     for host in hosts:
-        if is_metadata(host) or reaches_this_host(host):
+        if is_metadata(host) or is_in(host, receiver.closed) or reaches_this_host(host):
             raise OSError(
                 f"{host} belongs to this host; run `fairway allow log-receiver {address}` and restart the service"
             )

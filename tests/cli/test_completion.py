@@ -32,7 +32,7 @@ TYPED = {
     "depl\tcom\t": "deploy compose.yaml",
     "deploy --env-file com\t": "deploy --env-file compose.yaml",
     "deploy --pull al\tcompose.yaml": "deploy --pull always compose.yaml",
-    "ps --al\tshop": "ps --all shop",
+    "ps --qu\tshop": "ps --quiet shop",
     "ps --node ho\tshop": "ps --node host-1 shop",
     "show shop/w\t": "show shop/web",
     "logs -f --tail 5 we\t": "logs -f --tail 5 web",

@@ -26,7 +26,7 @@ def why(options: argparse.Namespace) -> int:
 
 
 def pools(options: argparse.Namespace) -> int:
-    cluster, reserved = connect(options), Counter[tuple[str, str]]()
+    cluster, reserved = connect(options, all_tenants=True), Counter[tuple[str, str]]()
     for volume in fetch(cluster, "volume", "").volumes:
         reserved.update(dict.fromkeys(reservations(volume), volume.storage.size_bytes))
     found = [

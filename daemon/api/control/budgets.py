@@ -9,6 +9,7 @@ from daemon.commands.quotas import plan_remove_quota, plan_set_quota, quota_view
 from daemon.ids import new_id
 from proto import control_pb2 as control
 from proto.process import clock
+from proto.rules.metadata import ALL_TENANTS
 
 LOOK_S_MAX = 0.3  # for moves, while nothing else is done
 
@@ -33,11 +34,14 @@ class ControlBudgets:
         )  # loads the scheduler, as being the leader does
 
         store = await call.current_store()
+        tenant = "" if call.caller.tenant == ALL_TENANTS else call.caller.tenant
         ends_s = trio.current_time() + LOOK_S_MAX
 
         def out_of_time() -> bool:
             return trio.current_time() > ends_s
 
         if request.plan_only or request.status_only:
-            return plan_rebalance(store, request, clock.unix_ms(), new_id, out_of_time)[0]
-        return await call.apply(lambda store, now, make_id: plan_rebalance(store, request, now, make_id, out_of_time))
+            return plan_rebalance(store, request, clock.unix_ms(), new_id, out_of_time, tenant)[0]
+        return await call.apply(
+            lambda store, now, make_id: plan_rebalance(store, request, now, make_id, out_of_time, tenant)
+        )

@@ -12,6 +12,7 @@ from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
 from proto.host_pb2_grpc import HostStub
 from proto.process.grpc_trio import call as answered
+from spec.words import in_tenant
 
 SPACE_S_MAX = 20.0
 COLLECT_S_MAX = 300.0
@@ -23,6 +24,9 @@ class ControlGarbage:
     async def read_space(self, request: messages.ReadSpaceRequest, call: Call) -> messages.ReadSpaceReply:
         passed = messages.ReadSpaceRequest(items=request.items)
         hosts, silent = await self._ask(call, request.nodes, lambda stub: stub.ReadSpace(passed, timeout=SPACE_S_MAX))
+        for item in (item for host in hosts for item in host.items if item.kind == "volume"):
+            if (volume := call.store.get(objects.Volume, item.id)) is not None:  # hosts know no tenant of a folder
+                item.name = in_tenant(item.name, volume.meta.tenant)
         return messages.ReadSpaceReply(hosts=hosts, silent=silent)
 
     async def collect_garbage(

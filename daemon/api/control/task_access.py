@@ -15,9 +15,11 @@ from daemon.rpc.relay import begun
 from daemon.rpc.service import Receive, Send
 from daemon.state.services import is_job
 from daemon.state.tasks import after_end, after_failure, serving, succeeded
+from daemon.state.tenants import name_in_cluster
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import clock
+from proto.rules.metadata import ALL_TENANTS
 from raft.store import Store
 from spec.words import duration_text
 
@@ -102,6 +104,8 @@ class ControlTaskAccess:
             for usage in answer.tasks:
                 task = tasks[usage.task_id]
                 usage.name, usage.node = f"{task.app}/{task.meta.name}", name
+                if call.caller.tenant == ALL_TENANTS:
+                    usage.name = name_in_cluster(task)
                 reply.tasks.append(usage)
 
         await ask_each(list(by_node), ask_host)

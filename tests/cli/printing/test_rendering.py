@@ -51,7 +51,7 @@ def test_a_removed_service_is_waited_for() -> None:
 
 def test_a_drain_is_done_when_nothing_goes_on_there() -> None:
     node = objects_pb2.Node(meta=objects_pb2.Meta(id="n1", name="host-1"))
-    going = drain_progress(listing([], [task("web", 1), task("web", 2, EXITED)]), node, {"shop/web": ["full"]})
+    going = drain_progress(listing([], [task("web", 1), task("web", 2, EXITED)]), node, {"id-web": ["full"]})
     assert [(line.name, line.text, line.reasons) for line in going.lines] == [
         ("shop/web", "1 task left on host-1", ("full",))
     ]

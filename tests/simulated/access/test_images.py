@@ -57,7 +57,7 @@ def test_tenants_have_one_name_for_different_content_on_every_host(make_cluster:
     own = cluster.call(LocalStub(cluster.hosts[1].wires.local_channel()).ListOwnImages, control.ListImagesRequest())
     assert [(each.meta.name, each.meta.tenant) for each in own.images] == [(WEB, ""), (WEB, "blue"), (WEB, "red")]
     table = cluster.fairway("image", "ls", "--tenant", "*").stdout
-    assert [line.split()[-1] for line in table.splitlines()] == ["TENANT", "default", "blue", "red"]
+    assert [line.split()[0] for line in table.splitlines()] == ["TENANT", "blue", "default", "red"]
     assert "web:1 (tenant red)" in cluster.fairway("df", "-v").stdout
 
 

@@ -7,12 +7,14 @@ from collections.abc import Callable
 
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import ACCESS_LEVEL, require_level
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
 from spec.table import Field
 from spec.tenants import QUOTA
 
-_SHOWN: dict[str, Callable[[int], str]] = {"cpu": words.cores, "memory": words.size}  # others are counts
+_SHOWN: dict[str, Callable[[int], str]] = {"millis": words.cores, "bytes": words.size}  # by unit; others are counts
+_OF_ALL_BUILDS = ("tasks", "cpu", "memory", "ports", "volumes")
 
 
 def change(options: argparse.Namespace) -> int:
@@ -28,20 +30,24 @@ def change(options: argparse.Namespace) -> int:
                 raise CommandFailed("quota set", f"--{field.key}: {error}, nor `none`", EXIT_USAGE) from None
     if not request.unbound and not request.quota.ListFields():
         raise CommandFailed("quota set", "no limit is given; see: fairway quota set --help", EXIT_USAGE)
-    reply = (
-        connect(options, all_tenants=True).ask(f"set the quota of {options.name}", repeatable=True).SetQuota(request)
-    )
+    cluster, asked = connect(options, all_tenants=True), f"set the quota of {options.name}"
+    if any(_has(request.quota, field) for field in QUOTA.fields if field.key not in _OF_ALL_BUILDS):
+        require_level(cluster, asked, ACCESS_LEVEL, "these limits")  # an older leader would store and ignore them
+    reply = cluster.ask(asked, repeatable=True).SetQuota(request)
     return _print_one(options, reply.quota)
 
 
 def ls(options: argparse.Namespace) -> int:
     views = list(_list(options, "list quotas", "").quotas)
+    listed = [
+        each for each in QUOTA.fields if each.key in _OF_ALL_BUILDS or any(_has(view.quota, each) for view in views)
+    ]
     return output.print_list(
         options,
         views,
         lambda view: view.tenant,
-        ["TENANT", *(field.key.upper() for field in QUOTA.fields[:5])],
-        lambda view: [view.tenant, *(_cell(view, field) for field in QUOTA.fields[:5])],
+        ["TENANT", *(field.key.upper() for field in listed)],
+        lambda view: [view.tenant, *(usage_cell(view.quota, view.used, field) for field in listed)],
     )
 
 
@@ -65,31 +71,33 @@ def _print_one(options: argparse.Namespace, view: control_pb2.QuotaView) -> int:
     if options.output == "json":
         output.print_json(output.plain(view))
         return EXIT_OK
-    rows = []
-    for field in (each for each in QUOTA.fields if _has(view.used, each) or _has(view.quota, each)):
-        over = "more than allowed" if _over(view, field) else ""
-        rows.append([field.key.upper(), _text(view.used, field), _bound(view.quota, field), over])
     print(f"Tenant {view.tenant}")
-    output.print_table(["", "USED", "ALLOWED", ""], rows)
+    print_usage(view.quota, view.used)
     return EXIT_OK
 
 
-def _cell(view: control_pb2.QuotaView, field: Field) -> str:
+def print_usage(quota: objects_pb2.Quota, used: objects_pb2.Quota) -> None:
+    """Daemons of older builds measure fewer things, and nobody measures the rate of calls."""
+    rows = [
+        [field.key.upper(), _text(used, field), _text(quota, field), "more than allowed" * _over(quota, used, field)]
+        for field in QUOTA.fields
+        if _has(used, field) or _has(quota, field)
+    ]
+    output.print_table(["", "USED", "ALLOWED", ""], rows)
+
+
+def usage_cell(quota: objects_pb2.Quota, used: objects_pb2.Quota, field: Field) -> str:
     """ "3/10"; "3" where there is no bound."""
-    used = _text(view.used, field)
-    return f"{used}/{_bound(view.quota, field)}" if _has(view.quota, field) else used
+    return f"{_text(used, field)}/{_text(quota, field)}" if _has(quota, field) else _text(used, field)
 
 
 def _text(quota: objects_pb2.Quota, field: Field) -> str:
-    return _SHOWN.get(field.key, str)(getattr(quota, field.target))
+    shown = _SHOWN.get(field.target.rpartition("_")[2], str)
+    return shown(getattr(quota, field.target)) if _has(quota, field) else "-"
 
 
-def _bound(quota: objects_pb2.Quota, field: Field) -> str:
-    return _text(quota, field) if _has(quota, field) else "-"
-
-
-def _over(view: control_pb2.QuotaView, field: Field) -> bool:
-    return _has(view.quota, field) and getattr(view.used, field.target) > getattr(view.quota, field.target)
+def _over(quota: objects_pb2.Quota, used: objects_pb2.Quota, field: Field) -> bool:
+    return _has(quota, field) and getattr(used, field.target) > getattr(quota, field.target)
 
 
 def _has(quota: objects_pb2.Quota, field: Field) -> bool:

@@ -1,0 +1,57 @@
+"""The commands that manage tenants."""
+
+from __future__ import annotations
+
+from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeated
+
+_RUN = "cli.commands.tenants.manage:"
+_FORM = "spec.tenants:SETTINGS"
+_TENANT = option("name", metavar="TENANT")
+_DRY_RUN = flag("--dry-run", help="only show what would change")
+
+TENANTS: tuple[Command, ...] = (
+    Command(
+        "tenant create",
+        f"{_RUN}create",
+        "Create an isolated tenant. A tenant that exists and is not isolated is granted what its apps use.",
+        (
+            "fairway tenant create shop --domain shop.example.com --port-range 9000-9099",
+            "fairway tenant create ml --hosts node.labels.pool==gpu --exclusive-hosts --gpus 4",
+        ),
+        (option("name", metavar="NAME"), _DRY_RUN, OUTPUT),
+        form=_FORM,
+    ),
+    Command(
+        "tenant update",
+        f"{_RUN}update",
+        "Change the grants, defaults or quota of a tenant. Options that may be repeated add to what it has.",
+        (
+            "fairway tenant update shop --domain shop.example.org --memory-limit 64g --default-memory 512m",
+            "fairway tenant update shop --remove domain=shop.example.com --remove tasks",
+        ),
+        (
+            _TENANT,
+            repeated(
+                "--remove", metavar="OPTION[=VALUE]", help="reset an option, or remove one value; may be repeated"
+            ),
+            _DRY_RUN,
+            OUTPUT,
+        ),
+        form=_FORM,
+    ),
+    Command("tenant ls", f"{_RUN}ls", "List the tenants that you can see.", ("fairway tenant ls",), (QUIET, OUTPUT)),
+    Command(
+        "tenant show",
+        f"{_RUN}show",
+        "Show the grants of a tenant and its usage against its quota.",
+        ("fairway tenant show", "fairway tenant show shop -o json"),
+        (option("name", metavar="TENANT", nargs="?", default="", help="default: the tenant you work in"), OUTPUT),
+    ),
+    Command(
+        "tenant rm",
+        f"{_RUN}remove",
+        "Remove a tenant that has no apps and volumes, with its secrets, images, permissions and grants.",
+        ("fairway tenant rm shop",),
+        (_TENANT, _DRY_RUN, OUTPUT),
+    ),
+)

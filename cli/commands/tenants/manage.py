@@ -1,0 +1,148 @@
+"""`tenant create`, `update`, `ls`, `show` and `rm`."""
+
+from __future__ import annotations
+
+import argparse
+import secrets
+from collections.abc import Iterator
+
+from cli.commands.tenants.quotas import print_usage, usage_cell
+from cli.connection import chosen_tenant, connect
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.printing import output
+from proto import tenants_api_pb2 as api
+from proto.objects_pb2 import Tenant
+from spec.app import DEFAULT_TENANT
+from spec.kinds import Texts, one_of
+from spec.problems import At, Findings
+from spec.table import Field
+from spec.tenants import QUOTA, SETTINGS, TENANT, holder_of
+
+_FIELDS = {field.key: field for field in SETTINGS.fields}
+_LISTED = [field for field in QUOTA.fields if field.key in ("tasks", "cpu", "memory", "disk")]
+
+
+def create(options: argparse.Namespace) -> int:
+    asked = f"create tenant {options.name}"
+    request = _request(options, asked)
+    reply = connect(options, all_tenants=True).ask(asked, repeatable=True).CreateTenant(request)
+    name = options.name
+    if reply.adoption:
+        done = f"Tenant {name} exists and {'would be' if options.dry_run else 'is now'} isolated:"
+        text = "\n".join([done, *(f"  - {line}" for line in reply.adoption)])
+    elif options.dry_run:
+        text = f"Tenant {name} would be created."
+    else:
+        text = f"Created tenant {name}. To let somebody in: fairway auth invite NAME --role developer --tenant {name}"
+    return _print_reply(options, reply, text)
+
+
+def update(options: argparse.Namespace) -> int:
+    asked = f"update tenant {options.name}"
+    request = _request(options, asked)
+    for text in options.remove:
+        _add_removal(request, text, asked)
+    if not (request.clear or request.set.ListFields() or request.remove.ListFields()):
+        raise CommandFailed(asked, "no change is given; see: fairway tenant update --help", EXIT_USAGE)
+    reply = connect(options, all_tenants=True).ask(asked).UpdateTenant(request)
+    return _print_reply(options, reply, f"Tenant {options.name} {'would be' if options.dry_run else 'is'} updated.")
+
+
+def _request(options: argparse.Namespace, asked: str) -> api.SetTenantRequest:
+    request = api.SetTenantRequest(name=options.name, plan_only=options.dry_run, request_id=secrets.token_hex(13))
+    for key, field in _FIELDS.items():
+        value = getattr(options, key.replace("-", "_"))
+        if not value or isinstance(field.kind, Texts):
+            _read(field, value, request.set, asked)
+            continue
+        request.clear.append(field.target)  # a 0 is not sent
+        if value != "none" or key == "description":
+            _read(field, value, request.set, asked)
+    return request
+
+
+def _add_removal(request: api.SetTenantRequest, text: str, asked: str) -> None:
+    key, _, value = text.removeprefix("--").partition("=")
+    field = _FIELDS.get(key)
+    if field is None:
+        raise CommandFailed(asked, f"--remove: {key!r} is not {one_of(_FIELDS)}", EXIT_USAGE)
+    if "=" not in text:
+        request.clear.append(field.target)
+    elif isinstance(field.kind, Texts) and value:
+        _read(field, [value], request.remove, asked)
+    else:
+        raise CommandFailed(asked, f"to reset --{key}, write: --remove {key}", EXIT_USAGE)
+
+
+def _read(field: Field, value: object, tenant: Tenant, asked: str) -> None:
+    if not value:
+        return
+    findings = Findings()
+    field.kind.fill(value, *holder_of(tenant, field), At(findings))
+    if findings.problems:
+        raise CommandFailed(asked, f"--{field.key}: {findings.problems[0].message}", EXIT_USAGE)
+
+
+def _print_reply(options: argparse.Namespace, reply: api.SetTenantReply, text: str) -> int:
+    code = output.print_result(options, reply, text)
+    for warning in reply.warnings:
+        output.warn(warning)
+    return code
+
+
+def ls(options: argparse.Namespace) -> int:
+    return output.print_list(
+        options,
+        _list(options, "list tenants", ""),
+        lambda view: view.tenant.meta.name,
+        ["TENANT", "ISOLATED", "APPS", *(field.key.upper() for field in _LISTED), "DESCRIPTION"],
+        lambda view: [
+            view.tenant.meta.name,
+            "yes" if view.tenant.isolated else "no",
+            str(view.app_count),
+            *(usage_cell(view.tenant.quota, view.used, field) for field in _LISTED),
+            view.tenant.description,
+        ],
+    )
+
+
+def show(options: argparse.Namespace) -> int:
+    name = options.name or chosen_tenant(options)
+    asked = f"show tenant {name}".rstrip()
+    views = _list(options, asked, name)
+    own = views if len(views) == 1 else [view for view in views if view.tenant.meta.name == DEFAULT_TENANT]
+    if not own:
+        names = ", ".join(view.tenant.meta.name for view in views) or "you have none"
+        raise CommandFailed(asked, f"name one of your tenants ({names})", EXIT_USAGE)
+    (view,) = own
+    if options.output == "json":
+        output.print_json(output.plain(view))
+        return EXIT_OK
+    rows = list(_rows(view))
+    width = max(len(label) for label, _ in rows) + 2
+    print("\n".join(f"{label + ':':<{width}}{text}" for label, text in rows), end="\n\n")
+    print_usage(view.tenant.quota, view.used)
+    return EXIT_OK
+
+
+def _rows(view: api.TenantView) -> Iterator[tuple[str, str]]:
+    tenant = view.tenant
+    yield "tenant", tenant.meta.name
+    yield "isolated", "yes" if tenant.isolated else "no, but strict" if view.strict else "no"
+    yield "apps", str(view.app_count)
+    yield "runs on", ", ".join(view.hosts) or "no host"
+    for field in TENANT.fields:
+        if value := getattr(tenant, field.target):
+            plain = value if isinstance(value, str) else field.kind.words(value)
+            yield field.key, ", ".join(value) if isinstance(field.kind, Texts) else plain
+
+
+def remove(options: argparse.Namespace) -> int:
+    request = api.RemoveTenantRequest(name=options.name, plan_only=options.dry_run)
+    reply = connect(options, all_tenants=True).ask(f"remove tenant {options.name}").RemoveTenant(request)
+    done = f"{'Would remove' if options.dry_run else 'Removed'} tenant {options.name}"
+    return output.print_result(options, reply, f"{done} ({'; '.join(reply.removed)})." if reply.removed else f"{done}.")
+
+
+def _list(options: argparse.Namespace, asked: str, name: str) -> list[api.TenantView]:
+    return list(connect(options, all_tenants=True).read(asked).ListTenants(api.ListTenantsRequest(name=name)).tenants)
