@@ -37,7 +37,7 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/webhooks.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\x95\x01\n\x07Webhook\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x12\n\nsealed_url\x18\x02 \x01(\x0c\x12\x15\n\rsealed_secret\x18\x03 \x01(\x0c\x12\x0c\n\x04host\x18\x04 \x01(\t\x12\x0e\n\x06\x65vents\x18\x05 \x03(\t\x12\x10\n\x08only_app\x18\x06 \x01(\t\x12\x0f\n\x07problem\x18\x07 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/webhooks.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\xc1\x01\n\x07Webhook\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x12\n\nsealed_url\x18\x02 \x01(\x0c\x12\x15\n\rsealed_secret\x18\x03 \x01(\x0c\x12\x0c\n\x04host\x18\x04 \x01(\t\x12\x0e\n\x06\x65vents\x18\x05 \x03(\t\x12\x10\n\x08only_app\x18\x06 \x01(\t\x12\x0f\n\x07problem\x18\x07 \x01(\t\x12\x11\n\x08\x63onfined\x18\xb6\x02 \x01(\x08\x12\x17\n\x0e\x61udit_revision\x18\xb7\x02 \x01(\x04\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -45,5 +45,5 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.webhooks_pb2', _globa
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_WEBHOOK']._serialized_start=56
-  _globals['_WEBHOOK']._serialized_end=205
+  _globals['_WEBHOOK']._serialized_end=249
 # @@protoc_insertion_point(module_scope)

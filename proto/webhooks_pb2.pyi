@@ -30,6 +30,8 @@ class Webhook(_message.Message):
     EVENTS_FIELD_NUMBER: _builtins.int
     ONLY_APP_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    CONFINED_FIELD_NUMBER: _builtins.int
+    AUDIT_REVISION_FIELD_NUMBER: _builtins.int
     sealed_url: _builtins.bytes
     """AES-256-GCM under the cluster key: chat services put a key into the URL"""
     sealed_secret: _builtins.bytes
@@ -40,6 +42,10 @@ class Webhook(_message.Message):
     """empty: events of all apps, and those of no app"""
     problem: _builtins.str
     """why the last events were not taken; empty: they were"""
+    confined: _builtins.bool
+    """to the events and records of its tenant, and to addresses outside the cluster"""
+    audit_revision: _builtins.int
+    """with the event "audit": all records up to here were delivered"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
@@ -56,10 +62,12 @@ class Webhook(_message.Message):
         events: _abc.Iterable[_builtins.str] | None = ...,
         only_app: _builtins.str = ...,
         problem: _builtins.str = ...,
+        confined: _builtins.bool = ...,
+        audit_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "host", b"host", "meta", b"meta", "only_app", b"only_app", "problem", b"problem", "sealed_secret", b"sealed_secret", "sealed_url", b"sealed_url"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_revision", b"audit_revision", "confined", b"confined", "events", b"events", "host", b"host", "meta", b"meta", "only_app", b"only_app", "problem", b"problem", "sealed_secret", b"sealed_secret", "sealed_url", b"sealed_url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

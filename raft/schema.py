@@ -17,6 +17,7 @@ from google.protobuf.message import Message
 
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Revocation
+from proto.audit_pb2 import AuditRecord
 from proto.http_pb2 import Certificate, Fault, Issuer
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
 from proto.oidc_pb2 import OidcProvider, OidcRule
@@ -239,7 +240,7 @@ KINDS: tuple[Kind, ...] = (
         Webhook,
         "webhooks",
         Owner.TENANT,
-        unique={"name": _name},
+        unique={"name": lambda webhook: _name_in_tenant(webhook) if webhook.confined else _name(webhook)},
         level=COMPOSE_LEVEL,
         secret=("sealed_url", "sealed_secret"),
         told=(CREATED, REMOVED),
@@ -280,6 +281,7 @@ KINDS: tuple[Kind, ...] = (
         level=ACCESS_LEVEL,
         secret=("sealed_key", "sealed_next_key"),
     ),
+    Kind(AuditRecord, "audit", Owner.ADMINS, level=ACCESS_LEVEL),  # never walk it: see daemon/audit/index.py
     Kind(
         objects.Lease,
         "leases",

@@ -62,6 +62,13 @@ class TransactionBuilder:
         self._operations.setdefault((operation.table, operation.id), operation)
         return self
 
+    def amend(self, stored: Message) -> None:
+        """Writes `stored` in place of what it was to write of the same object, on the same condition."""
+        operation = self._operations[kind_of_message(type(stored)).table, meta_of(stored).id]
+        content = stored.SerializeToString()
+        self._size_bytes += len(content) - len(operation.object)
+        operation.object = content
+
     def needs(self, feature_level: int) -> TransactionBuilder:
         """Members that know less than this level must not carry it out (raft/features.py)."""
         self._level = max(self._level, feature_level)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import TypeVar
+from typing import Any, Protocol, TypeVar
 
 from daemon.access.admission import Access, admit
+from daemon.access.authorship import sign_revisions
 from daemon.access.host_powers import check_entry
 from daemon.access.limits import Meter
 from daemon.access.rights import rights_of
@@ -26,6 +27,14 @@ from raft.transaction import TransactionBuilder
 R = TypeVar("R")
 
 
+class Auditor(Protocol):
+    """Records one call (daemon/audit/calls.py)."""
+
+    def with_record(self, call: Call, builder: TransactionBuilder, store: Store) -> TransactionBuilder: ...
+
+    async def record_action(self, call: Call, subjects: Sequence[Any]) -> None: ...
+
+
 @dataclass(frozen=True, kw_only=True)
 class Call(VoterContext):
     """This voter as one caller may use it: `store` holds only what the caller may see, and every write is checked."""
@@ -34,6 +43,7 @@ class Call(VoterContext):
     caller: Caller
     meter: Meter
     named_tenant: str = ""
+    auditor: Auditor | None = None
 
     @cached_property
     def access(self) -> Access:
@@ -90,18 +100,30 @@ class Call(VoterContext):
 
         await self.leading().writer.commit(unless_revoked, self.actor)
 
+    async def audit(self, *subjects: Any) -> None:
+        """Before an action that writes nothing to the store, with the objects that it acts on. Raises Refused."""
+        if self.auditor is not None:
+            await self.auditor.record_action(self, subjects)
+
     def has_committed(self, request_id: str) -> bool:
         return self.leading().writer.has_committed(request_id)
 
     async def dry_run(self, plan: Plan[R]) -> R:
         """The value that `commit` would give, or its refusal."""
         await self.current_store()
-        return self.planned(plan, self.member.store, clock.unix_ms(), new_id)[1]
+        return self._checked(plan, self.member.store, clock.unix_ms(), new_id)[1]
 
     def planned(
         self, plan: Plan[R], store: Store, now_unix_ms: int, make_id: Callable[[], str]
     ) -> tuple[TransactionBuilder, R]:
         """For the writer: runs a plan with the rights that the caller has at this moment."""
+        builder, value = self._checked(plan, store, now_unix_ms, make_id)
+        sign_revisions(builder, store, self.actor)
+        return (builder if self.auditor is None else self.auditor.with_record(self, builder, store)), value
+
+    def _checked(
+        self, plan: Plan[R], store: Store, now_unix_ms: int, make_id: Callable[[], str]
+    ) -> tuple[TransactionBuilder, R]:
         access = self.access_now()
         builder, value = plan(planning_view(store, access), now_unix_ms, make_id)
         check_writes(store, access, builder.changes(store.get))

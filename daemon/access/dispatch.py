@@ -9,6 +9,7 @@ from typing import Any
 
 from daemon.access.call import Call
 from daemon.access.limits import Limits, Meter
+from daemon.access.rights import MISSING_RIGHT
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.rpc.caller import Caller
@@ -17,8 +18,8 @@ from proto.rules.callers import Scope
 from proto.rules.roles import Verb
 
 # Encloses a call, also one that is about to be refused: `call.access` raises then. It is given the request as well,
-# or `receive` where requests are a stream.
-Around = Callable[[Call, Any], contextlib.AbstractAsyncContextManager[None]]
+# or `receive` where requests are a stream. It may yield a call and a request to go on with in their place.
+Around = Callable[[Call, Any], contextlib.AbstractAsyncContextManager[tuple[Call, Any] | None]]
 
 
 def dispatched(
@@ -49,7 +50,7 @@ async def _serve(
             await meter.pay_for(request)
         call = Call(**vars(voter), method=method, caller=caller, meter=meter)
         for enclose in around:
-            await stack.enter_async_context(enclose(call, request))
+            call, request = await stack.enter_async_context(enclose(call, request)) or (call, request)
         access = call.access
         try:
             reply = await handler(request, call, *(partial(_send, meter, each) for each in send))
@@ -57,7 +58,7 @@ async def _serve(
             rights, verb = access.rights, access.verb
             if refused.kind is Kind.NOT_FOUND and verb is not Verb.VIEW and not rights.has(verb, access.tenant):
                 hint = rights.refusal(verb, access.tenant).message  # what was named may belong to another app
-                raise Refused(f"{refused.message}. {hint}", refused.kind, refused.code) from refused
+                raise Refused(f"{refused.message}. {hint}", refused.kind, refused.code or MISSING_RIGHT) from refused
             if refused.kind is Kind.NOT_FOUND and access.hidden and method.rule.scope is Scope.TENANT:
                 hint = "Isolated tenants are searched only with --tenant"
                 raise Refused(f"{refused.message}. {hint}", refused.kind, refused.code) from refused

@@ -1,0 +1,18 @@
+"""Names the caller in what its change makes. Pure."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from proto.objects_pb2 import Service
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+
+def sign_revisions(builder: TransactionBuilder, store: Store, actor: str) -> None:
+    """For `service history`: each version of a service that `builder` makes."""
+    for change in builder.changes(store.get, ("services",)):
+        before, after = cast(Service | None, change.before), cast(Service | None, change.after)
+        if after is not None and (before is None or before.generation != after.generation):
+            (after.rollout if after.rollout.generation == after.generation else after).actor = actor
+            builder.amend(after)
