@@ -50,6 +50,7 @@ def events(options: argparse.Namespace) -> int:
 def render(event: objects_pb2.Event, colour: bool) -> str:
     """ "2026-01-31T12:00:00.000+0000  task web.1 failed: exit status 3"."""
     what = " ".join(filter(None, (event.kind, event.subject or event.subject_id, event.action)))
+    what += f" by {event.actor}" if event.actor else ""
     text = f"{words.timestamp(event.unix_ms)}  {what}" + (f": {event.message}" if event.message else "")
-    text = harmless(text)
+    text = harmless(text).replace("\n", "\\n")  # or a message could pass for another event
     return output.paint(text, "yellow", colour) if event.warning else text

@@ -53,28 +53,34 @@ def history(options: argparse.Namespace) -> int:
             reason=service.rollout.reason,
             failed=service.rollout.state == _Rollout.STATE_FAILED,
             back_to=service.rollout.back_to,
+            actor=_actor_of(service),
         )
         output.print_json([*revisions, output.plain(present)])
         return EXIT_OK
     output.print_table(
-        ("REVISION", "AGE", "STATE", "IMAGE", "CHANGE"), history_rows(service, time.time_ns() // 1_000_000)
+        ("REVISION", "AGE", "STATE", "IMAGE", "BY", "CHANGE"), history_rows(service, time.time_ns() // 1_000_000)
     )
     return EXIT_OK
 
 
-def history_rows(service: objects_pb2.Service, now_unix_ms: int) -> list[tuple[str, str, str, str, str]]:
+def history_rows(service: objects_pb2.Service, now_unix_ms: int) -> list[tuple[str, ...]]:
     """Oldest first; the last is what the service is now."""
-    rows = []
+    rows: list[tuple[str, ...]] = []
     for revision in service.revisions:
         state = "unfinished" if revision.failed else "replaced"
         age = words.age(revision.started_unix_ms, now_unix_ms)
-        rows.append((str(revision.generation), age, state, revision.spec.container.image, revision.reason or "first"))
+        image, actor = revision.spec.container.image, revision.actor or "-"
+        rows.append((str(revision.generation), age, state, image, actor, revision.reason or "first"))
     rollout = service.rollout
     state = rollout_words(service)
     age = words.age(rollout.started_unix_ms or service.meta.created_unix_ms, now_unix_ms)
     change = rollout.reason or ("first" if not rows else "")
-    rows.append((str(service.generation), age, state, service.spec.container.image, change))
+    rows.append((str(service.generation), age, state, service.spec.container.image, _actor_of(service) or "-", change))
     return rows
+
+
+def _actor_of(service: objects_pb2.Service) -> str:
+    return service.rollout.actor if service.rollout.generation == service.generation else service.actor
 
 
 def rollback(options: argparse.Namespace) -> int:

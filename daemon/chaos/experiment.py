@@ -39,6 +39,7 @@ class ControlChaos:
         tasks = choose(store, service, request, random.SystemRandom())
         busy.add(service.meta.id)
         try:
+            await call.audit(*tasks)
             report = await _Experiment(call, service, request, send).run(tasks)
         finally:
             busy.remove(service.meta.id)

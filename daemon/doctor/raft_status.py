@@ -93,6 +93,7 @@ class ControlRaft:
         context.leading()
         store = await context.current_store()
         wanted = lookup.find_node(store, request.node) if request.node else None
+        await context.audit()
         here = context.node_name(context.identity.node_id)
         if wanted is None or wanted.meta.id != context.identity.node_id:
             there = await hand_over(context, wanted)

@@ -13,7 +13,7 @@ import grpc.aio
 
 from daemon.errors import Kind, Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind
-from daemon.rpc.caller import ORIGIN_KEY, Caller, caller_of, forwarded_actor, metadata_of, origin_of
+from daemon.rpc.caller import ORIGIN_KEY, Caller, caller_of, forwarded_actor, metadata_of, origin_of, require_node
 from daemon.rpc.errors import abort, removal
 from daemon.rpc.trust import Trust
 from proto import objects_pb2 as objects
@@ -49,7 +49,8 @@ def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Stan
         caller = replace(caller, open_calls=standing.trust.admit(path, caller.certificate, is_node=is_node))
     who, tenant = _who(caller, standing), metadata_of(context, TENANT)
     if who is Who.VOTER and callers & Who.OPERATOR and (actor := forwarded_actor(context)):
-        return Caller(_passed_on(caller, actor), tenant, metadata_of(context, ORIGIN_KEY), open_calls=caller.open_calls)
+        origin = metadata_of(context, ORIGIN_KEY) or _name(caller, standing)
+        return Caller(_passed_on(caller, actor), tenant, origin, open_calls=caller.open_calls)
     if who is Who.OPERATOR and caller.peer is not None and not path.startswith("/fairway.v1.Control/"):
         standing.refuse_revoked(caller.peer)  # daemon/access/ refuses calls of Control, where the audit log sees it
     if who & callers:
@@ -79,6 +80,11 @@ def _who(caller: Caller, standing: Standing) -> Who:
     if node is None:
         return NOBODY
     return Who.VOTER if node.role == objects.NODE_ROLE_VOTER else Who.WORKER
+
+
+def _name(voter: Caller, standing: Standing) -> str:
+    node = standing.node(require_node(voter))
+    return node.meta.name if node is not None else ""
 
 
 def _passed_on(voter: Caller, actor: str) -> PeerIdentity | None:

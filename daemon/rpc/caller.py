@@ -26,7 +26,7 @@ class Caller:
 
     peer: PeerIdentity | None
     tenant: str = ""  # that it asks for
-    origin: str = field(default="", compare=False)  # its address; empty for a Unix socket
+    origin: str = field(default="", compare=False)  # its address; for a Unix socket, empty or the name of its host
     certificate: x509.Certificate | None = field(default=None, compare=False)  # None where a voter passed the call on
     open_calls: OpenCalls | None = field(default=None, compare=False)  # of its connection's CA
 

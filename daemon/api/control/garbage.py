@@ -32,6 +32,7 @@ class ControlGarbage:
     async def collect_garbage(
         self, request: messages.CollectGarbageRequest, call: Call
     ) -> messages.CollectGarbageReply:
+        await call.audit()
         passed = messages.CollectGarbageRequest(plan_only=request.plan_only, logs=request.logs, volumes=request.volumes)
         hosts, silent = await self._ask(
             call, request.nodes, lambda stub: stub.CollectGarbage(passed, timeout=COLLECT_S_MAX)

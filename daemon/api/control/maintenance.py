@@ -87,6 +87,7 @@ class ControlMaintenance:
     ) -> maintenance.ReadMaintenanceLogReply:
         if call.store.get(objects.Node, request.node_id) is None:
             raise Refused("the host has left the cluster, and its output with it")
+        await call.audit()
         reply: maintenance.ReadMaintenanceLogReply = await call.pass_on(
             request.node_id, "ReadMaintenanceLog", request, timeout=ANSWER_S_MAX
         )

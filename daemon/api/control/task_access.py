@@ -48,6 +48,7 @@ class ControlTaskAccess:
                 f"{request.target} has {len(running)} running tasks ({names}): name one of them, or stop the service "
                 f"with `fairway scale {task.app}/{task.service}=0`"
             )
+        await call.audit(task)
         ask = control.StopTaskRequest(task_id=task.meta.id, grace_ms=request.grace_ms)
         answer: control.StopTaskReply = await call.pass_on(task.node_id, "StopTask", ask)
         ended = objects.Task()
@@ -61,6 +62,7 @@ class ControlTaskAccess:
         running = [task for task in lookup.find_tasks(store, request.target) if _running(task)]
         if not running:
             lookup.running_task(store, request.target)  # says why not
+        await call.audit(*running[:TASKS_SIGNALLED_MAX])
         reply = control.SignalTasksReply()
         failures: list[str] = []
 
@@ -122,6 +124,7 @@ class ControlTaskAccess:
 
     async def copy_from(self, request: control.CopyFromRequest, call: Call, send: Send) -> None:
         task = call.entering(_running_task(call.store, request.target))
+        await call.audit(task)
         request.task_id = task.meta.id
         await call.pass_on(task.node_id, "CopyFrom", request, send)
 
@@ -130,6 +133,7 @@ class ControlTaskAccess:
         if first is None or not first.HasField("start"):
             raise Refused("the first message of a copy must contain its target")
         task = call.entering(_running_task(call.store, first.start.target))
+        await call.audit(task)
         first.start.task_id = task.meta.id
         reply: control.CopyToReply = await call.pass_on(task.node_id, "CopyTo", begun(first, receive))
         return reply
@@ -139,6 +143,7 @@ class ControlTaskAccess:
         if first is None or not first.HasField("start"):
             raise Refused("the first message of a forwarded connection must contain its target")
         task = call.entering(_running_task(call.store, first.start.target))
+        await call.audit(task)
         first.start.task_id, first.start.address = task.meta.id, task.address
 
         async def named(output: control.ForwardOutput) -> None:

@@ -67,6 +67,7 @@ class ControlTasks:
         if start.HasField("debug"):
             check_debug(store, task)
             start.debug.image_digest = debug_image(store, task, start.debug.image).manifest_digest
+        await call.audit(task)
         await call.pass_on(task.node_id, "Exec", begun(first, receive), send)
 
 

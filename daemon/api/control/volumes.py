@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from daemon import lookup
 from daemon.access.call import Call
 from daemon.commands.volume_import import plan_import
 from daemon.errors import Refused
@@ -23,6 +24,7 @@ class ControlVolumes:
         volume, _ = await call.commit(
             lambda store, now, new_id: swapped(plan_import(store, first.start, now, new_id, call.tenant))
         )
+        await call.audit(volume)
         passed = messages.ImportVolumeRequest(start=first.start)
         passed.start.volume_id = volume.meta.id
         reply: messages.ImportVolumeReply = await call.pass_on(volume.node_id, "ImportVolume", begun(passed, receive))
@@ -33,6 +35,7 @@ class ControlVolumes:
         from daemon.commands.volumes import plan_export
 
         node_id, asked = plan_export(await call.current_store(), request)
+        await call.audit(lookup.find_volume(call.store, request.volume))
         await call.pass_on(node_id, "ExportVolume", asked, send)
 
     async def change_volume(self, request: storage.ChangeVolumeRequest, call: Call) -> storage.ChangeVolumeReply:

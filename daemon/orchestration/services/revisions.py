@@ -100,6 +100,7 @@ def keep_revision(before: objects.Service, after: objects.Service, bytes_max: in
         reason=known.reason,
         failed=known.state not in (Rollout.STATE_UNSPECIFIED, Rollout.STATE_DONE),
         back_to=known.back_to,
+        actor=known.actor if known.generation else before.actor,
     )
     if before.spec.http.routes:
         after.revisions[-1].spec.http.ClearField("routes")  # a rollback keeps those of the present
