@@ -22,6 +22,7 @@ environment variables:
   FAIRWAY_SOCKET   Unix socket of fairwayd, like --socket
   FAIRWAY_TENANT   tenant to work in, like --tenant
   FAIRWAY_TOKEN    token to use instead of a context or socket ('fairway auth token create')
+  FAIRWAY_LOGIN    in a pipeline: link to log in with the job's ID token ('fairway auth provider show')
   FAIRWAY_ADDRESS  with a token: addresses to use instead of those in it
   FAIRWAY_CONFIG   folder of the contexts (default: ~/.config/fairway)
 Options override variables, and variables override the current context ('fairway context use').

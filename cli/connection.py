@@ -21,6 +21,7 @@ import grpc
 from cli import context_expiry, context_refresh, contexts, ssh
 from cli.addresses import SOCKET_DEFAULT, race, why_unreachable
 from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from cli.oidc import sessions
 from cli.printing.plain_replies import without_colours
 from proto import control_pb2_grpc
 from proto.rules.metadata import ALL_TENANTS, REFUSAL_CODE, TENANT
@@ -58,6 +59,7 @@ class Target:
     context: str = ""
     folder: Path | None = None  # where the context is stored, and kept current
     refresh: Callable[[Target], Target] | None = None  # called before each new connection
+    recover: Callable[[Target], Target] | None = None  # called once where the cluster no longer takes its certificate
 
     @property
     def is_ssh(self) -> bool:
@@ -73,7 +75,7 @@ def choose_target(context: str | None, socket_path: str | None, environment: Map
     if socket_path:
         return Target(socket=socket_path)
     if not context:
-        if _has_token(environment):
+        if _has_token(environment) or "FAIRWAY_LOGIN" in environment:
             return _token_target(environment)
         if given := environment.get("FAIRWAY_SOCKET"):
             return Target(socket=given)
@@ -92,9 +94,12 @@ def _has_token(environment: Mapping[str, str]) -> bool:
 
 
 def _token_target(environment: Mapping[str, str]) -> Target:
-    from cli.token_target import TokenSession  # slow to load
+    from cli.oidc.pipelines import PipelineSession  # both are slow to load
+    from cli.token_target import TokenSession
 
-    session = TokenSession(environment)
+    if _has_token(environment) and "FAIRWAY_LOGIN" in environment:
+        raise CommandFailed("", "FAIRWAY_TOKEN and FAIRWAY_LOGIN are both set; unset one")
+    session = TokenSession(environment) if _has_token(environment) else PipelineSession(environment)
 
     def refresh(target: Target) -> Target:
         addresses, pem = session.current()
@@ -105,7 +110,16 @@ def _token_target(environment: Mapping[str, str]) -> Target:
 
 def stored_target(known: contexts.Contexts, name: str) -> Target:
     chosen = known.find(name)
-    return Target(addresses=chosen.addresses, pem=contexts.read_pem(known, chosen), context=name, folder=known.folder)
+    target = Target(addresses=chosen.addresses, pem=contexts.read_pem(known, chosen), context=name, folder=known.folder)
+    if sessions.stored_login(known, name) is None:
+        return target
+
+    def refresh(current: Target, early: bool = False) -> Target:
+        sessions.refresh(known.folder, name, early=early)
+        now = contexts.read(known.folder)
+        return replace(current, pem=contexts.read_pem(now, now.find(name)))
+
+    return replace(target, refresh=refresh, recover=partial(refresh, early=True))
 
 
 def connect(options: argparse.Namespace, *, prompts: bool = True, all_tenants: bool = False) -> Cluster:
@@ -341,6 +355,10 @@ class Cluster:
                     return place, channel
                 without_leader.append(place)
             except grpc.RpcError as refusal:
+                if target.recover is not None and (_refusal_code(refusal) == "expired" or _is_refused_by_tls(refusal)):
+                    channel.close()
+                    self.target = replace(target.recover(target), recover=None)
+                    return self._open_best(asked, places)
                 if _is_final(refusal):
                     return place, channel
                 if refusal.code() == grpc.StatusCode.UNAVAILABLE and _is_refused_by_tls(refusal):

@@ -8,24 +8,30 @@ from collections.abc import Mapping
 
 from cli import exchange
 from cli.failure import EXIT_UNREACHABLE, CommandFailed
+from proto.accounts_api_pb2 import Ticket
 from proto.formats import keys, tickets
 
-VARIABLE = "FAIRWAY_TOKEN"
 ADDRESS_VARIABLE = "FAIRWAY_ADDRESS"
 REUSE_SECONDS_MAX = 30  # of a certificate, for new connections: voters and the CA may change during a long command
 
 
+def with_addresses_of(environment: Mapping[str, str], ticket: Ticket) -> Ticket:
+    given = environment.get(ADDRESS_VARIABLE, "").replace(",", " ").split()
+    return exchange.with_addresses(ticket, ADDRESS_VARIABLE, given)
+
+
 class TokenSession:
+    variable, kind = "FAIRWAY_TOKEN", tickets.TOKEN
+
     def __init__(self, environment: Mapping[str, str]) -> None:
         """Raises CommandFailed. An empty variable is an error: a missing secret must not select another identity."""
-        if not environment[VARIABLE].strip():
-            raise CommandFailed(VARIABLE, "the variable is empty; set it to a token, or unset it")
+        if not environment[self.variable].strip():
+            raise CommandFailed(self.variable, f"the variable is empty; set it to a {self.kind}, or unset it")
         try:
-            ticket = tickets.decode(tickets.TOKEN, environment[VARIABLE])
+            ticket = tickets.decode(self.kind, environment[self.variable])
         except ValueError as error:
-            raise CommandFailed(VARIABLE, str(error)) from None
-        given = environment.get(ADDRESS_VARIABLE, "").replace(",", " ").split()
-        self._ticket = exchange.with_addresses(ticket, ADDRESS_VARIABLE, given)
+            raise CommandFailed(self.variable, str(error)) from None
+        self._ticket = with_addresses_of(environment, ticket)
         self._key = keys.new_private_key()
         self._answer: exchange.Answer | None = None
         self._answered_s = 0.0
@@ -57,5 +63,8 @@ class TokenSession:
             ticket.addresses.extend(
                 each for each in self._answer.reply.credential.voters if each not in ticket.addresses
             )
-        self._answer = exchange.redeem(VARIABLE, ticket, self._key, patient=patient)
+        self._answer = self._exchange(ticket, patient)
         self._answered_s = now_s
+
+    def _exchange(self, ticket: Ticket, patient: bool) -> exchange.Answer:
+        return exchange.redeem(self.variable, ticket, self._key, patient=patient)

@@ -15,6 +15,7 @@ from daemon.config.settings import runtime_settings
 from daemon.host.system import System
 from daemon.identity.tls import NodeTls
 from daemon.maintenance.programs import Programs
+from daemon.oidc.web import Web
 from daemon.process.systemd import DescriptorStore
 from daemon.rpc.access import Gate
 from daemon.rpc.peers import Peers
@@ -107,6 +108,9 @@ class Machine:
 
     def peers(self, tls: NodeTls) -> Peers:
         return Peers(tls.channel_credentials)
+
+    def web(self) -> Web:
+        return Web()
 
     def portal(self, nursery: trio.Nursery) -> Portal:
         return Portal(nursery)

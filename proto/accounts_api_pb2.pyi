@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from proto import accounts_pb2 as _accounts_pb2
+from proto import oidc_pb2 as _oidc_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -54,11 +55,16 @@ class Ticket(_message.Message):
     CA_SHA256_FIELD_NUMBER: _builtins.int
     ACCOUNT_ID_FIELD_NUMBER: _builtins.int
     SECRET_FIELD_NUMBER: _builtins.int
+    OIDC_FIELD_NUMBER: _builtins.int
     ca_sha256: _builtins.bytes
     account_id: _builtins.str
     secret: _builtins.bytes
     @_builtins.property
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[Global___VoterAddress]: ...
+    @_builtins.property
+    def oidc(self) -> _oidc_pb2.OidcLink:
+        """in place of an account and its secret"""
+
     def __init__(
         self,
         *,
@@ -66,10 +72,11 @@ class Ticket(_message.Message):
         ca_sha256: _builtins.bytes = ...,
         account_id: _builtins.str = ...,
         secret: _builtins.bytes = ...,
+        oidc: _oidc_pb2.OidcLink | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["oidc", b"oidc"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["account_id", b"account_id", "addresses", b"addresses", "ca_sha256", b"ca_sha256", "secret", b"secret"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["account_id", b"account_id", "addresses", b"addresses", "ca_sha256", b"ca_sha256", "oidc", b"oidc", "secret", b"secret"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -407,20 +414,24 @@ class ExchangeRequest(_message.Message):
 
     CERTIFICATE_REQUEST_PEM_FIELD_NUMBER: _builtins.int
     ACCOUNT_FIELD_NUMBER: _builtins.int
+    OIDC_FIELD_NUMBER: _builtins.int
     certificate_request_pem: _builtins.bytes
     @_builtins.property
     def account(self) -> Global___AccountProof: ...
+    @_builtins.property
+    def oidc(self) -> _oidc_pb2.OidcRequest: ...
     def __init__(
         self,
         *,
         certificate_request_pem: _builtins.bytes = ...,
         account: Global___AccountProof | None = ...,
+        oidc: _oidc_pb2.OidcRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "proof", b"proof"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "oidc", b"oidc", "proof", b"proof"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "certificate_request_pem", b"certificate_request_pem", "proof", b"proof"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "certificate_request_pem", b"certificate_request_pem", "oidc", b"oidc", "proof", b"proof"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_proof: _TypeAlias = _typing.Literal["account"]  # noqa: Y015
+    _WhichOneofReturnType_proof: _TypeAlias = _typing.Literal["account", "oidc"]  # noqa: Y015
     _WhichOneofArgType_proof: _TypeAlias = _typing.Literal["proof", b"proof"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_proof) -> _WhichOneofReturnType_proof | None: ...
 
@@ -457,11 +468,13 @@ class ExchangeReply(_message.Message):
     CODE_FIELD_NUMBER: _builtins.int
     TRY_AGAIN_FIELD_NUMBER: _builtins.int
     CREDENTIAL_FIELD_NUMBER: _builtins.int
+    OIDC_ENVELOPE_FIELD_NUMBER: _builtins.int
     error: _builtins.str
     """empty: not refused"""
     code: _builtins.str
     """of the refusal, for programs"""
     try_again: _builtins.bool
+    oidc_envelope: _builtins.bytes
     @_builtins.property
     def credential(self) -> Global___Credential: ...
     def __init__(
@@ -471,10 +484,11 @@ class ExchangeReply(_message.Message):
         code: _builtins.str = ...,
         try_again: _builtins.bool = ...,
         credential: Global___Credential | None = ...,
+        oidc_envelope: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["credential", b"credential"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "credential", b"credential", "error", b"error", "try_again", b"try_again"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "credential", b"credential", "error", b"error", "oidc_envelope", b"oidc_envelope", "try_again", b"try_again"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

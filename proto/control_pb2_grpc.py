@@ -18,6 +18,7 @@ from proto import http_pb2 as proto_dot_http__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
 from proto import maintenance_pb2 as proto_dot_maintenance__pb2
 from proto import objects_pb2 as proto_dot_objects__pb2
+from proto import oidc_api_pb2 as proto_dot_oidc__api__pb2
 from proto import permissions_pb2 as proto_dot_permissions__pb2
 from proto import policy_api_pb2 as proto_dot_policy__api__pb2
 from proto import registries_pb2 as proto_dot_registries__pb2
@@ -684,6 +685,31 @@ class ControlStub:
                 request_serializer=proto_dot_accounts__api__pb2.RevokeAccountRequest.SerializeToString,
                 response_deserializer=proto_dot_accounts__api__pb2.AccountReply.FromString,
                 _registered_method=True)
+        self.SetProvider = channel.unary_unary(
+                '/fairway.v1.Control/SetProvider',
+                request_serializer=proto_dot_oidc__api__pb2.SetProviderRequest.SerializeToString,
+                response_deserializer=proto_dot_oidc__api__pb2.ProviderView.FromString,
+                _registered_method=True)
+        self.ListProviders = channel.unary_unary(
+                '/fairway.v1.Control/ListProviders',
+                request_serializer=proto_dot_oidc__api__pb2.ListProvidersRequest.SerializeToString,
+                response_deserializer=proto_dot_oidc__api__pb2.ListProvidersReply.FromString,
+                _registered_method=True)
+        self.RemoveProvider = channel.unary_unary(
+                '/fairway.v1.Control/RemoveProvider',
+                request_serializer=proto_dot_oidc__api__pb2.RemoveOidcRequest.SerializeToString,
+                response_deserializer=proto_dot_oidc__api__pb2.RemoveOidcReply.FromString,
+                _registered_method=True)
+        self.CreateRule = channel.unary_unary(
+                '/fairway.v1.Control/CreateRule',
+                request_serializer=proto_dot_oidc__api__pb2.CreateRuleRequest.SerializeToString,
+                response_deserializer=proto_dot_oidc__api__pb2.CreateRuleReply.FromString,
+                _registered_method=True)
+        self.RemoveRule = channel.unary_unary(
+                '/fairway.v1.Control/RemoveRule',
+                request_serializer=proto_dot_oidc__api__pb2.RemoveOidcRequest.SerializeToString,
+                response_deserializer=proto_dot_oidc__api__pb2.RemoveOidcReply.FromString,
+                _registered_method=True)
         self.GetCaller = channel.unary_unary(
                 '/fairway.v1.Control/GetCaller',
                 request_serializer=proto_dot_accounts__api__pb2.GetCallerRequest.SerializeToString,
@@ -1207,6 +1233,36 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RevokeAccount(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetProvider(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListProviders(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveProvider(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateRule(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveRule(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1839,6 +1895,31 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RevokeAccount,
                     request_deserializer=proto_dot_accounts__api__pb2.RevokeAccountRequest.FromString,
                     response_serializer=proto_dot_accounts__api__pb2.AccountReply.SerializeToString,
+            ),
+            'SetProvider': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetProvider,
+                    request_deserializer=proto_dot_oidc__api__pb2.SetProviderRequest.FromString,
+                    response_serializer=proto_dot_oidc__api__pb2.ProviderView.SerializeToString,
+            ),
+            'ListProviders': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListProviders,
+                    request_deserializer=proto_dot_oidc__api__pb2.ListProvidersRequest.FromString,
+                    response_serializer=proto_dot_oidc__api__pb2.ListProvidersReply.SerializeToString,
+            ),
+            'RemoveProvider': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveProvider,
+                    request_deserializer=proto_dot_oidc__api__pb2.RemoveOidcRequest.FromString,
+                    response_serializer=proto_dot_oidc__api__pb2.RemoveOidcReply.SerializeToString,
+            ),
+            'CreateRule': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateRule,
+                    request_deserializer=proto_dot_oidc__api__pb2.CreateRuleRequest.FromString,
+                    response_serializer=proto_dot_oidc__api__pb2.CreateRuleReply.SerializeToString,
+            ),
+            'RemoveRule': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveRule,
+                    request_deserializer=proto_dot_oidc__api__pb2.RemoveOidcRequest.FromString,
+                    response_serializer=proto_dot_oidc__api__pb2.RemoveOidcReply.SerializeToString,
             ),
             'GetCaller': grpc.unary_unary_rpc_method_handler(
                     servicer.GetCaller,
@@ -2654,6 +2735,141 @@ class Control:
             '/fairway.v1.Control/RevokeAccount',
             proto_dot_accounts__api__pb2.RevokeAccountRequest.SerializeToString,
             proto_dot_accounts__api__pb2.AccountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetProvider(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/SetProvider',
+            proto_dot_oidc__api__pb2.SetProviderRequest.SerializeToString,
+            proto_dot_oidc__api__pb2.ProviderView.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListProviders(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ListProviders',
+            proto_dot_oidc__api__pb2.ListProvidersRequest.SerializeToString,
+            proto_dot_oidc__api__pb2.ListProvidersReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveProvider(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RemoveProvider',
+            proto_dot_oidc__api__pb2.RemoveOidcRequest.SerializeToString,
+            proto_dot_oidc__api__pb2.RemoveOidcReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateRule(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/CreateRule',
+            proto_dot_oidc__api__pb2.CreateRuleRequest.SerializeToString,
+            proto_dot_oidc__api__pb2.CreateRuleReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveRule(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RemoveRule',
+            proto_dot_oidc__api__pb2.RemoveOidcRequest.SerializeToString,
+            proto_dot_oidc__api__pb2.RemoveOidcReply.FromString,
             options,
             channel_credentials,
             insecure,

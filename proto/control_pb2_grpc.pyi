@@ -22,6 +22,7 @@ from proto import http_pb2 as _http_pb2
 from proto import leaving_pb2 as _leaving_pb2
 from proto import maintenance_pb2 as _maintenance_pb2
 from proto import objects_pb2 as _objects_pb2
+from proto import oidc_api_pb2 as _oidc_api_pb2
 from proto import permissions_pb2 as _permissions_pb2
 from proto import policy_api_pb2 as _policy_api_pb2
 from proto import registries_pb2 as _registries_pb2
@@ -352,6 +353,11 @@ class ControlStub:
     ListAccounts: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.ListAccountsRequest, _accounts_api_pb2.ListAccountsReply]
     ChangeGrant: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.ChangeGrantRequest, _accounts_api_pb2.AccountReply]
     RevokeAccount: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.RevokeAccountRequest, _accounts_api_pb2.AccountReply]
+    SetProvider: _grpc.UnaryUnaryMultiCallable[_oidc_api_pb2.SetProviderRequest, _oidc_api_pb2.ProviderView]
+    ListProviders: _grpc.UnaryUnaryMultiCallable[_oidc_api_pb2.ListProvidersRequest, _oidc_api_pb2.ListProvidersReply]
+    RemoveProvider: _grpc.UnaryUnaryMultiCallable[_oidc_api_pb2.RemoveOidcRequest, _oidc_api_pb2.RemoveOidcReply]
+    CreateRule: _grpc.UnaryUnaryMultiCallable[_oidc_api_pb2.CreateRuleRequest, _oidc_api_pb2.CreateRuleReply]
+    RemoveRule: _grpc.UnaryUnaryMultiCallable[_oidc_api_pb2.RemoveOidcRequest, _oidc_api_pb2.RemoveOidcReply]
     GetCaller: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.GetCallerRequest, _accounts_api_pb2.GetCallerReply]
     """Who the caller is, and whether it may do something."""
     CheckAccess: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.CheckAccessRequest, _accounts_api_pb2.CheckAccessReply]
@@ -495,6 +501,11 @@ class ControlAsyncStub(ControlStub):
     ListAccounts: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.ListAccountsRequest, _accounts_api_pb2.ListAccountsReply]  # type: ignore[assignment]
     ChangeGrant: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.ChangeGrantRequest, _accounts_api_pb2.AccountReply]  # type: ignore[assignment]
     RevokeAccount: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.RevokeAccountRequest, _accounts_api_pb2.AccountReply]  # type: ignore[assignment]
+    SetProvider: _aio.UnaryUnaryMultiCallable[_oidc_api_pb2.SetProviderRequest, _oidc_api_pb2.ProviderView]  # type: ignore[assignment]
+    ListProviders: _aio.UnaryUnaryMultiCallable[_oidc_api_pb2.ListProvidersRequest, _oidc_api_pb2.ListProvidersReply]  # type: ignore[assignment]
+    RemoveProvider: _aio.UnaryUnaryMultiCallable[_oidc_api_pb2.RemoveOidcRequest, _oidc_api_pb2.RemoveOidcReply]  # type: ignore[assignment]
+    CreateRule: _aio.UnaryUnaryMultiCallable[_oidc_api_pb2.CreateRuleRequest, _oidc_api_pb2.CreateRuleReply]  # type: ignore[assignment]
+    RemoveRule: _aio.UnaryUnaryMultiCallable[_oidc_api_pb2.RemoveOidcRequest, _oidc_api_pb2.RemoveOidcReply]  # type: ignore[assignment]
     GetCaller: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.GetCallerRequest, _accounts_api_pb2.GetCallerReply]  # type: ignore[assignment]
     """Who the caller is, and whether it may do something."""
     CheckAccess: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.CheckAccessRequest, _accounts_api_pb2.CheckAccessReply]  # type: ignore[assignment]
@@ -719,6 +730,41 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _accounts_api_pb2.RevokeAccountRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_accounts_api_pb2.AccountReply, _abc.Awaitable[_accounts_api_pb2.AccountReply]]: ...
+
+    @_abc_1.abstractmethod
+    def SetProvider(
+        self,
+        request: _oidc_api_pb2.SetProviderRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_oidc_api_pb2.ProviderView, _abc.Awaitable[_oidc_api_pb2.ProviderView]]: ...
+
+    @_abc_1.abstractmethod
+    def ListProviders(
+        self,
+        request: _oidc_api_pb2.ListProvidersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_oidc_api_pb2.ListProvidersReply, _abc.Awaitable[_oidc_api_pb2.ListProvidersReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveProvider(
+        self,
+        request: _oidc_api_pb2.RemoveOidcRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_oidc_api_pb2.RemoveOidcReply, _abc.Awaitable[_oidc_api_pb2.RemoveOidcReply]]: ...
+
+    @_abc_1.abstractmethod
+    def CreateRule(
+        self,
+        request: _oidc_api_pb2.CreateRuleRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_oidc_api_pb2.CreateRuleReply, _abc.Awaitable[_oidc_api_pb2.CreateRuleReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveRule(
+        self,
+        request: _oidc_api_pb2.RemoveOidcRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_oidc_api_pb2.RemoveOidcReply, _abc.Awaitable[_oidc_api_pb2.RemoveOidcReply]]: ...
 
     @_abc_1.abstractmethod
     def GetCaller(

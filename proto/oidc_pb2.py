@@ -38,7 +38,7 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x10proto/oidc.proto\x12\nfairway.v1\x1a\x14proto/accounts.proto\x1a\x11proto/nodes.proto\"\xe3\x02\n\x0cOidcProvider\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12+\n\x04kind\x18\x02 \x01(\x0e\x32\x1d.fairway.v1.OidcProvider.Kind\x12\x0e\n\x06issuer\x18\x03 \x01(\t\x12\x10\n\x08\x61udience\x18\x04 \x01(\t\x12\x0e\n\x06\x63\x61_pem\x18\x05 \x01(\t\x12\x10\n\x08valid_ms\x18\x06 \x01(\r\x12\x1c\n\x14sealed_client_secret\x18\x07 \x01(\x0c\x12\x1a\n\x12sealed_session_key\x18\x08 \x01(\x0c\x12\x0e\n\x06scopes\x18\t \x03(\t\x12\x14\n\x0cgroups_claim\x18\n \x01(\t\x12\x12\n\nname_claim\x18\x0b \x01(\t\"N\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\x0e\n\nKIND_LOGIN\x10\x01\x12\x0f\n\x0bKIND_GITHUB\x10\x02\x12\x0f\n\x0bKIND_GITLAB\x10\x03\"\x94\x02\n\x08OidcRule\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x10\n\x08provider\x18\x02 \x01(\t\x12 \n\x05grant\x18\x03 \x01(\x0b\x32\x11.fairway.v1.Grant\x12\r\n\x05group\x18\x04 \x01(\t\x12\x12\n\nrepository\x18\x05 \x01(\t\x12\x0e\n\x06\x62ranch\x18\x06 \x01(\t\x12\x0b\n\x03tag\x18\x07 \x01(\t\x12\x13\n\x0b\x65nvironment\x18\x08 \x01(\t\x12\x30\n\x06\x63laims\x18\t \x03(\x0b\x32 .fairway.v1.OidcRule.ClaimsEntry\x1a-\n\x0b\x43laimsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"d\n\x12SetProviderRequest\x12*\n\x08provider\x18\x01 \x01(\x0b\x32\x18.fairway.v1.OidcProvider\x12\x0e\n\x06update\x18\x02 \x03(\t\x12\x12\n\nskip_check\x18\x03 \x01(\x08\"\x88\x01\n\x0cProviderView\x12*\n\x08provider\x18\x01 \x01(\x0b\x32\x18.fairway.v1.OidcProvider\x12#\n\x05rules\x18\x02 \x03(\x0b\x32\x14.fairway.v1.OidcRule\x12\x0c\n\x04link\x18\x03 \x01(\t\x12\x19\n\x11has_client_secret\x18\x04 \x01(\x08\"\x16\n\x14ListProvidersRequest\"A\n\x12ListProvidersReply\x12+\n\tproviders\x18\x01 \x03(\x0b\x32\x18.fairway.v1.ProviderView\"7\n\x11\x43reateRuleRequest\x12\"\n\x04rule\x18\x01 \x01(\x0b\x32\x14.fairway.v1.OidcRule\"!\n\x11RemoveOidcRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"#\n\x0fRemoveOidcReply\x12\x10\n\x08\x61\x63\x63ounts\x18\x01 \x03(\t\"\x94\x02\n\x0bOidcRequest\x12\x10\n\x08provider\x18\x01 \x01(\t\x12\x18\n\x0e\x63ode_challenge\x18\x02 \x01(\tH\x00\x12,\n\x04poll\x18\x03 \x01(\x0b\x32\x1c.fairway.v1.OidcRequest.PollH\x00\x12*\n\x07refresh\x18\x04 \x01(\x0b\x32\x17.fairway.v1.OidcSessionH\x00\x12)\n\x06logout\x18\x05 \x01(\x0b\x32\x17.fairway.v1.OidcSessionH\x00\x12\x18\n\x0epipeline_token\x18\x06 \x01(\tH\x00\x1a\x32\n\x04Poll\x12\x13\n\x0b\x64\x65vice_code\x18\x01 \x01(\t\x12\x15\n\rcode_verifier\x18\x02 \x01(\tB\x06\n\x04step\"?\n\x0bOidcSession\x12\x12\n\naccount_id\x18\x01 \x01(\t\x12\x1c\n\x14sealed_refresh_token\x18\x02 \x01(\x0c\"\xeb\x02\n\tOidcReply\x12,\n\x06\x64\x65vice\x18\x01 \x01(\x0b\x32\x1c.fairway.v1.OidcReply.Device\x12(\n\x04wait\x18\x02 \x01(\x0e\x32\x1a.fairway.v1.OidcReply.Wait\x12(\n\x07session\x18\x03 \x01(\x0b\x32\x17.fairway.v1.OidcSession\x1a\x97\x01\n\x06\x44\x65vice\x12\x13\n\x0b\x64\x65vice_code\x18\x01 \x01(\t\x12\x11\n\tuser_code\x18\x02 \x01(\t\x12\x18\n\x10verification_uri\x18\x03 \x01(\t\x12!\n\x19verification_uri_complete\x18\x04 \x01(\t\x12\x14\n\x0c\x65xpires_in_s\x18\x05 \x01(\r\x12\x12\n\ninterval_s\x18\x06 \x01(\r\"B\n\x04Wait\x12\x14\n\x10WAIT_UNSPECIFIED\x10\x00\x12\x10\n\x0cWAIT_PENDING\x10\x01\x12\x12\n\x0eWAIT_SLOW_DOWN\x10\x02\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x10proto/oidc.proto\x12\nfairway.v1\x1a\x14proto/accounts.proto\x1a\x11proto/nodes.proto\"\xe3\x02\n\x0cOidcProvider\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12+\n\x04kind\x18\x02 \x01(\x0e\x32\x1d.fairway.v1.OidcProvider.Kind\x12\x0e\n\x06issuer\x18\x03 \x01(\t\x12\x10\n\x08\x61udience\x18\x04 \x01(\t\x12\x0e\n\x06\x63\x61_pem\x18\x05 \x01(\t\x12\x10\n\x08valid_ms\x18\x06 \x01(\r\x12\x1a\n\x12sealed_session_key\x18\x08 \x01(\x0c\x12\x1c\n\x14sealed_client_secret\x18\x07 \x01(\x0c\x12\x0e\n\x06scopes\x18\t \x03(\t\x12\x14\n\x0cgroups_claim\x18\n \x01(\t\x12\x12\n\nname_claim\x18\x0b \x01(\t\"N\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\x0e\n\nKIND_LOGIN\x10\x01\x12\x0f\n\x0bKIND_GITHUB\x10\x02\x12\x0f\n\x0bKIND_GITLAB\x10\x03\"\x94\x02\n\x08OidcRule\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x10\n\x08provider\x18\x02 \x01(\t\x12 \n\x05grant\x18\x03 \x01(\x0b\x32\x11.fairway.v1.Grant\x12\r\n\x05group\x18\x04 \x01(\t\x12\x12\n\nrepository\x18\x05 \x01(\t\x12\x0e\n\x06\x62ranch\x18\x06 \x01(\t\x12\x0b\n\x03tag\x18\x07 \x01(\t\x12\x13\n\x0b\x65nvironment\x18\x08 \x01(\t\x12\x30\n\x06\x63laims\x18\t \x03(\x0b\x32 .fairway.v1.OidcRule.ClaimsEntry\x1a-\n\x0b\x43laimsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"o\n\x08OidcLink\x12\x10\n\x08provider\x18\x01 \x01(\t\x12+\n\x04kind\x18\x02 \x01(\x0e\x32\x1d.fairway.v1.OidcProvider.Kind\x12\x10\n\x08\x61udience\x18\x03 \x01(\t\x12\x12\n\npublic_key\x18\x04 \x01(\x0c\"E\n\x0bOidcRequest\x12\x10\n\x08provider\x18\x01 \x01(\t\x12\x12\n\npublic_key\x18\x02 \x01(\x0c\x12\x10\n\x08\x65nvelope\x18\x03 \x01(\x0c\"\xfc\x01\n\x08OidcStep\x12\x18\n\x0e\x63ode_challenge\x18\x01 \x01(\tH\x00\x12)\n\x04poll\x18\x02 \x01(\x0b\x32\x19.fairway.v1.OidcStep.PollH\x00\x12*\n\x07refresh\x18\x03 \x01(\x0b\x32\x17.fairway.v1.OidcSessionH\x00\x12)\n\x06logout\x18\x04 \x01(\x0b\x32\x17.fairway.v1.OidcSessionH\x00\x12\x18\n\x0epipeline_token\x18\x05 \x01(\tH\x00\x1a\x32\n\x04Poll\x12\x13\n\x0b\x64\x65vice_code\x18\x01 \x01(\t\x12\x15\n\rcode_verifier\x18\x02 \x01(\tB\x06\n\x04step\"?\n\x0bOidcSession\x12\x12\n\naccount_id\x18\x01 \x01(\t\x12\x1c\n\x14sealed_refresh_token\x18\x02 \x01(\x0c\"\xcf\x03\n\tOidcReply\x12.\n\x07outcome\x18\x01 \x01(\x0e\x32\x1d.fairway.v1.OidcReply.Outcome\x12\x0f\n\x07problem\x18\x02 \x01(\t\x12,\n\x06\x64\x65vice\x18\x03 \x01(\x0b\x32\x1c.fairway.v1.OidcReply.Device\x12(\n\x07session\x18\x04 \x01(\x0b\x32\x17.fairway.v1.OidcSession\x1a\x97\x01\n\x06\x44\x65vice\x12\x13\n\x0b\x64\x65vice_code\x18\x01 \x01(\t\x12\x11\n\tuser_code\x18\x02 \x01(\t\x12\x18\n\x10verification_uri\x18\x03 \x01(\t\x12!\n\x19verification_uri_complete\x18\x04 \x01(\t\x12\x14\n\x0c\x65xpires_in_s\x18\x05 \x01(\r\x12\x12\n\ninterval_s\x18\x06 \x01(\r\"\x8e\x01\n\x07Outcome\x12\x17\n\x13OUTCOME_UNSPECIFIED\x10\x00\x12\x10\n\x0cOUTCOME_DONE\x10\x01\x12\x13\n\x0fOUTCOME_PENDING\x10\x02\x12\x15\n\x11OUTCOME_SLOW_DOWN\x10\x03\x12\x17\n\x13OUTCOME_UNAVAILABLE\x10\x04\x12\x13\n\x0fOUTCOME_REFUSED\x10\x05\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -55,30 +55,20 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_OIDCRULE']._serialized_end=708
   _globals['_OIDCRULE_CLAIMSENTRY']._serialized_start=663
   _globals['_OIDCRULE_CLAIMSENTRY']._serialized_end=708
-  _globals['_SETPROVIDERREQUEST']._serialized_start=710
-  _globals['_SETPROVIDERREQUEST']._serialized_end=810
-  _globals['_PROVIDERVIEW']._serialized_start=813
-  _globals['_PROVIDERVIEW']._serialized_end=949
-  _globals['_LISTPROVIDERSREQUEST']._serialized_start=951
-  _globals['_LISTPROVIDERSREQUEST']._serialized_end=973
-  _globals['_LISTPROVIDERSREPLY']._serialized_start=975
-  _globals['_LISTPROVIDERSREPLY']._serialized_end=1040
-  _globals['_CREATERULEREQUEST']._serialized_start=1042
-  _globals['_CREATERULEREQUEST']._serialized_end=1097
-  _globals['_REMOVEOIDCREQUEST']._serialized_start=1099
-  _globals['_REMOVEOIDCREQUEST']._serialized_end=1132
-  _globals['_REMOVEOIDCREPLY']._serialized_start=1134
-  _globals['_REMOVEOIDCREPLY']._serialized_end=1169
-  _globals['_OIDCREQUEST']._serialized_start=1172
-  _globals['_OIDCREQUEST']._serialized_end=1448
-  _globals['_OIDCREQUEST_POLL']._serialized_start=1390
-  _globals['_OIDCREQUEST_POLL']._serialized_end=1440
-  _globals['_OIDCSESSION']._serialized_start=1450
-  _globals['_OIDCSESSION']._serialized_end=1513
-  _globals['_OIDCREPLY']._serialized_start=1516
-  _globals['_OIDCREPLY']._serialized_end=1879
-  _globals['_OIDCREPLY_DEVICE']._serialized_start=1660
-  _globals['_OIDCREPLY_DEVICE']._serialized_end=1811
-  _globals['_OIDCREPLY_WAIT']._serialized_start=1813
-  _globals['_OIDCREPLY_WAIT']._serialized_end=1879
+  _globals['_OIDCLINK']._serialized_start=710
+  _globals['_OIDCLINK']._serialized_end=821
+  _globals['_OIDCREQUEST']._serialized_start=823
+  _globals['_OIDCREQUEST']._serialized_end=892
+  _globals['_OIDCSTEP']._serialized_start=895
+  _globals['_OIDCSTEP']._serialized_end=1147
+  _globals['_OIDCSTEP_POLL']._serialized_start=1089
+  _globals['_OIDCSTEP_POLL']._serialized_end=1139
+  _globals['_OIDCSESSION']._serialized_start=1149
+  _globals['_OIDCSESSION']._serialized_end=1212
+  _globals['_OIDCREPLY']._serialized_start=1215
+  _globals['_OIDCREPLY']._serialized_end=1678
+  _globals['_OIDCREPLY_DEVICE']._serialized_start=1382
+  _globals['_OIDCREPLY_DEVICE']._serialized_end=1533
+  _globals['_OIDCREPLY_OUTCOME']._serialized_start=1536
+  _globals['_OIDCREPLY_OUTCOME']._serialized_end=1678
 # @@protoc_insertion_point(module_scope)

@@ -56,8 +56,8 @@ class OidcProvider(_message.Message):
     AUDIENCE_FIELD_NUMBER: _builtins.int
     CA_PEM_FIELD_NUMBER: _builtins.int
     VALID_MS_FIELD_NUMBER: _builtins.int
-    SEALED_CLIENT_SECRET_FIELD_NUMBER: _builtins.int
     SEALED_SESSION_KEY_FIELD_NUMBER: _builtins.int
+    SEALED_CLIENT_SECRET_FIELD_NUMBER: _builtins.int
     SCOPES_FIELD_NUMBER: _builtins.int
     GROUPS_CLAIM_FIELD_NUMBER: _builtins.int
     NAME_CLAIM_FIELD_NUMBER: _builtins.int
@@ -70,10 +70,10 @@ class OidcProvider(_message.Message):
     """trusted instead of the host's CAs"""
     valid_ms: _builtins.int
     """of each certificate"""
+    sealed_session_key: _builtins.bytes
+    """opens envelopes, and the refresh tokens that clients keep"""
     sealed_client_secret: _builtins.bytes
     """Only for logins:"""
-    sealed_session_key: _builtins.bytes
-    """encrypts the refresh tokens that clients keep"""
     groups_claim: _builtins.str
     name_claim: _builtins.str
     @_builtins.property
@@ -89,8 +89,8 @@ class OidcProvider(_message.Message):
         audience: _builtins.str = ...,
         ca_pem: _builtins.str = ...,
         valid_ms: _builtins.int = ...,
-        sealed_client_secret: _builtins.bytes = ...,
         sealed_session_key: _builtins.bytes = ...,
+        sealed_client_secret: _builtins.bytes = ...,
         scopes: _abc.Iterable[_builtins.str] | None = ...,
         groups_claim: _builtins.str = ...,
         name_claim: _builtins.str = ...,
@@ -105,7 +105,7 @@ Global___OidcProvider: _TypeAlias = OidcProvider  # noqa: Y015
 
 @_typing.final
 class OidcRule(_message.Message):
-    """Gives a grant to tokens that meet all its conditions. Patterns: proto/rules/claim_patterns.py. Needs feature level 6."""
+    """Gives a grant to tokens that meet all its conditions. Patterns: daemon/oidc/claims.py. Needs feature level 6."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -175,166 +175,68 @@ class OidcRule(_message.Message):
 Global___OidcRule: _TypeAlias = OidcRule  # noqa: Y015
 
 @_typing.final
-class SetProviderRequest(_message.Message):
+class OidcLink(_message.Message):
+    """In the Ticket of a link, which has no secret."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     PROVIDER_FIELD_NUMBER: _builtins.int
-    UPDATE_FIELD_NUMBER: _builtins.int
-    SKIP_CHECK_FIELD_NUMBER: _builtins.int
-    skip_check: _builtins.bool
-    """do not ask the issuer for its configuration"""
-    @_builtins.property
-    def provider(self) -> Global___OidcProvider:
-        """with its secret in the clear"""
-
-    @_builtins.property
-    def update(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """names of the fields to change in an existing provider; empty: create it"""
-
+    KIND_FIELD_NUMBER: _builtins.int
+    AUDIENCE_FIELD_NUMBER: _builtins.int
+    PUBLIC_KEY_FIELD_NUMBER: _builtins.int
+    provider: _builtins.str
+    kind: Global___OidcProvider.Kind.ValueType
+    audience: _builtins.str
+    """for pipelines: whoever answers at the join port could name another service's"""
+    public_key: _builtins.bytes
+    """see proto/formats/envelopes.py"""
     def __init__(
         self,
         *,
-        provider: Global___OidcProvider | None = ...,
-        update: _abc.Iterable[_builtins.str] | None = ...,
-        skip_check: _builtins.bool = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["provider", b"provider"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["provider", b"provider", "skip_check", b"skip_check", "update", b"update"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___SetProviderRequest: _TypeAlias = SetProviderRequest  # noqa: Y015
-
-@_typing.final
-class ProviderView(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    PROVIDER_FIELD_NUMBER: _builtins.int
-    RULES_FIELD_NUMBER: _builtins.int
-    LINK_FIELD_NUMBER: _builtins.int
-    HAS_CLIENT_SECRET_FIELD_NUMBER: _builtins.int
-    link: _builtins.str
-    """for `fairway auth login`; not secret"""
-    has_client_secret: _builtins.bool
-    @_builtins.property
-    def provider(self) -> Global___OidcProvider: ...
-    @_builtins.property
-    def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___OidcRule]: ...
-    def __init__(
-        self,
-        *,
-        provider: Global___OidcProvider | None = ...,
-        rules: _abc.Iterable[Global___OidcRule] | None = ...,
-        link: _builtins.str = ...,
-        has_client_secret: _builtins.bool = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["provider", b"provider"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_client_secret", b"has_client_secret", "link", b"link", "provider", b"provider", "rules", b"rules"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ProviderView: _TypeAlias = ProviderView  # noqa: Y015
-
-@_typing.final
-class ListProvidersRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    def __init__(
-        self,
+        provider: _builtins.str = ...,
+        kind: Global___OidcProvider.Kind.ValueType = ...,
+        audience: _builtins.str = ...,
+        public_key: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audience", b"audience", "kind", b"kind", "provider", b"provider", "public_key", b"public_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___ListProvidersRequest: _TypeAlias = ListProvidersRequest  # noqa: Y015
-
-@_typing.final
-class ListProvidersReply(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    PROVIDERS_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def providers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProviderView]: ...
-    def __init__(
-        self,
-        *,
-        providers: _abc.Iterable[Global___ProviderView] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["providers", b"providers"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ListProvidersReply: _TypeAlias = ListProvidersReply  # noqa: Y015
-
-@_typing.final
-class CreateRuleRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    RULE_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def rule(self) -> Global___OidcRule: ...
-    def __init__(
-        self,
-        *,
-        rule: Global___OidcRule | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["rule", b"rule"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["rule", b"rule"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___CreateRuleRequest: _TypeAlias = CreateRuleRequest  # noqa: Y015
-
-@_typing.final
-class RemoveOidcRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NAME_FIELD_NUMBER: _builtins.int
-    name: _builtins.str
-    def __init__(
-        self,
-        *,
-        name: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RemoveOidcRequest: _TypeAlias = RemoveOidcRequest  # noqa: Y015
-
-@_typing.final
-class RemoveOidcReply(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    ACCOUNTS_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def accounts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
-    def __init__(
-        self,
-        *,
-        accounts: _abc.Iterable[_builtins.str] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accounts", b"accounts"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RemoveOidcReply: _TypeAlias = RemoveOidcReply  # noqa: Y015
+Global___OidcLink: _TypeAlias = OidcLink  # noqa: Y015
 
 @_typing.final
 class OidcRequest(_message.Message):
     """At the join port. The leader talks to the provider, so clients need neither its CA nor the client secret."""
 
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROVIDER_FIELD_NUMBER: _builtins.int
+    PUBLIC_KEY_FIELD_NUMBER: _builtins.int
+    ENVELOPE_FIELD_NUMBER: _builtins.int
+    provider: _builtins.str
+    public_key: _builtins.bytes
+    """the client's, for this request; see proto/formats/envelopes.py"""
+    envelope: _builtins.bytes
+    """with an OidcStep; that of the answer has an OidcReply"""
+    def __init__(
+        self,
+        *,
+        provider: _builtins.str = ...,
+        public_key: _builtins.bytes = ...,
+        envelope: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["envelope", b"envelope", "provider", b"provider", "public_key", b"public_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OidcRequest: _TypeAlias = OidcRequest  # noqa: Y015
+
+@_typing.final
+class OidcStep(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final
@@ -357,18 +259,16 @@ class OidcRequest(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    PROVIDER_FIELD_NUMBER: _builtins.int
     CODE_CHALLENGE_FIELD_NUMBER: _builtins.int
     POLL_FIELD_NUMBER: _builtins.int
     REFRESH_FIELD_NUMBER: _builtins.int
     LOGOUT_FIELD_NUMBER: _builtins.int
     PIPELINE_TOKEN_FIELD_NUMBER: _builtins.int
-    provider: _builtins.str
     code_challenge: _builtins.str
     """begins a login (RFC 7636, S256)"""
     pipeline_token: _builtins.str
     @_builtins.property
-    def poll(self) -> Global___OidcRequest.Poll: ...
+    def poll(self) -> Global___OidcStep.Poll: ...
     @_builtins.property
     def refresh(self) -> Global___OidcSession: ...
     @_builtins.property
@@ -376,22 +276,21 @@ class OidcRequest(_message.Message):
     def __init__(
         self,
         *,
-        provider: _builtins.str = ...,
         code_challenge: _builtins.str = ...,
-        poll: Global___OidcRequest.Poll | None = ...,
+        poll: Global___OidcStep.Poll | None = ...,
         refresh: Global___OidcSession | None = ...,
         logout: Global___OidcSession | None = ...,
         pipeline_token: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["code_challenge", b"code_challenge", "logout", b"logout", "pipeline_token", b"pipeline_token", "poll", b"poll", "refresh", b"refresh", "step", b"step"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code_challenge", b"code_challenge", "logout", b"logout", "pipeline_token", b"pipeline_token", "poll", b"poll", "provider", b"provider", "refresh", b"refresh", "step", b"step"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code_challenge", b"code_challenge", "logout", b"logout", "pipeline_token", b"pipeline_token", "poll", b"poll", "refresh", b"refresh", "step", b"step"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_step: _TypeAlias = _typing.Literal["code_challenge", "poll", "refresh", "logout", "pipeline_token"]  # noqa: Y015
     _WhichOneofArgType_step: _TypeAlias = _typing.Literal["step", b"step"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_step) -> _WhichOneofReturnType_step | None: ...
 
-Global___OidcRequest: _TypeAlias = OidcRequest  # noqa: Y015
+Global___OidcStep: _TypeAlias = OidcStep  # noqa: Y015
 
 @_typing.final
 class OidcSession(_message.Message):
@@ -420,20 +319,28 @@ Global___OidcSession: _TypeAlias = OidcSession  # noqa: Y015
 class OidcReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    class _Wait:
+    class _Outcome:
         ValueType = _typing.NewType("ValueType", _builtins.int)
         V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _WaitEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[OidcReply._Wait.ValueType], _builtins.type):
+    class _OutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[OidcReply._Outcome.ValueType], _builtins.type):
         DESCRIPTOR: _descriptor.EnumDescriptor
-        WAIT_UNSPECIFIED: OidcReply._Wait.ValueType  # 0
-        WAIT_PENDING: OidcReply._Wait.ValueType  # 1
-        WAIT_SLOW_DOWN: OidcReply._Wait.ValueType  # 2
+        OUTCOME_UNSPECIFIED: OidcReply._Outcome.ValueType  # 0
+        OUTCOME_DONE: OidcReply._Outcome.ValueType  # 1
+        OUTCOME_PENDING: OidcReply._Outcome.ValueType  # 2
+        OUTCOME_SLOW_DOWN: OidcReply._Outcome.ValueType  # 3
+        OUTCOME_UNAVAILABLE: OidcReply._Outcome.ValueType  # 4
+        """the same step may work later"""
+        OUTCOME_REFUSED: OidcReply._Outcome.ValueType  # 5
 
-    class Wait(_Wait, metaclass=_WaitEnumTypeWrapper): ...
-    WAIT_UNSPECIFIED: OidcReply.Wait.ValueType  # 0
-    WAIT_PENDING: OidcReply.Wait.ValueType  # 1
-    WAIT_SLOW_DOWN: OidcReply.Wait.ValueType  # 2
+    class Outcome(_Outcome, metaclass=_OutcomeEnumTypeWrapper): ...
+    OUTCOME_UNSPECIFIED: OidcReply.Outcome.ValueType  # 0
+    OUTCOME_DONE: OidcReply.Outcome.ValueType  # 1
+    OUTCOME_PENDING: OidcReply.Outcome.ValueType  # 2
+    OUTCOME_SLOW_DOWN: OidcReply.Outcome.ValueType  # 3
+    OUTCOME_UNAVAILABLE: OidcReply.Outcome.ValueType  # 4
+    """the same step may work later"""
+    OUTCOME_REFUSED: OidcReply.Outcome.ValueType  # 5
 
     @_typing.final
     class Device(_message.Message):
@@ -469,26 +376,29 @@ class OidcReply(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    OUTCOME_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
     DEVICE_FIELD_NUMBER: _builtins.int
-    WAIT_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
-    wait: Global___OidcReply.Wait.ValueType
+    outcome: Global___OidcReply.Outcome.ValueType
+    problem: _builtins.str
     @_builtins.property
     def device(self) -> Global___OidcReply.Device: ...
     @_builtins.property
     def session(self) -> Global___OidcSession:
-        """replaces the client's; may come with a refusal, as refresh tokens work only once"""
+        """replaces the client's, whatever the outcome: refresh tokens may work only once"""
 
     def __init__(
         self,
         *,
+        outcome: Global___OidcReply.Outcome.ValueType = ...,
+        problem: _builtins.str = ...,
         device: Global___OidcReply.Device | None = ...,
-        wait: Global___OidcReply.Wait.ValueType = ...,
         session: Global___OidcSession | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "session", b"session"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "session", b"session", "wait", b"wait"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "outcome", b"outcome", "problem", b"problem", "session", b"session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -13,6 +13,7 @@ from cli.catalogue.images import IMAGES
 from cli.catalogue.maintenance import MAINTENANCE
 from cli.catalogue.migration import MIGRATION
 from cli.catalogue.objects import OBJECT_FAMILIES, OBJECTS
+from cli.catalogue.oidc import OIDC
 from cli.catalogue.permissions import PERMISSIONS
 from cli.catalogue.policies import POLICY
 from cli.catalogue.routes import ROUTES
@@ -60,6 +61,8 @@ FAMILIES = {
     **OBJECT_FAMILIES,
     "auth": "manage people, tokens and their rights",
     "auth token": "create tokens for programs",
+    "auth provider": "manage OpenID Connect providers for logins and pipelines",
+    "auth rule": "map groups and repositories to grants",
     "token": "manage join tokens",
     "raft": "manage Raft consensus",
     "backup": "manage backups of the cluster's state",
@@ -87,5 +90,6 @@ COMMANDS: tuple[Command, ...] = (
     *CLUSTER,
     *MAINTENANCE,
     *AUTH,
+    *OIDC,
     *STATE,
 )

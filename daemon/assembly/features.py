@@ -31,6 +31,7 @@ from daemon.api.control.images import ControlImages
 from daemon.api.control.jobs import ControlJobs
 from daemon.api.control.maintenance import ControlMaintenance
 from daemon.api.control.objects import ControlObjects
+from daemon.api.control.oidc import ControlOidc
 from daemon.api.control.permissions import ControlPermissions
 from daemon.api.control.policies import ControlPolicies
 from daemon.api.control.project_files import ControlShipped
@@ -68,6 +69,7 @@ from daemon.known_peers import keep_peers_known
 from daemon.leader.loops import Loop, changes_to
 from daemon.maintenance.leading import Maintainer
 from daemon.maintenance.on_host import HostMaintenance
+from daemon.oidc.exchange import OidcExchange
 from daemon.pulling.blob_sending import BlobSending
 from daemon.pulling.wanted_pulls import WantedPulls
 from daemon.rotation.catching_up import CatchingUp
@@ -137,6 +139,13 @@ def accounts(parts: Parts) -> Iterator[Feature]:
         around_calls=[enforcement.around],
         exchanges={"account": AccountExchange(voter, memory)},
     )
+
+
+def oidc(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None:
+        web = parts.machine.web()
+        exchange = OidcExchange(voter, web, parts.revocations)
+        yield Feature(control_handlers=[ControlOidc(web)], exchanges={"oidc": exchange})
 
 
 def joining(parts: Parts) -> Iterator[Feature]:
@@ -357,5 +366,6 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     backups,
     contexts,
     accounts,
+    oidc,
     joining,
 )

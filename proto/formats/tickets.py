@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 
 from proto.accounts_api_pb2 import Ticket
 
-TOKEN, INVITATION = "token", "invitation"
+TOKEN, INVITATION, LOGIN = "token", "invitation", "login"
 SECRET_BYTES = 32
 ADDRESSES_MAX = 9
 TEXT_CHARACTERS_MAX = 8192
@@ -21,6 +21,7 @@ _CHECKSUM_BYTES = 4
 _OTHER_KINDS = {
     TOKEN: "this is a token; set FAIRWAY_TOKEN to use it",
     INVITATION: "this is an invitation; pass it to `fairway auth accept`",
+    LOGIN: "this is a login link; pass it to `fairway auth login`, or set FAIRWAY_LOGIN in a pipeline",
     **dict.fromkeys(("voter", "worker"), "this is a join token for hosts; pass it to `fairway join`"),
 }
 

@@ -112,7 +112,8 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.ADMIN, Scope.CLUSTER, "Rebalance CollectGarbage UpdateEncryption"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartMaintenance SteerMaintenance SetSchedule RemoveSchedule"),
         **_reads(Verb.VIEW, Scope.OWN, "GetRouteCa"),
-        **_changes(Verb.ADMIN, Scope.CLUSTER, "RotateRouteCa"),
+        **_reads(Verb.ADMIN, Scope.CLUSTER, "ListProviders"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "RotateRouteCa SetProvider RemoveProvider CreateRule RemoveRule"),
     },
     "fairway.v1.Host": {
         **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy ReturnRevocations"),

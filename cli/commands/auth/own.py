@@ -34,7 +34,7 @@ def accept(options: argparse.Namespace) -> int:
     key = _pending_key(pending)
     answer = exchange.redeem(_ACCEPT, ticket, key)
     caller, known = answer.reply.credential.caller, contexts.read(folder)
-    name = _unused(known, options.name or caller.cluster_name, caller.actor.partition("/")[2])
+    name = unused_name(known, options.name or caller.cluster_name, caller.actor.partition("/")[2])
     name = contexts.add(known, name, answer.addresses, answer.pem(key), caller.cluster_id, answer.voters)
     pending.unlink(missing_ok=True)
     done = f"You are {caller.actor}: {grants_text(caller.grants)}. Stored the context {name}."
@@ -53,7 +53,7 @@ def _pending_key(path: Path) -> keys.PrivateKey:
         raise CommandFailed(_ACCEPT, f"cannot keep a private key in {path}: {error}") from error
 
 
-def _unused(known: contexts.Contexts, wanted: str, account: str) -> str:
+def unused_name(known: contexts.Contexts, wanted: str, account: str) -> str:
     """Never that of an existing context, which may hold the only admin key of the same cluster."""
     longer = re.sub(r"[^\w.-]", "-", f"{wanted}-{account}")[:58]
     candidates = (wanted, longer, *(f"{longer}-{number}" for number in range(2, len(known.known) + 2)))

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from tests.simulated.world.simulation import Simulation
+from tests.simulated.world.web import SimulatedWeb
 
 if TYPE_CHECKING:
     from tests.simulated.world.host import Host
@@ -20,6 +21,7 @@ class Links:
         self.hosts: list[Host] = []
         self.on_change: list[Callable[[], None]] = []
         self.dropped_ports: set[int] = set()
+        self.web = SimulatedWeb()
         self._simulation = simulation
         self._random = simulation.random("links")
         self._cut: set[tuple[str, str]] = set()

@@ -25,6 +25,7 @@ from tests.simulated.world.kernel.floating import SimulatedFloatingAddresses
 from tests.simulated.world.kernel.network import SimulatedNetwork
 from tests.simulated.world.kernel.programs import SimulatedPrograms
 from tests.simulated.world.simulation import Process
+from tests.simulated.world.web import SimulatedWeb
 from tests.simulated.world.wires import DaemonWires, DirectPortal
 
 if TYPE_CHECKING:
@@ -89,6 +90,9 @@ class SimulatedMachine:
 
     def peers(self, tls: NodeTls) -> Peers:
         return self._wires.peers(tls)
+
+    def web(self) -> SimulatedWeb:
+        return self._host.links.web
 
     def portal(self, nursery: trio.Nursery) -> DirectPortal:
         return self._wires.portal(nursery)

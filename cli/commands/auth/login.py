@@ -1,0 +1,89 @@
+"""`auth login` and `logout`."""
+
+from __future__ import annotations
+
+import argparse
+import os
+
+from cli import contexts, exchange
+from cli.commands.auth.grants import grants_text
+from cli.commands.auth.own import unused_name
+from cli.failure import EXIT_USAGE, CommandFailed
+from cli.oidc import device_flow, pipelines, sessions
+from cli.oidc.steps import parse_link, take_step
+from cli.printing import output
+from cli.token_target import with_addresses_of
+from proto.accounts_api_pb2 import Ticket
+from proto.formats import keys
+from proto.oidc_pb2 import OidcProvider, OidcStep
+
+_LOG_IN = "log in"
+
+
+def login(options: argparse.Namespace) -> int:
+    known = contexts.read(contexts.folder_of(os.environ))
+    link, name = _link(options, known)
+    link, name = exchange.with_addresses(link, "--address", options.address), options.name or name
+    if name:
+        contexts.check_name(name)
+    if name in known.known and not _is_login_at(known, name, link):
+        raise CommandFailed(_LOG_IN, f"context {name} holds other credentials; choose another --name", EXIT_USAGE)
+    key, is_person = keys.new_private_key(), link.oidc.kind == OidcProvider.KIND_LOGIN
+    if is_person and options.id_token_file:
+        raise CommandFailed(_LOG_IN, "--id-token-file is for pipelines, and this link is for people", EXIT_USAGE)
+    if is_person:
+        result = device_flow.log_in(_LOG_IN, link, key)
+    else:
+        result = pipelines.log_in(_LOG_IN, link, key, os.environ, options.id_token_file)
+    answer, known = result.answer, contexts.read(known.folder)
+    caller, pem = answer.reply.credential.caller, answer.pem(key)
+    name = name or next((each for each in known.known if _is_login_at(known, each, link)), "")
+    name = name or unused_name(known, caller.cluster_name, link.oidc.provider)
+    name = contexts.add(known, name, answer.addresses, pem, caller.cluster_id)
+    sessions.store(known.folder, name, link, result, pem["key"])
+    contexts.use(known, name)
+    if is_person and not result.reply.HasField("session"):
+        output.warn("the provider gave no refresh token, so you must log in again when the certificate expires")
+    done = f"You are {caller.actor}: {grants_text(caller.grants)}. The current context is {name}."
+    return output.print_result(options, {"context": name, **output.plain(caller)}, done)
+
+
+def logout(options: argparse.Namespace) -> int:
+    known = contexts.read(contexts.folder_of(os.environ))
+    name = _chosen(options, known)
+    stored = sessions.stored_login(known, known.find(name).name) if name else None
+    if stored is None:
+        problem = f"context {name} is not a login; `fairway context rm` removes it" if name else "you are not logged in"
+        raise CommandFailed("log out", problem)
+    contexts.remove(known, name)
+    if stored.HasField("session"):
+        try:
+            take_step("", stored.link, OidcStep(logout=stored.session), keys.new_private_key()).require_done("")
+        except CommandFailed as failure:
+            output.warn(f"the refresh token was deleted here, but not revoked at the provider: {failure}")
+    return output.print_result(options, {"context": name}, f"Logged out, and removed the context {name}.")
+
+
+def _chosen(options: argparse.Namespace, known: contexts.Contexts) -> str:
+    return options.context or os.environ.get("FAIRWAY_CONTEXT") or known.current
+
+
+def _link(options: argparse.Namespace, known: contexts.Contexts) -> tuple[Ticket, str]:
+    """And the context to store the login in, where one is named."""
+    if options.link:
+        return parse_link(_LOG_IN, "".join(options.link)), options.context or ""
+    if not options.context and (given := os.environ.get("FAIRWAY_LOGIN")):
+        return with_addresses_of(os.environ, parse_link("FAIRWAY_LOGIN", given)), ""
+    name = _chosen(options, known)
+    if name not in known.known or (stored := sessions.stored_login(known, name)) is None:
+        problem = "give the link that an admin gets from `fairway auth provider show`"
+        raise CommandFailed(_LOG_IN, problem, EXIT_USAGE)
+    return stored.link, name
+
+
+def _is_login_at(known: contexts.Contexts, name: str, link: Ticket) -> bool:
+    stored = sessions.stored_login(known, name)
+    return stored is not None and (
+        stored.link.oidc.public_key == link.oidc.public_key
+        or ((stored.link.ca_sha256, stored.link.oidc.provider) == (link.ca_sha256, link.oidc.provider))
+    )

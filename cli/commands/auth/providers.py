@@ -1,0 +1,192 @@
+"""`auth provider` and `auth rule`."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from pathlib import Path
+from typing import Any
+
+from cli import exchange
+from cli.commands.auth.grants import grant_of, grants_text
+from cli.connection import connect
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.moments import option_duration_ms
+from cli.printing import output, words
+from proto import oidc_api_pb2 as api
+from proto.formats import tickets
+from proto.oidc_pb2 import OidcProvider, OidcRule
+from proto.rules.metadata import ALL_TENANTS
+from spec.words import duration_text, names_text
+
+FILE_BYTES_MAX = 64 << 10
+_RULE_HEADINGS = ("RULE", "PROVIDER", "MATCHES", "GRANTS")
+
+
+def create(options: argparse.Namespace) -> int:
+    kind = OidcProvider.Kind.Value(f"KIND_{options.type.upper()}")
+    provider = OidcProvider(kind=kind, issuer=options.issuer, **_settings(options))
+    return _set(options, api.SetProviderRequest(provider=provider), f"create provider {options.name}")
+
+
+def update(options: argparse.Namespace) -> int:
+    asked, settings = f"update provider {options.name}", _settings(options)
+    if not settings:
+        raise CommandFailed(asked, "give at least one setting to change", EXIT_USAGE)
+    return _set(options, api.SetProviderRequest(provider=OidcProvider(**settings), update=settings), asked)
+
+
+def _set(options: argparse.Namespace, request: api.SetProviderRequest, asked: str) -> int:
+    request.provider.meta.name, request.skip_check = options.name, options.no_check
+    for text in options.address:
+        exchange.parse_address("--address", text)
+    return _show(options, connect(options).ask(asked).SetProvider(request))
+
+
+def _settings(options: argparse.Namespace) -> dict[str, Any]:
+    """Those that were given, by the name of their field. An empty one restores the default."""
+    secret, ca = _read("--client-secret-file", options.client_secret_file), _read("--ca-file", options.ca_file)
+    given = {
+        "audience": options.client_id,
+        "sealed_client_secret": None if secret is None else secret.encode(),
+        "ca_pem": ca,
+        "scopes": " ".join(options.scope).replace(",", " ").split() if options.scope else None,
+        "groups_claim": options.groups_claim,
+        "name_claim": options.name_claim,
+        "valid_ms": None if options.valid is None else min(option_duration_ms("--valid", options.valid), 1 << 31),
+    }
+    return {name: value for name, value in given.items() if value is not None}
+
+
+def _read(name: str, path: str | None) -> str | None:
+    if not path:
+        return path
+    try:
+        if path == "-":
+            content = sys.stdin.buffer.read(FILE_BYTES_MAX + 1)
+        else:
+            with Path(path).open("rb") as file:
+                content = file.read(FILE_BYTES_MAX + 1)
+    except OSError as error:  # without the path, which may be the secret by mistake
+        raise CommandFailed(name, f"cannot read the file: {error.strerror}", EXIT_USAGE) from None
+    text = content.decode("utf-8-sig", errors="replace").strip()
+    if not text or len(content) > FILE_BYTES_MAX:
+        raise CommandFailed(name, f"the file is empty, or larger than {FILE_BYTES_MAX >> 10} KiB", EXIT_USAGE)
+    return text
+
+
+def ls(options: argparse.Namespace) -> int:
+    views = _views(options, "")
+    if options.output == "json" and not options.quiet:
+        output.print_json([_plain(view, []) for view in views])
+        return EXIT_OK
+    return output.print_list(
+        options,
+        views,
+        lambda view: view.provider.meta.name,
+        ("PROVIDER", "TYPE", "ISSUER", "RULES"),
+        lambda view: (view.provider.meta.name, _type(view.provider), view.provider.issuer, str(len(view.rules))),
+    )
+
+
+def show(options: argparse.Namespace) -> int:
+    return _show(options, _views(options, options.name)[0])
+
+
+def _show(options: argparse.Namespace, view: api.ProviderView) -> int:
+    provider, plain = view.provider, _plain(view, options.address)
+    if options.quiet:
+        print(plain["link"])
+        return EXIT_OK
+    is_login = provider.kind == OidcProvider.KIND_LOGIN
+    facts = {
+        "Name": provider.meta.name,
+        "Type": _type(provider),
+        "Issuer": provider.issuer,
+        "Client ID" if is_login else "Audience": provider.audience,
+        "Client secret": "set" * view.has_client_secret,
+        "CA": "private" * bool(provider.ca_pem),
+        "Scopes": " ".join(provider.scopes),
+        "Groups claim": provider.groups_claim,
+        "Name claim": provider.name_claim,
+        "Valid for": duration_text(provider.valid_ms),
+    }
+    lines = [f"{name + ':':<15}{value}" for name, value in facts.items() if value]
+    if view.rules:
+        lines += ["", *output.table(_RULE_HEADINGS, map(_rule_row, view.rules))]
+    else:
+        lines += ["", "Nobody gets access until `fairway auth rule create` adds a rule."]
+    if is_login:
+        lines += ["", "People log in with this command. It holds no secret.", f"fairway auth login {plain['link']}"]
+    else:
+        lines += ["", "Set this variable in the job. It holds no secret.", f"FAIRWAY_LOGIN={plain['link']}"]
+    return output.print_result(options, plain, "\n".join(lines))
+
+
+def remove(options: argparse.Namespace) -> int:
+    request = api.RemoveOidcRequest(name=options.name)
+    return _removed(options, connect(options).ask(f"remove provider {options.name}").RemoveProvider(request))
+
+
+def create_rule(options: argparse.Namespace) -> int:
+    given = {name: getattr(options, name) for name in ("group", "repository", "branch", "tag", "environment")}
+    for name, value in given.items():
+        if value == "":  # an unset shell variable must not widen the rule
+            raise CommandFailed(f"--{name}", "the value is empty", EXIT_USAGE)
+    claims = dict(each.partition("=")[::2] for each in options.claim)
+    if len(claims) < len(options.claim):
+        raise CommandFailed("--claim", "a claim is named twice; create one rule for each value", EXIT_USAGE)
+    rule = OidcRule(provider=options.provider, grant=grant_of(options), claims=claims, **given)
+    rule.meta.name = options.name
+    reply = connect(options).ask(f"create rule {options.name}").CreateRule(api.CreateRuleRequest(rule=rule))
+    for warning in reply.warnings:
+        output.warn(warning)
+    return output.print_result(options, reply.rule, "\n".join(output.table(_RULE_HEADINGS, [_rule_row(reply.rule)])))
+
+
+def ls_rules(options: argparse.Namespace) -> int:
+    rules = [rule for view in _views(options, options.provider) for rule in view.rules]
+    if options.tenant not in (None, "", ALL_TENANTS):
+        rules = [rule for rule in rules if rule.grant.tenant == options.tenant]
+    return output.print_list(options, rules, lambda rule: rule.meta.name, _RULE_HEADINGS, _rule_row)
+
+
+def remove_rule(options: argparse.Namespace) -> int:
+    request = api.RemoveOidcRequest(name=options.name)
+    return _removed(options, connect(options).ask(f"remove rule {options.name}").RemoveRule(request))
+
+
+def _removed(options: argparse.Namespace, reply: api.RemoveOidcReply) -> int:
+    lost = f" {names_text(reply.accounts, 'accounts')} lost what it granted." if reply.accounts else ""
+    return output.print_result(options, reply, f"Removed {options.name}.{lost}")
+
+
+def _views(options: argparse.Namespace, name: str) -> list[api.ProviderView]:
+    request = api.ListProvidersRequest(name=name)
+    return list(connect(options).read("list identity providers").ListProviders(request).providers)
+
+
+def _plain(view: api.ProviderView, addresses: list[str]) -> dict[str, Any]:
+    link = tickets.encode(tickets.LOGIN, exchange.with_addresses(view.link, "--address", addresses))
+    shown = {name: value for name, value in output.plain(view.provider).items() if not name.startswith("sealed_")}
+    return {
+        **shown,
+        "has_client_secret": view.has_client_secret,
+        "rules": list(map(output.plain, view.rules)),
+        "link": link,
+    }
+
+
+def _type(provider: OidcProvider) -> str:
+    return words.enum(OidcProvider.Kind.DESCRIPTOR, provider.kind)
+
+
+def _rule_row(rule: OidcRule) -> tuple[str, ...]:
+    conditions = {name: getattr(rule, name) for name in ("group", "repository", "branch", "tag", "environment")}
+    pairs = [*conditions.items(), *sorted(rule.claims.items())]
+    return (
+        rule.meta.name,
+        rule.provider,
+        ", ".join(f"{name}={value}" for name, value in pairs if value),
+        grants_text([rule.grant]),
+    )

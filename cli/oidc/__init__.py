@@ -1,0 +1,1 @@
+"""Logging in with OpenID Connect, for people and for pipelines."""

@@ -1,0 +1,45 @@
+"""A person's login by the device authorization grant (RFC 8628)."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import secrets
+import sys
+import time
+
+from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from cli.oidc.steps import Result, take_step
+from proto.accounts_api_pb2 import Ticket
+from proto.formats import keys
+from proto.oidc_pb2 import OidcReply, OidcStep
+
+SLOW_DOWN_SECONDS = 5  # section 3.5
+INTERVAL_SECONDS_MAX = 60  # of the back-off while the provider or the cluster does not answer
+
+
+def log_in(asked: str, link: Ticket, key: keys.PrivateKey) -> Result:
+    verifier = secrets.token_urlsafe(32)
+    challenge = base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest()).decode().rstrip("=")
+    device = take_step(asked, link, OidcStep(code_challenge=challenge), key).require_done(asked).reply.device
+    print(f"Open {device.verification_uri_complete or device.verification_uri}", file=sys.stderr)
+    print(
+        f"and {'confirm' if device.verification_uri_complete else 'enter'} the code {device.user_code}", file=sys.stderr
+    )
+    poll = OidcStep(poll=OidcStep.Poll(device_code=device.device_code, code_verifier=verifier))
+    until_s, interval_s, pause_s = time.monotonic() + device.expires_in_s, device.interval_s, device.interval_s
+    expired = problem = CommandFailed(asked, "the code expired before the login was confirmed", EXIT_TIMED_OUT)
+    while time.monotonic() < until_s:
+        time.sleep(pause_s)
+        try:
+            result = take_step(asked, link, poll, key)
+            if result.reply.outcome not in (OidcReply.OUTCOME_PENDING, OidcReply.OUTCOME_SLOW_DOWN):
+                return result.require_done(asked)
+        except CommandFailed as failure:
+            if failure.exit_code != EXIT_UNREACHABLE:
+                raise
+            pause_s, problem = max(interval_s, min(2 * pause_s, INTERVAL_SECONDS_MAX)), failure
+            continue
+        interval_s += SLOW_DOWN_SECONDS if result.reply.outcome == OidcReply.OUTCOME_SLOW_DOWN else 0
+        pause_s, problem = interval_s, expired
+    raise problem

@@ -1,0 +1,113 @@
+"""The login behind a context: kept beside its PEM files, and used to refresh its certificate."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from google.protobuf.message import DecodeError
+
+from cli import contexts
+from cli.failure import EXIT_UNREACHABLE, CommandFailed
+from cli.printing import output
+from proto.accounts_api_pb2 import Ticket
+from proto.oidc_api_pb2 import StoredLogin
+from proto.oidc_pb2 import OidcReply, OidcStep
+from proto.process import durable
+
+if TYPE_CHECKING:
+    from cli.oidc.steps import Result
+
+FILE = "login.pb"
+RETRY_MS = 60_000  # after a refresh that failed, while the certificate is still valid
+_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----([^-]+)")
+
+
+def stored_login(known: contexts.Contexts, name: str) -> StoredLogin | None:
+    """None for a context of another kind, also one that has taken the place of a login."""
+    try:
+        login = StoredLogin.FromString((known.folder / name / FILE).read_bytes())
+    except (OSError, DecodeError):
+        return None
+    key_pem = contexts.read_pem(known, known.find(name)).get("key", b"")
+    return login if login.key_sha256 == hashlib.sha256(key_pem).digest() else None
+
+
+def store(folder: Path, name: str, link: Ticket, result: Result, key_pem: bytes) -> None:
+    login = StoredLogin(link=link, key_sha256=hashlib.sha256(key_pem).digest())
+    _note_session(login, result.reply)
+    _note_certificate(login, result)
+    _write(folder, name, login)
+
+
+def refresh(folder: Path, name: str, *, early: bool = False) -> None:
+    """From half of the certificate's lifetime on, or `early` where the cluster refuses it, as after a change of the
+    rules or the CA. Raises CommandFailed where the context is of no more use."""
+    seen = stored_login(contexts.read(folder), name)
+    if seen is None or (_now_ms() < seen.refresh_unix_ms and not early):
+        return
+    with contexts.locked(folder / name):  # a provider may end the session if a refresh token is used twice
+        known = contexts.read(folder)
+        login = stored_login(known, name)
+        if login is None or login.expires_unix_ms != seen.expires_unix_ms:
+            return
+        usable = not early and _now_ms() < login.expires_unix_ms
+        try:
+            _refresh(known, name, login, patient=not usable)
+        except CommandFailed as failure:
+            passing = failure.exit_code == EXIT_UNREACHABLE
+            hint = "" if passing else f". Log in again with `fairway auth login --context {name}`"
+            if not usable:
+                problem = f"the login has expired: {failure}{hint}"
+                raise CommandFailed(f"context {name}", problem, failure.exit_code) from None
+            if login.HasField("session"):
+                output.warn(f"the login of context {name} was not refreshed: {failure}{hint}")
+
+
+def _refresh(known: contexts.Contexts, name: str, login: StoredLogin, patient: bool) -> None:
+    if not login.HasField("session"):
+        raise CommandFailed("", "its provider gave no refresh token")
+    from cli.oidc.steps import take_step  # cryptography and ssl are slow to import
+    from proto.formats import keys
+
+    contexts.require_renewable(known.folder, name)
+    login.refresh_unix_ms = min(_now_ms() + RETRY_MS, login.expires_unix_ms)
+    _write(known.folder, name, login)
+    key = keys.load_private_key(contexts.read_pem(known, known.find(name))["key"])
+    result = take_step("", login.link, OidcStep(refresh=login.session), key, patient=patient)
+    _note_session(login, result.reply)
+    _write(known.folder, name, login)
+    contexts.replace_pem(known, known.find(name), result.require_done("").answer.pem(key))
+    _note_certificate(login, result)
+    _write(known.folder, name, login)
+
+
+def _note_session(login: StoredLogin, reply: OidcReply) -> None:
+    if reply.HasField("session"):
+        login.session.CopyFrom(reply.session)
+
+
+def _note_certificate(login: StoredLogin, result: Result) -> None:
+    """Also follows the voters and the CA, so that the link does not go stale."""
+    credential, now_ms = result.answer.reply.credential, _now_ms()
+    login.refresh_unix_ms, login.expires_unix_ms = now_ms + credential.valid_ms // 2, now_ms + credential.valid_ms
+    known = {f"{each.host}:{each.api_port}": each for each in (*credential.voters, *login.link.addresses)}
+    addresses = [known[place.replace("[", "").replace("]", "")] for place in result.answer.addresses]
+    login.link.CopyFrom(Ticket(addresses=addresses, ca_sha256=login.link.ca_sha256, oidc=login.link.oidc))
+    if len(cas := _CERTIFICATE.findall(credential.ca_certificate_pem)) == 1:  # no rotation is under way
+        login.link.ca_sha256 = hashlib.sha256(base64.b64decode(cas[0])).digest()
+
+
+def _write(folder: Path, name: str, login: StoredLogin) -> None:
+    try:
+        durable.write(folder / name / FILE, login.SerializeToString())
+    except OSError as error:
+        raise CommandFailed(f"write {folder / name / FILE}", error.strerror or str(error)) from error
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

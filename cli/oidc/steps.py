@@ -1,0 +1,49 @@
+"""One step of a login, at the join port of any voter."""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import dataclass
+
+from cli import exchange
+from cli.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from cli.printing.plain_replies import without_colours
+from proto.accounts_api_pb2 import ExchangeRequest, Ticket
+from proto.formats import keys, tickets
+from proto.formats.envelopes import Envelopes, public_key_of
+from proto.oidc_pb2 import OidcReply, OidcRequest, OidcStep
+
+
+@dataclass(frozen=True)
+class Result:
+    reply: OidcReply
+    answer: exchange.Answer
+
+    def require_done(self, asked: str) -> Result:
+        if self.reply.outcome != OidcReply.OUTCOME_DONE:
+            exit_code = EXIT_UNREACHABLE if self.reply.outcome == OidcReply.OUTCOME_UNAVAILABLE else EXIT_FAILED
+            raise CommandFailed(asked, self.reply.problem, exit_code)
+        return self
+
+
+def parse_link(source: str, text: str) -> Ticket:
+    try:
+        return tickets.decode(tickets.LOGIN, text)
+    except ValueError as error:
+        raise CommandFailed(source, str(error), EXIT_USAGE) from None
+
+
+def take_step(asked: str, link: Ticket, step: OidcStep, key: keys.PrivateKey, *, patient: bool = True) -> Result:
+    """A certificate that it gives is for `key`. Raises CommandFailed where the leader does not answer the step."""
+    secret, request_pem = secrets.token_bytes(32), keys.certificate_request_pem(key)
+    try:
+        envelopes = Envelopes(secret, link.oidc.public_key, request_pem)
+        request = OidcRequest(
+            provider=link.oidc.provider, public_key=public_key_of(secret), envelope=envelopes.seal(step)
+        )
+        answer = exchange.exchange(
+            asked, link, ExchangeRequest(certificate_request_pem=request_pem, oidc=request), patient=patient
+        )
+        return Result(without_colours(envelopes.open(OidcReply, answer.reply.oidc_envelope)), answer)
+    except ValueError:
+        raise CommandFailed(asked, "the host that answered does not have the key that the link names") from None

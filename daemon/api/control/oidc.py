@@ -1,0 +1,103 @@
+"""The control API's methods about identity providers and their rules."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from daemon.access.accounts import cluster_ticket, grant_warnings, require_level
+from daemon.access.call import Call
+from daemon.errors import Kind, Refused
+from daemon.identity.field_sealing import opened_field, seal_fields
+from daemon.identity.sealing import new_key
+from daemon.ids import new_id
+from daemon.oidc import providers_plan as plan
+from daemon.oidc.claims import PLATFORMS
+from daemon.oidc.issuer import Issuer
+from daemon.oidc.web import Web
+from proto import objects_pb2 as objects
+from proto import oidc_api_pb2 as api
+from proto.formats.envelopes import public_key_of
+from proto.oidc_pb2 import OidcLink, OidcProvider
+from raft.schema import without_secrets
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+
+
+class ControlOidc:
+    """Runs on the leader."""
+
+    def __init__(self, web: Web) -> None:
+        self._web = web
+
+    async def set_provider(self, request: api.SetProviderRequest, call: Call) -> api.ProviderView:
+        store, name = await call.current_store(), request.provider.meta.name
+        require_level(store)
+        before = plan.find_provider(store, name) if request.update else None
+        if before is None:
+            plan.check_new_provider(store, name)
+            provider = request.provider
+            provider.meta.CopyFrom(objects.Meta(id=new_id(), name=name, format=1))
+            provider.sealed_session_key = new_key()
+        else:
+            opened = deepcopy(before)
+            opened.sealed_client_secret = opened_field(call.identity, before, "sealed_client_secret")
+            opened.sealed_session_key = opened_field(call.identity, before, "sealed_session_key")
+            provider = plan.updated(opened, request.provider, request.update)
+        plan.complete(provider, call.identity.cluster_id)
+        if not request.skip_check:
+            try:
+                await Issuer(provider, "", self._web).check()
+            except Refused as refused:
+                raise Refused(f"{refused.message}. --no-check stores it anyway", Kind.NOT_POSSIBLE) from refused
+
+        def stored(store: Store) -> TransactionBuilder:
+            if before is None:
+                plan.check_new_provider(store, name)
+            elif plan.find_provider(store, name) != before:
+                raise Refused(f"provider {name} was changed meanwhile; try again", Kind.CONFLICT)
+            sealed = deepcopy(provider)
+            seal_fields(call.identity, sealed)
+            return TransactionBuilder().put(sealed)
+
+        await call.change(stored)
+        return _view(call, plan.find_provider(call.store, name))
+
+    async def list_providers(self, request: api.ListProvidersRequest, call: Call) -> api.ListProvidersReply:
+        store = await call.current_store()
+        providers = [plan.find_provider(store, request.name)] if request.name else store.table(OidcProvider)
+        views = [_view(call, each) for each in sorted(providers, key=lambda each: each.meta.name)]
+        return api.ListProvidersReply(providers=views)
+
+    async def remove_provider(self, request: api.RemoveOidcRequest, call: Call) -> api.RemoveOidcReply:
+        names, _ = await call.commit(lambda store, _now, _id: plan.plan_remove_provider(store, request.name))
+        return api.RemoveOidcReply(accounts=names)
+
+    async def create_rule(self, request: api.CreateRuleRequest, call: Call) -> api.CreateRuleReply:
+        rule = request.rule
+        rule.meta.CopyFrom(objects.Meta(id=new_id(), name=rule.meta.name, format=1))
+        rule.repository, rule.grant.rule_id = rule.repository.lower(), ""
+        warnings, _ = await call.commit(
+            lambda store, _now, _id: (plan.plan_create_rule(store, rule), grant_warnings(store, rule.grant))
+        )
+        return api.CreateRuleReply(rule=rule, warnings=warnings)
+
+    async def remove_rule(self, request: api.RemoveOidcRequest, call: Call) -> api.RemoveOidcReply:
+        names, _ = await call.commit(lambda store, now, _id: plan.plan_remove_rule(store, request.name, now))
+        return api.RemoveOidcReply(accounts=names)
+
+
+def _view(call: Call, provider: OidcProvider) -> api.ProviderView:
+    own = OidcLink(
+        provider=provider.meta.name,
+        kind=provider.kind,
+        audience=provider.audience if provider.kind in PLATFORMS else "",
+        public_key=public_key_of(opened_field(call.identity, provider, "sealed_session_key")),
+    )
+    link = cluster_ticket(call.store)
+    link.oidc.CopyFrom(own)
+    return api.ProviderView(
+        provider=without_secrets(provider),
+        rules=plan.rules_of(call.store, provider),
+        link=link,
+        has_client_secret=bool(provider.sealed_client_secret),
+    )

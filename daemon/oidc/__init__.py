@@ -1,0 +1,1 @@
+"""Logins and pipelines that prove who they are with OpenID Connect."""

@@ -1,0 +1,51 @@
+"""Encrypts one request and its reply between a client and the holder of a known key: X25519, HKDF, AES-GCM.
+
+Every host has a certificate that passes at a join port. This keeps a worker that poses as one from reading a token,
+from using it for another key, and from answering."""
+
+from __future__ import annotations
+
+import secrets
+from typing import TypeVar
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from google.protobuf.message import DecodeError, Message
+
+M = TypeVar("M", bound=Message)
+_NONCE_BYTES = 12
+
+
+def public_key_of(secret: bytes) -> bytes:
+    return _private_key(secret).public_key().public_bytes_raw()
+
+
+class Envelopes:
+    """The same on both sides. All methods raise ValueError for a key or an envelope that does not fit."""
+
+    def __init__(self, own_secret: bytes, other_public_key: bytes, certificate_request_pem: bytes) -> None:
+        shared = _private_key(own_secret).exchange(X25519PublicKey.from_public_bytes(other_public_key))
+        both = b"".join(sorted((public_key_of(own_secret), other_public_key)))
+        self._cipher = AESGCM(_derived(shared, b"fairway/envelope/" + both + certificate_request_pem))
+
+    def seal(self, message: Message) -> bytes:
+        nonce = secrets.token_bytes(_NONCE_BYTES)
+        return nonce + self._cipher.encrypt(nonce, message.SerializeToString(), message.DESCRIPTOR.full_name.encode())
+
+    def open(self, kind: type[M], envelope: bytes) -> M:
+        nonce, sealed = envelope[:_NONCE_BYTES], envelope[_NONCE_BYTES:]
+        try:
+            return kind.FromString(self._cipher.decrypt(nonce, sealed, kind.DESCRIPTOR.full_name.encode()))
+        except (InvalidTag, DecodeError) as error:
+            raise ValueError("the envelope does not open") from error
+
+
+def _private_key(secret: bytes) -> X25519PrivateKey:
+    return X25519PrivateKey.from_private_bytes(_derived(secret, b"fairway/envelope-key"))
+
+
+def _derived(secret: bytes, purpose: bytes) -> bytes:
+    return HKDF(hashes.SHA256(), 32, None, purpose).derive(secret)
