@@ -225,6 +225,7 @@ def _node_item(node: objects.Node | None) -> HostItem | None:
             join_port=node.join_port,  # where it renews a certificate that has expired
             network=node.network,
             voter=node.voter,
+            public_key=node.public_key,  # a voter renews its certificate if this is missing
             life=objects.DaemonLife(stop=node.life.stop) if node.life.stop else None,  # a host that stops waits for it
             description=objects.NodeDescription(addresses=node.description.addresses),
         ),

@@ -18,7 +18,7 @@ from daemon.rpc.peers import Peers
 from daemon.rpc.trust import Trust
 from proto import objects_pb2 as objects
 from proto.formats.authorities import bundle_of
-from proto.rotation_pb2 import CheckRotationReply, CheckRotationRequest
+from proto.rotation_pb2 import CheckRotationReply, CheckRotationRequest, Rotation
 from raft.features import ACCESS_LEVEL
 from raft.store import Store
 
@@ -47,11 +47,12 @@ class Follower:
         self._seen_version = -1
         self._saved_ca_pem, self._saved_key = identity.ca_pem, identity.cluster_key
         self._drained_s = math.inf  # when the connections of a dropped CA are closed
+        self._key_step: tuple[int, int] | None = None  # for which the key is saved
         self._problem = self._key_problem = ""
 
     def changed(self) -> None:
         """The view has."""
-        if self.view.version("cluster") != self._seen_version:
+        if self._version() != self._seen_version:
             self._wake.set()
 
     async def check_rotation(self, request: CheckRotationRequest, _caller: Caller) -> CheckRotationReply:
@@ -64,8 +65,8 @@ class Follower:
             if trio.current_time() >= self._drained_s:
                 self._drained_s = math.inf
                 await self._peers.close_retired()
-            if self._problem or self.view.version("cluster") != self._seen_version:
-                self._seen_version = self.view.version("cluster")
+            if self._problem or self._version() != self._seen_version:
+                self._seen_version = self._version()
                 before = self._problem
                 self._problem = await self._follow()
                 if self._problem not in ("", before):
@@ -78,12 +79,13 @@ class Follower:
         """By the voter's own store, which may be older than its view: the key must open that."""
         followed = b""
         while True:
+            self._key_step = next((_step(each.rotation) for each in store.table(objects.Cluster)), None)
             revision, node = store.revision, store.get(objects.Node, self._identity.node_id)
             if node is not None and node.wrapped_cluster_key not in (b"", followed):
                 try:
                     self._use_key(unwrap(node, self._identity.key))
                 except OSError as error:
-                    self._key_problem = f"cannot save the cluster key: {error.strerror}"
+                    self._key_step, self._key_problem = None, f"cannot save the cluster key: {error.strerror}"
                     with trio.move_on_after(RETRY_S_MAX):
                         await store.changed(revision)
                     continue
@@ -108,6 +110,9 @@ class Follower:
                 self._reconnect()
                 self._drained_s = trio.current_time() + drain_s
                 self._wake.set()
+
+    def _version(self) -> int:
+        return self.view.version("cluster") + self.view.version("node")
 
     def _use_key(self, cluster_key: bytes) -> None:
         if cluster_key != self._saved_key or cluster_key != self._identity.cluster_key:
@@ -141,15 +146,18 @@ class Follower:
 
     def _pending(self, asked: CheckRotationRequest) -> str:
         cluster, node = self.view.cluster, self.view.node(self._identity.node_id)
-        heard = cluster is not None and (cluster.rotation.number, cluster.rotation.phase) == (asked.number, asked.phase)
-        if cluster is None or node is None or not heard:
+        if cluster is None or node is None or _step(cluster.rotation) != _step(asked):
             return "has not heard of this phase yet"
         if self._saved_ca_pem != bundle_of(cluster):
             return self._problem or "has not saved the CAs yet"
         if self._has_old_certificate(cluster):
             return self._problem or "has not renewed its certificate yet"
-        if node.voter and node.wrapped_cluster_key and self._saved_key != unwrap(node, self._identity.key):
+        if node.voter and cluster.rotation.key and self._key_step != _step(asked):
             return self._key_problem or "has not saved the cluster key yet"
         if not self._mesh_follows(cluster):
             return "has not updated the certificates of the mesh yet"
         return "is letting calls under the old CA finish" if self._drained_s < math.inf else ""
+
+
+def _step(of: Rotation | CheckRotationRequest) -> tuple[int, int]:
+    return of.number, of.phase

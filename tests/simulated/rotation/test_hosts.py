@@ -10,7 +10,6 @@ from pathlib import Path
 import grpc
 import pytest
 
-from daemon.identity.authority import cluster_of
 from daemon.identity.certificates import NODE_LIFETIME_DAYS
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -136,13 +135,13 @@ def test_a_host_with_a_full_disk_is_named_and_can_be_skipped(cluster: Cluster, m
 
 
 def test_voters_of_an_older_release_store_their_public_keys(cluster: Cluster) -> None:
+    assert not any("renew" in line for _, _, line in cluster.log)
     absent = cluster.followers()[0]
     wait_down(cluster, absent)
     for host in cluster.hosts:
         node = deepcopy(cluster.node(host))
         node.public_key = b""
         put(cluster, node)
-    put(cluster, cluster_of(cluster.store))  # as when the feature level rises
     cluster.sleep(1)
     with pytest.raises(grpc.aio.AioRpcError, match=f"cannot be encrypted for {absent.name}"):
         start(cluster)
