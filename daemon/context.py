@@ -50,6 +50,10 @@ class VoterContext:
     def store(self) -> Store:
         return self.member.store
 
+    @property
+    def has_vote(self) -> bool:
+        return self.identity.node_id in self.member.status().voters
+
     def leading(self) -> Leading:
         """The leader's services. Raises Refused where this host does not lead."""
         current = self.leadership.current
@@ -77,13 +81,15 @@ class VoterContext:
             await self.current_store()
             return True
         leader, own = self.leader(), self.identity.node_id
-        if leader is None or leader.node_id == own or own not in self.member.status().voters:
+        if leader is None or leader.node_id == own or not self.has_vote:
             return False
         stub = self.peers.host(leader.node_id, leader.address, leader.api_port)
         with trio.move_on_after(CATCH_UP_S_MAX):
             try:
                 seen: RaftMember = await call(stub.ReadRaft(ReadRaftRequest()))  # type: ignore[arg-type]
             except grpc.aio.AioRpcError:
+                return False
+            if seen.role != "leader" or not seen.quorum:
                 return False
             await self.store.changed(seen.applied_revision - 1)
             return True

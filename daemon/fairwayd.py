@@ -253,7 +253,8 @@ class Fairwayd:
     ) -> bool:
         parts = self._require_parts()
         runs, voter = method.rule.runs, parts.voter
-        if voter is not None and runs is Runs.ANY_VOTER:
+        # Without a vote, the store may be too old to know an account's rights.
+        if voter is not None and runs is Runs.ANY_VOTER and (not caller.has_account or voter.has_vote):
             return False
         if voter is not None and runs is Runs.CURRENT_VOTER and await voter.is_up_to_date():
             return False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Iterator
 from typing import TypeVar
@@ -13,6 +14,7 @@ from proto import control_pb2_grpc
 T = TypeVar("T")
 
 OUTAGE_SECONDS_MAX = 60.0
+QUIET_SECONDS_MIN = 15.0  # a stream that stays open this long was good, also if it had nothing to say
 _BACKOFF_SECONDS_MIN = 0.2
 _BACKOFF_SECONDS_MAX = 2.0
 
@@ -29,12 +31,17 @@ def follow(
     heard: float | None = None
     backoff = _BACKOFF_SECONDS_MIN
     while True:
+        opened = math.inf
         try:
+            cluster.open(asked)
+            opened = time.monotonic()
             for reply in cluster.stream(asked, invoke):
                 heard, backoff = time.monotonic(), _BACKOFF_SECONDS_MIN
                 yield reply
             return
         except CommandFailed as failure:
+            if time.monotonic() - opened > QUIET_SECONDS_MIN:
+                heard, backoff = time.monotonic(), _BACKOFF_SECONDS_MIN
             if not again or heard is None or failure.exit_code != EXIT_UNREACHABLE:
                 raise
             if time.monotonic() - heard > OUTAGE_SECONDS_MAX:

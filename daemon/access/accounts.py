@@ -29,6 +29,7 @@ from raft.features import ACCESS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT, app_name_problem
+from spec.words import names_text
 
 HOUR_MS = 3_600_000
 INVITATION_VALID_MS_DEFAULT = 72 * HOUR_MS
@@ -39,6 +40,7 @@ USES_MAX = 64  # of a grant
 LISTED_AFTER_END_MS = 30 * 24 * HOUR_MS
 PIPELINE_LISTED_AFTER_END_MS = HOUR_MS
 PRUNED_AT_ONCE_MAX = 200
+NAMES_SHOWN_MAX = 10
 
 _USE = re.compile(r"(secret|config|volume|network)/[A-Za-z0-9][A-Za-z0-9_.-]{0,252}")
 _HOST = re.compile(r"[A-Za-z0-9_.:-]{1,253}")
@@ -278,6 +280,10 @@ def plan_revoke(
     reply = api.AccountReply(account=public(account))
     if actor_of(account) == actor:
         reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context create`")
+    made = [each for each in store.table(Account) if each.created_by == actor_of(account)]
+    if usable := [each.meta.name for each in made if state_of(each, now_unix_ms) in (State.ACTIVE, State.INVITED)]:
+        names = names_text(sorted(usable), "accounts", NAMES_SHOWN_MAX)
+        reply.warnings.append(f"{actor_of(account)} created {names}, which this does not revoke")
     return reply, builder
 
 

@@ -19,6 +19,7 @@ from daemon.errors import Kind, NotLeading, Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind
 from proto.accounts_pb2 import Account
 from proto.process import clock
+from proto.rules.callers import Runs
 
 STALE_S_MAX = 4.5  # of the store, while streams of limited callers stay open; outlasts an election
 ADMITTING_STALE_S_MAX = 1.0  # of the store, when a limited caller's call begins
@@ -55,9 +56,10 @@ class Enforcement:
         self._memory.check(peer)
         if self._must_confirm(peer):
             with trio.move_on_after(2 * CONFIRM_S_MAX):
-                await self._confirm(ADMITTING_STALE_S_MAX)
+                await self._confirm(0 if _may_be_too_new(call) else ADMITTING_STALE_S_MAX)
             if trio.current_time() > self._confirmed_s + ADMITTING_STALE_S_MAX + CONFIRM_S_MAX:
-                raise NotLeading(OUT_OF_TOUCH)
+                may_pass_on = call.method.rule.runs is not Runs.ANY_VOTER
+                raise NotLeading(OUT_OF_TOUCH) if may_pass_on else Refused(OUT_OF_TOUCH, Kind.UNAVAILABLE)
         if not (call.method.descriptor.server_streaming or call.method.descriptor.client_streaming):
             yield  # the writer checks the rights again for each change
             return
@@ -120,3 +122,13 @@ class Enforcement:
         if not all(map(rights.covers, used)):
             raise Refused(f"the rights of {rights.actor} were reduced; try again", Kind.UNAVAILABLE)
         stream.rights = rights
+
+
+def _may_be_too_new(call: Call) -> bool:
+    """Whether a follower would refuse a call, perhaps only since it has yet to hear of an account or a grant."""
+    if call.leadership.current is None:
+        try:
+            call.access_now()
+        except Refused:
+            return True
+    return False

@@ -7,10 +7,12 @@ from dataclasses import replace
 
 from daemon import lookup
 from daemon.access.admission import Access, admit
+from daemon.access.host_powers import check_entry
 from daemon.access.rights import Rights
 from daemon.access.views import may_use, reading_view
 from daemon.errors import Kind, Refused
 from daemon.rpc.service import CONTROL
+from daemon.state.tasks import ended
 from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import CheckAccessReply, CheckAccessRequest
@@ -18,6 +20,8 @@ from proto.rules.callers import METHODS, OPERATORS, Rule, Scope
 from proto.rules.roles import Verb, scope_text
 from raft.store import Store
 from spec.app import app_name_problem
+
+_OF_TENANTS = ("secret", "config", "volume", "network", "registry", "policy")  # words in KIND/NAME
 
 
 def check_access(store: Store, rights: Rights, request: CheckAccessRequest) -> CheckAccessReply:
@@ -28,6 +32,8 @@ def check_access(store: Store, rights: Rights, request: CheckAccessRequest) -> C
         access = admit(store, rights, rule, request.tenant)
         if rule.scope is Scope.TENANT and not rights.has(rule.verb, access.tenant):
             reply.reason = _check_within_tenant(store, access, request.object[:256])
+        if rule.verb is Verb.EXEC:
+            _check_entry(store, access, request.object[:256])
         reply.allowed = True
     except Refused as refused:
         if refused.kind is not Kind.DENIED:
@@ -55,11 +61,21 @@ def _check_within_tenant(store: Store, access: Access, named: str) -> str:
     if verb in (Verb.VIEW, Verb.DEPLOY) and any(named in grant.uses for grant in grants):
         return ""
     found = _find(reading_view(store, replace(access, verb=Verb.VIEW)), named)
-    app = app_of(found[0]) if found else named.partition("/")[0]
+    first = named.partition("/")[0]
+    app = app_of(found[0]) if found else "" if first in _OF_TENANTS else first
     if all(may_use(access, each) for each in found) if found else rights.has(verb, tenant, app):
         return ""
-    is_app = not app_name_problem(app) and app not in ("secret", "config", "volume", "network")
-    raise rights.refusal(verb, tenant, app if is_app else "")
+    raise rights.refusal(verb, tenant, "" if app_name_problem(app) else app)
+
+
+def _check_entry(store: Store, access: Access, named: str) -> None:
+    try:
+        tasks = lookup.find_tasks(reading_view(store, access), named) if named else []
+    except Refused:
+        return
+    for task in tasks:
+        if not ended(task):
+            check_entry(store, access.rights, task, debug=False)
 
 
 def _find(view: Store, named: str) -> list[objects.App | objects.Service | objects.Task | objects.Volume]:

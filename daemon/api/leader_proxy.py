@@ -76,7 +76,7 @@ class Forwarder:
                 continue
             work = partial(self._pass_on, leader, method, caller, context, receive, send, request)
             try:
-                if await self._while_it_answers(leader, work):
+                if await self._while_it_answers(leader, work, needs_leader=caller.has_account):
                     return True
                 if once:
                     raise Refused(OVERTAKEN, Kind.UNAVAILABLE)
@@ -92,12 +92,13 @@ class Forwarder:
                 await trio.sleep(LOOK_S)
         return False
 
-    async def _while_it_answers(self, leader: Leader, work: Callable[[], Awaitable[None]]) -> bool:
-        """Whether the work came to its end; else another host leads, and `leader` is frozen."""
+    async def _while_it_answers(self, leader: Leader, work: Callable[[], Awaitable[None]], needs_leader: bool) -> bool:
+        """Whether the work came to its end; else `leader` is frozen, and another host leads or, with `needs_leader`,
+        none that this host can reach."""
         failure: Exception | None = None
         ended = False
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._frozen, leader, nursery.cancel_scope)
+            nursery.start_soon(self._frozen, leader, nursery.cancel_scope, needs_leader)
             try:
                 await work()
             except Exception as error:
@@ -108,11 +109,11 @@ class Forwarder:
             raise failure
         return ended
 
-    async def _frozen(self, leader: Leader, scope: trio.CancelScope) -> None:
-        """Cancels the scope when another host leads and this one says nothing."""
+    async def _frozen(self, leader: Leader, scope: trio.CancelScope, needs_leader: bool) -> None:
         while True:
             await trio.sleep(WATCH_S)
-            if self._is_overtaken(leader) and not await self._answers(leader):
+            lost = needs_leader and self._leader() is None
+            if (lost or self._is_overtaken(leader)) and not await self._answers(leader):
                 scope.cancel()
                 return
 

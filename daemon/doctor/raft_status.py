@@ -64,7 +64,7 @@ def own_part(member: Member) -> host.RaftMember:
         term=status.term,
         leader_id=status.leader_id or "",
         commit_index=status.commit_index,
-        applied_revision=status.applied_revision,
+        applied_revision=max(status.applied_revision, member.store.revision),  # the status lags behind the store
         quorum=status.quorum,
         voters=status.voters,
         peers=[

@@ -71,5 +71,8 @@ class Connections:
         self._open[connection] = None
         return True
 
+    def count(self, address: str) -> int:
+        return sum(each.address == address for each in self._open)
+
     def remove(self, connection: Connection) -> None:
         self._open.pop(connection, None)

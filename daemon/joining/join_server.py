@@ -28,6 +28,7 @@ from proto.rotation_pb2 import Authority
 
 logger = logging.getLogger(__name__)
 
+RELAYED_TO_SENDER_MAX = 4  # connections at once
 _ACCEPT_BACK_OFF_S = 0.2
 _CLOSE_S_MAX = 1.0
 
@@ -135,8 +136,8 @@ class JoinServer:
             await self._answer(stream, address, "the cluster has no leader at the moment; try again in some seconds")
         elif place.node_id == self._identity.node_id:
             await self._answer(stream, address, "")
-        elif place.address == address:
-            # Each of two voters takes the other for the leader: do not send the bytes round in a circle.
+        elif place.address == address and self._open.count(address) > RELAYED_TO_SENDER_MAX:
+            # A client may run on the leader's host. But so many mean that two voters take each other for the leader.
             await self._answer(stream, address, "the cluster is just choosing its leader; try again in some seconds")
         else:
             try:

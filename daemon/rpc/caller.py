@@ -36,6 +36,11 @@ class Caller:
         return self.peer is None
 
     @property
+    def has_account(self) -> bool:
+        """Whether its rights are in the store, unlike those of root and of operators."""
+        return self.peer is not None and self.peer.kind is PeerKind.ACCOUNT
+
+    @property
     def actor(self) -> str:
         """For Transaction.actor: "operator/anna", "node/ID", "local/root"."""
         return self.peer.actor if self.peer is not None else "local/root"

@@ -6,7 +6,7 @@ import argparse
 import sys
 from typing import Any
 
-from cli.commands.auth.grants import grant_of, grants_table, grants_text
+from cli.commands.auth.grants import account_name, grant_of, grants_table, grants_text
 from cli.connection import connect
 from cli.exchange import parse_address
 from cli.failure import EXIT_OK
@@ -85,13 +85,15 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def show(options: argparse.Namespace) -> int:
-    reply = connect(options).read(f"show {options.name}").ListAccounts(api.ListAccountsRequest(name=options.name))
+    request = api.ListAccountsRequest(name=account_name(options.name))
+    reply = connect(options).read(f"show {request.name}").ListAccounts(request)
     account = reply.accounts[0]
     facts = {
         "Name": account.meta.name,
         "Kind": words.enum(Account.Kind.DESCRIPTOR, account.kind),
         "State": state_of(account, reply.now_unix_ms).value,
         "Created": _minute(account.meta.created_unix_ms, "") + f" by {account.created_by}" * bool(account.created_by),
+        "Issued on": account.issued_on,
         "Issuer": account.oidc.issuer,
         "Subject": account.oidc.subject,
         "Accept by": _minute(account.invitation_expires_unix_ms, ""),
@@ -103,19 +105,19 @@ def show(options: argparse.Namespace) -> int:
 
 
 def revoke(options: argparse.Namespace) -> int:
-    return _revoke(options, api.RevokeAccountRequest(name=options.name), f"Revoked {options.name}.")
+    return _revoke(options, "Revoked", remove=False)
 
 
 def remove(options: argparse.Namespace) -> int:
-    request = api.RevokeAccountRequest(name=options.name, remove=True)
-    return _revoke(options, request, f"Revoked and removed {options.name}.")
+    return _revoke(options, "Revoked and removed", remove=True)
 
 
-def _revoke(options: argparse.Namespace, request: api.RevokeAccountRequest, done: str) -> int:
-    reply = connect(options).ask(f"revoke {options.name}", repeatable=not request.remove).RevokeAccount(request)
+def _revoke(options: argparse.Namespace, done: str, *, remove: bool) -> int:
+    request = api.RevokeAccountRequest(name=account_name(options.name), remove=remove)
+    reply = connect(options).ask(f"revoke {request.name}", repeatable=not remove).RevokeAccount(request)
     for warning in reply.warnings:
         output.warn(warning)
-    return output.print_result(options, reply.account, done)
+    return output.print_result(options, reply.account, f"{done} {reply.account.meta.name}.")
 
 
 def _plain(account: Account, now_unix_ms: int) -> dict[str, Any]:

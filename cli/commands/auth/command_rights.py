@@ -54,6 +54,8 @@ _COMMANDS_OF = {
     Verb.ADMIN.value: "node, token, quota, allow, tenant, rebalance, prune, net encryption, upgrade, maintenance, raft,"
     "backup, signer, issuer, auth",
 }
+# Methods whose objects belong to no app, and the word for them where the command does not begin with it.
+_OF_TENANTS = {"CreateFile": "", "CreatePart": "", "UpdateRegistry": "", "ApplyPolicies": "policy"}
 ACTIONS = {
     **{command.strip(): method for method, commands in _COMMANDS_OF.items() for command in commands.split(",")},
     **{verb.value: verb.value for verb in Verb},
@@ -75,6 +77,6 @@ def action_of(given: Sequence[str]) -> tuple[str, str]:
     if len(words) > length + 1:
         raise CommandFailed("auth can-i", "name at most one object", EXIT_USAGE)
     named = "".join(words[length:])
-    if named and words[0] in ("secret", "config", "volume", "network"):
-        named = f"{words[0]}/{named}"
+    if known[0] in _OF_TENANTS or (named and words[0] in ("secret", "config", "volume", "network")):
+        named = f"{_OF_TENANTS.get(known[0]) or words[0]}/{named}"
     return known[0], named

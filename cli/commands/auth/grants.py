@@ -11,17 +11,33 @@ from cli.failure import EXIT_USAGE, CommandFailed
 from cli.printing import output
 from proto.accounts_api_pb2 import AccountReply, ChangeGrantRequest
 from proto.accounts_pb2 import Grant, Role
+from proto.formats import tickets
 from proto.rules.roles import role_name, scope_text
+
+NAME_CHARACTERS_MAX = 63
 
 
 def grant(options: argparse.Namespace) -> int:
-    request = ChangeGrantRequest(name=options.name, grant=grant_of(options))
-    return _changed(options, connect(options).ask(f"grant a role to {options.name}").ChangeGrant(request))
+    request = ChangeGrantRequest(name=account_name(options.name), grant=grant_of(options))
+    return _changed(options, connect(options).ask(f"grant a role to {request.name}").ChangeGrant(request))
 
 
 def ungrant(options: argparse.Namespace) -> int:
-    request = ChangeGrantRequest(name=options.name, grant=grant_of(options), remove=True)
-    return _changed(options, connect(options).ask(f"take a grant from {options.name}").ChangeGrant(request))
+    request = ChangeGrantRequest(name=account_name(options.name), grant=grant_of(options), remove=True)
+    return _changed(options, connect(options).ask(f"take a grant from {request.name}").ChangeGrant(request))
+
+
+def account_name(text: str) -> str:
+    """A token or an invitation, as one that has leaked, stands for its account, and is neither sent nor shown."""
+    kind = tickets.kind_of(text)
+    if kind not in (tickets.TOKEN, tickets.INVITATION) or len(text) <= NAME_CHARACTERS_MAX:
+        if not text:
+            raise CommandFailed("", "the name of the account is empty", EXIT_USAGE)
+        return text
+    try:
+        return tickets.decode(kind, text).account_id
+    except ValueError as error:
+        raise CommandFailed("", str(error), EXIT_USAGE) from None
 
 
 def grant_of(options: argparse.Namespace) -> Grant:

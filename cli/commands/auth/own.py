@@ -29,11 +29,19 @@ def accept(options: argparse.Namespace) -> int:
         raise CommandFailed(_ACCEPT, str(error), EXIT_USAGE) from None
     ticket = exchange.with_addresses(ticket, "--address", options.address)
     folder = contexts.folder_of(os.environ)
+    known = contexts.read(folder)
+    if options.name:
+        contexts.check_name(options.name)
     # The invitation is bound to the first key that arrives, so the key must outlast a lost reply or a crash.
     pending = folder / f".invitation-{tickets.digest(ticket.secret).hex()[:16]}.key"
     key = _pending_key(pending)
-    answer = exchange.redeem(_ACCEPT, ticket, key)
-    caller, known = answer.reply.credential.caller, contexts.read(folder)
+    try:
+        answer = exchange.redeem(_ACCEPT, ticket, key)
+    except exchange.ExchangeRefused as refused:
+        if refused.reply.code in ("denied", "revoked", "expired"):
+            pending.unlink(missing_ok=True)
+        raise
+    caller = answer.reply.credential.caller
     name = unused_name(known, options.name or caller.cluster_name, caller.actor.partition("/")[2])
     name = contexts.add(known, name, answer.addresses, answer.pem(key), caller.cluster_id, answer.voters)
     pending.unlink(missing_ok=True)
@@ -45,9 +53,10 @@ def accept(options: argparse.Namespace) -> int:
 
 def _pending_key(path: Path) -> keys.PrivateKey:
     try:
-        if not path.exists():
-            durable.make_folder(path.parent, 0o700)
-            durable.write(path, keys.private_key_pem(keys.new_private_key()))
+        durable.make_folder(path.parent, 0o700)
+        with contexts.locked(path.parent):
+            if not path.exists():
+                durable.write(path, keys.private_key_pem(keys.new_private_key()))
         return keys.load_private_key(path.read_bytes())
     except (OSError, ValueError) as error:
         raise CommandFailed(_ACCEPT, f"cannot keep a private key in {path}: {error}") from error

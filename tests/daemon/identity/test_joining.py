@@ -201,7 +201,7 @@ def test_a_voter_that_does_not_lead_relays(tmp_path: Path) -> None:
     ("place", "words"),
     [
         (None, "no leader at the moment"),
-        (LeaderPlace("0" * 26, ADDRESS, 1), "choosing its leader"),
+        (LeaderPlace("0" * 26, ADDRESS, 0), "choosing its leader"),  # its own port: a circle
         (LeaderPlace("0" * 26, "localhost", 1), "cannot be reached from here"),
     ],
 )
@@ -210,7 +210,11 @@ def test_without_a_leader_in_reach_the_host_is_told(tmp_path: Path, place: Leade
 
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            server = JoinServer(cluster.identity, cluster.register, lambda: place, Sockets())
+
+            def leader() -> LeaderPlace | None:
+                return place and LeaderPlace(place.node_id, place.address, place.join_port or port)
+
+            server = JoinServer(cluster.identity, cluster.register, leader, Sockets())
             port = await nursery.start(server.run, ADDRESS, 0)
             with pytest.raises(Refused, match=words):
                 await join(tmp_path / "second", port, cluster.token())

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
+from unittest import mock
 
 from google.protobuf.message import Message
 
@@ -74,3 +78,14 @@ def add_account(cluster: Cluster, name: str, *grants: Grant, **fields: Any) -> H
     addresses = [f"{host.address}:{host.config.api.port}" for host in cluster.hosts]
     contexts.add(contexts.read(leader.folder.parent / "config"), name, addresses, pem, identity.cluster_id)
     return Holder(cluster, name, account.meta.id, Credentials(identity.ca_pem, certificate))
+
+
+def create_token(cluster: Cluster, name: str, *options: str) -> str:
+    return cluster.fairway("auth", "token", "create", name, *options, "-q", host=cluster.wait_leader()).stdout.strip()
+
+
+@contextlib.contextmanager
+def with_token(text: str, address: str = "") -> Iterator[None]:
+    """For the commands that begin within the block."""
+    with mock.patch.dict(os.environ, FAIRWAY_TOKEN=text, FAIRWAY_ADDRESS=address):
+        yield
