@@ -215,3 +215,43 @@ def test_an_image_of_a_hosts_own_containerd_is_pushed_to_the_cluster(
 
 def _holders(cluster: Cluster, name: str) -> int:
     return len(cluster.json("image", "inspect", name)["image"]["node_ids"])
+
+
+def remove_tenant(cluster: Cluster, name: str) -> None:
+    cluster.fairway("rm", "shop", "--tenant", name, ok=False)
+    cluster.wait(lambda: cluster.fairway("tenant", "rm", name, ok=False).returncode == 0, f"tenant {name} is removed")
+
+
+def test_tenants_need_their_own_login_and_run_their_own_image_of_one_name(
+    cluster: Cluster, place: Place, tmp_path: Path
+) -> None:
+    def layers(text: bytes) -> list[bytes]:
+        return [*image_builder.busybox_layers(), image_builder.layer({"owner": (text, 0o644)}, {}, {})]
+
+    with contextlib.ExitStack() as stack:
+        registry = stack.enter_context(place.registry(PLAIN_PORT, basic=True))
+        image, path = f"{registry.address}/private/tool:1", tmp_path / "compose.yaml"
+        archive = image_builder.oci_layout(tmp_path / "red.tar", "", layers=layers(b"red"))
+        place.push(archive, image, "--dest-creds", f"{USER}:{PASSWORD}", "--dest-compress-format", "zstd")
+        cluster.json("registry", "set", registry.address, "--insecure")
+        for tenant in ("red", "blue"):
+            cluster.fairway("tenant", "create", tenant)
+            stack.callback(remove_tenant, cluster, tenant)
+        login = ("registry", "login", registry.address, "--user", USER, "--password-stdin")
+        cluster.fairway(*login, "--tenant", "red", text_in=PASSWORD)
+        cluster.json("image", "pull", image, "--tenant", "red")
+        assert "does not let strangers read" in cluster.refused("image", "pull", image, "--tenant", "blue")
+
+        archive = image_builder.oci_layout(tmp_path / "blue.tar", image, layers=layers(b"blue"))
+        cluster.json("image", "load", str(archive), "--tenant", "blue")
+        path.write_text(
+            f"name: shop\nservices: {{tool: {{image: '{image}', command: sleep 99, stop_grace_period: 0s}}}}"
+        )
+        for tenant in ("red", "blue"):
+            cluster.fairway("deploy", str(path), "--settle", "0s", "--tenant", tenant)
+            assert cluster.fairway("exec", "--tenant", tenant, "shop/tool", "cat", "/owner").stdout == tenant
+
+        cluster.fairway(*login, "--tenant", "blue", text_in=PASSWORD)
+        (pulled,) = cluster.json("image", "pull", image, "--tenant", "blue")
+        for layer in pulled["layers"]:
+            assert registry.requests(f"GET /v2/private/tool/blobs/{layer['digest']}") == 2, "once for each tenant"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import tarfile
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -20,7 +21,7 @@ from proto import shipped_pb2 as shipped
 from proto.control_pb2_grpc import LocalStub
 from proto.formats.shipped_files import image_name
 from tests.runtime import image_builder
-from tests.simulated.access.accounts import Holder, add_account, grant
+from tests.simulated.access.accounts import Holder, add_account, add_tenant, grant
 from tests.simulated.access.images import Registry, compose, deployed, load, member, names, refusal
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.containerd.images import write_archive
@@ -196,6 +197,26 @@ def test_a_viewer_sees_no_environment_values_of_an_image(cluster: Cluster) -> No
     assert viewer.json("image", "inspect", "web:1")["config"]["config"] == {"Env": ["KEY=(hidden)"], "Cmd": ["serve"]}
 
 
+def test_a_tenant_keeps_its_images_when_it_is_isolated(cluster: Cluster) -> None:
+    cluster.load_image("private:1", "not the tenant's")
+    spec = objects.ServiceSpec(replicas=1, container=objects.ContainerSpec(image="web:1"))
+    request = control.DeployAppRequest(app=control.AppSpec(name="shop", tenant="old", services={"web": spec}))
+    admin = add_account(cluster, "ada", grant("admin"))
+    digests = []
+    for version in "12":
+        digests.append(load(admin, version))
+        ask(admin, "DeployApp", request)
+        cluster.wait_stored(lambda: [each.image_digest for each in cluster.serving("shop/web")] == digests[-1:], "runs")
+    assert "services of another app or tenant" in refusal(admin, "image", "rm", "web:1", "--tenant", "default")
+
+    cluster.fairway("tenant", "create", "old")
+    old = add_account(cluster, "olga", grant("developer", "old"))
+    admin.fairway("image", "prune", "--older-than", "0")
+    assert (names(admin), names(old)) == ([], ["web:1", f"web@{digests[0]}"])
+    old.fairway("service", "rollback", "shop/web")
+    assert cluster.serving("shop/web")[0].image_digest == digests[0]
+
+
 def large_archive(cluster: Cluster, name: str, size_bytes: int) -> str:
     layer = image_builder.layer({name: (bytes(size_bytes), 0o644)}, {}, {})
     return str(image_builder.oci_layout(cluster.folder / f"{name}.tar", name, layers=[layer]))
@@ -237,3 +258,25 @@ def test_limited_callers_fill_neither_the_disk_nor_the_store(cluster: Cluster, m
     system.disk_used_bytes = system.disk_bytes * 85 // 100 - MIB
     assert "disk has no room" in refusal(red, "image", "load", large_archive(cluster, "web", MIB))
     cluster.fairway("image", "load", large_archive(cluster, "web", MIB))
+
+
+def test_a_tenant_that_is_limited_to_registries_loads_nothing_unless_local_is_one(cluster: Cluster) -> None:
+    add_tenant(cluster, "red", registries=["ghcr.example/acme"])
+    red = add_account(cluster, "rita", grant("developer", "red"))
+    archive = str(write_archive(cluster.folder / "image.tar", "ghcr.example/acme/web:1"))
+    assert "`fairway tenant update red --registry local`" in refusal(red, "image", "load", archive)
+    cluster.fairway("tenant", "update", "red", "--registry", "local")
+    assert load(red, "1") == deployed(red)
+
+
+def test_content_in_use_stays_when_one_archive_replaces_all_its_names(cluster: Cluster) -> None:
+    red = member(cluster, "red")
+    first = load(red, "1")
+    red.fairway("image", "tag", "web:1", "web:latest")
+    deployed(red)
+    path = image_builder.docker_save(cluster.folder / "both.tar", "web:1", layers=[image_builder.layer({}, {}, {})])
+    with tarfile.open(path) as tar:
+        members = {each.name: tar.extractfile(each).read() for each in tar if each.isfile()}
+    members["manifest.json"] = members["manifest.json"].replace(b'"web:1"', b'"web:1", "web:latest"')
+    red.fairway("image", "load", str(image_builder.write_tar(path, members)))
+    assert names(red) == ["web:1", "web:latest", f"web@{first}"]

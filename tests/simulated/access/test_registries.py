@@ -135,6 +135,22 @@ def test_a_registry_on_a_host_must_be_listed_by_an_admin(cluster: Cluster, priva
     cluster.wait_serving("shop/web", 1)
 
 
+def test_a_tenant_uses_only_the_registries_that_it_is_limited_to(cluster: Cluster, registries: Registries) -> None:
+    red, good, bad = member(cluster, "red"), registries.add("good.example"), registries.add("bad.example", "bad")
+    red.fairway("image", "pull", "bad.example/web")
+    red.fairway("image", "tag", "bad.example/web", "good.example/acme/renamed")
+    load(red, "loaded", "good.example/acme/web")
+    cluster.fairway("tenant", "update", "red", "--registry", "good.example/acme")
+    only = "may only use images from good.example/acme"
+    assert only in refusal(red, "image", "pull", "bad.example/web")
+    assert only in refusal(red, "image", "tag", "bad.example/web", "good.example/acme/other")
+    for image in ("acme/renamed", "acme/web", f"acme/web@{bad.digest}", "acme-labs/web"):
+        assert only in red.deploy(compose(image=f"good.example/{image}", more=""), ok=False).stderr
+    assert deployed(red, image="good.example/acme/web", more="pull_policy: always") == good.digest
+    init = "x-fairway: {init_tasks: [{image: bad.example/web, command: ['true']}]}"
+    assert only in red.deploy(compose(image="good.example/acme/web", more=init), ok=False).stderr
+
+
 def test_a_pull_beyond_the_quota_downloads_nothing(cluster: Cluster, registries: Registries) -> None:
     red, hub = member(cluster, "red", quota=objects.Quota(image_bytes=1000)), registries.add("hub.example")
     assert "quota" in refusal(red, "image", "pull", "hub.example/web")
