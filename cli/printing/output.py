@@ -77,7 +77,7 @@ def print_list(
             raise CommandFailed(
                 "--all-tenants", "names are unique only within a tenant; use -o json, not -q", EXIT_USAGE
             )
-        items, plain_row = sorted(items, key=tenant), row
+        items, plain_row = sorted(items, key=lambda each: tenant(each) or "default"), row
         if "TENANT" not in headings:
             headings, row = ["TENANT", *headings], lambda each: [tenant(each) or "default", *plain_row(each)]
     if options.quiet:
