@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
+from proto import audit_pb2 as proto_dot_audit__pb2
 from proto import budgets_api_pb2 as proto_dot_budgets__api__pb2
 from proto import chaos_pb2 as proto_dot_chaos__pb2
 from proto import contexts_pb2 as proto_dot_contexts__pb2
@@ -935,6 +936,21 @@ class ControlStub:
                 request_serializer=proto_dot_control__pb2.ListEventsRequest.SerializeToString,
                 response_deserializer=proto_dot_objects__pb2.Event.FromString,
                 _registered_method=True)
+        self.ListAudit = channel.unary_stream(
+                '/fairway.v1.Control/ListAudit',
+                request_serializer=proto_dot_audit__pb2.ListAuditRequest.SerializeToString,
+                response_deserializer=proto_dot_audit__pb2.AuditPage.FromString,
+                _registered_method=True)
+        self.GetAuditRetention = channel.unary_unary(
+                '/fairway.v1.Control/GetAuditRetention',
+                request_serializer=proto_dot_audit__pb2.GetAuditRetentionRequest.SerializeToString,
+                response_deserializer=proto_dot_audit__pb2.AuditRetentionReply.FromString,
+                _registered_method=True)
+        self.SetAuditRetention = channel.unary_unary(
+                '/fairway.v1.Control/SetAuditRetention',
+                request_serializer=proto_dot_audit__pb2.AuditRetention.SerializeToString,
+                response_deserializer=proto_dot_audit__pb2.AuditRetentionReply.FromString,
+                _registered_method=True)
         self.RaftStatus = channel.unary_unary(
                 '/fairway.v1.Control/RaftStatus',
                 request_serializer=proto_dot_control__pb2.RaftStatusRequest.SerializeToString,
@@ -1553,6 +1569,24 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListAudit(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetAuditRetention(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetAuditRetention(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RaftStatus(self, request, context):
         """Answered by whichever voter is asked, also without a majority.
         """
@@ -2145,6 +2179,21 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ListEvents,
                     request_deserializer=proto_dot_control__pb2.ListEventsRequest.FromString,
                     response_serializer=proto_dot_objects__pb2.Event.SerializeToString,
+            ),
+            'ListAudit': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListAudit,
+                    request_deserializer=proto_dot_audit__pb2.ListAuditRequest.FromString,
+                    response_serializer=proto_dot_audit__pb2.AuditPage.SerializeToString,
+            ),
+            'GetAuditRetention': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetAuditRetention,
+                    request_deserializer=proto_dot_audit__pb2.GetAuditRetentionRequest.FromString,
+                    response_serializer=proto_dot_audit__pb2.AuditRetentionReply.SerializeToString,
+            ),
+            'SetAuditRetention': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetAuditRetention,
+                    request_deserializer=proto_dot_audit__pb2.AuditRetention.FromString,
+                    response_serializer=proto_dot_audit__pb2.AuditRetentionReply.SerializeToString,
             ),
             'RaftStatus': grpc.unary_unary_rpc_method_handler(
                     servicer.RaftStatus,
@@ -4085,6 +4134,87 @@ class Control:
             '/fairway.v1.Control/ListEvents',
             proto_dot_control__pb2.ListEventsRequest.SerializeToString,
             proto_dot_objects__pb2.Event.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListAudit(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/fairway.v1.Control/ListAudit',
+            proto_dot_audit__pb2.ListAuditRequest.SerializeToString,
+            proto_dot_audit__pb2.AuditPage.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetAuditRetention(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/GetAuditRetention',
+            proto_dot_audit__pb2.GetAuditRetentionRequest.SerializeToString,
+            proto_dot_audit__pb2.AuditRetentionReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetAuditRetention(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/SetAuditRetention',
+            proto_dot_audit__pb2.AuditRetention.SerializeToString,
+            proto_dot_audit__pb2.AuditRetentionReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -8,6 +8,7 @@ host's own Unix socket (root only). A voter that does not lead passes calls on t
 from collections import abc as _abc
 from grpc import aio as _aio
 from proto import accounts_api_pb2 as _accounts_api_pb2
+from proto import audit_pb2 as _audit_pb2
 from proto import budgets_api_pb2 as _budgets_api_pb2
 from proto import chaos_pb2 as _chaos_pb2
 from proto import contexts_pb2 as _contexts_pb2
@@ -419,6 +420,9 @@ class ControlStub:
     ListRegistries: _grpc.UnaryUnaryMultiCallable[_registries_pb2.ListRegistriesRequest, _registries_pb2.ListRegistriesReply]
     RemoveRegistry: _grpc.UnaryUnaryMultiCallable[_registries_pb2.RemoveRegistryRequest, _registries_pb2.RemoveRegistryReply]
     ListEvents: _grpc.UnaryStreamMultiCallable[_control_pb2.ListEventsRequest, _objects_pb2.Event]
+    ListAudit: _grpc.UnaryStreamMultiCallable[_audit_pb2.ListAuditRequest, _audit_pb2.AuditPage]
+    GetAuditRetention: _grpc.UnaryUnaryMultiCallable[_audit_pb2.GetAuditRetentionRequest, _audit_pb2.AuditRetentionReply]
+    SetAuditRetention: _grpc.UnaryUnaryMultiCallable[_audit_pb2.AuditRetention, _audit_pb2.AuditRetentionReply]
     RaftStatus: _grpc.UnaryUnaryMultiCallable[_control_pb2.RaftStatusRequest, _control_pb2.RaftStatusReply]
     """Answered by whichever voter is asked, also without a majority."""
     TransferLeadership: _grpc.UnaryUnaryMultiCallable[_control_pb2.TransferLeadershipRequest, _control_pb2.TransferLeadershipReply]
@@ -567,6 +571,9 @@ class ControlAsyncStub(ControlStub):
     ListRegistries: _aio.UnaryUnaryMultiCallable[_registries_pb2.ListRegistriesRequest, _registries_pb2.ListRegistriesReply]  # type: ignore[assignment]
     RemoveRegistry: _aio.UnaryUnaryMultiCallable[_registries_pb2.RemoveRegistryRequest, _registries_pb2.RemoveRegistryReply]  # type: ignore[assignment]
     ListEvents: _aio.UnaryStreamMultiCallable[_control_pb2.ListEventsRequest, _objects_pb2.Event]  # type: ignore[assignment]
+    ListAudit: _aio.UnaryStreamMultiCallable[_audit_pb2.ListAuditRequest, _audit_pb2.AuditPage]  # type: ignore[assignment]
+    GetAuditRetention: _aio.UnaryUnaryMultiCallable[_audit_pb2.GetAuditRetentionRequest, _audit_pb2.AuditRetentionReply]  # type: ignore[assignment]
+    SetAuditRetention: _aio.UnaryUnaryMultiCallable[_audit_pb2.AuditRetention, _audit_pb2.AuditRetentionReply]  # type: ignore[assignment]
     RaftStatus: _aio.UnaryUnaryMultiCallable[_control_pb2.RaftStatusRequest, _control_pb2.RaftStatusReply]  # type: ignore[assignment]
     """Answered by whichever voter is asked, also without a majority."""
     TransferLeadership: _aio.UnaryUnaryMultiCallable[_control_pb2.TransferLeadershipRequest, _control_pb2.TransferLeadershipReply]  # type: ignore[assignment]
@@ -1096,6 +1103,27 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.ListEventsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_objects_pb2.Event], _abc.AsyncIterator[_objects_pb2.Event]]: ...
+
+    @_abc_1.abstractmethod
+    def ListAudit(
+        self,
+        request: _audit_pb2.ListAuditRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_audit_pb2.AuditPage], _abc.AsyncIterator[_audit_pb2.AuditPage]]: ...
+
+    @_abc_1.abstractmethod
+    def GetAuditRetention(
+        self,
+        request: _audit_pb2.GetAuditRetentionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_audit_pb2.AuditRetentionReply, _abc.Awaitable[_audit_pb2.AuditRetentionReply]]: ...
+
+    @_abc_1.abstractmethod
+    def SetAuditRetention(
+        self,
+        request: _audit_pb2.AuditRetention,
+        context: _ServicerContext,
+    ) -> _typing.Union[_audit_pb2.AuditRetentionReply, _abc.Awaitable[_audit_pb2.AuditRetentionReply]]: ...
 
     @_abc_1.abstractmethod
     def RaftStatus(

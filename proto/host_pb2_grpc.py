@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
+from proto import audit_pb2 as proto_dot_audit__pb2
 from proto import chaos_pb2 as proto_dot_chaos__pb2
 from proto import doctor_pb2 as proto_dot_doctor__pb2
 from proto import garbage_pb2 as proto_dot_garbage__pb2
@@ -75,6 +76,11 @@ class HostStub:
                 '/fairway.v1.Host/LeaveCluster',
                 request_serializer=proto_dot_leaving__pb2.LeaveRequest.SerializeToString,
                 response_deserializer=proto_dot_leaving__pb2.LeaveReply.FromString,
+                _registered_method=True)
+        self.StoreAudit = channel.unary_unary(
+                '/fairway.v1.Host/StoreAudit',
+                request_serializer=proto_dot_audit__pb2.StoreAuditRequest.SerializeToString,
+                response_deserializer=proto_dot_audit__pb2.StoreAuditReply.FromString,
                 _registered_method=True)
         self.ReturnRevocations = channel.unary_unary(
                 '/fairway.v1.Host/ReturnRevocations',
@@ -289,6 +295,13 @@ class HostServicer:
 
     def LeaveCluster(self, request, context):
         """To the leader: removes the calling host from the cluster.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StoreAudit(self, request, context):
+        """To the leader: records of calls that the calling voter serves. Harmless to repeat.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -553,6 +566,11 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.LeaveCluster,
                     request_deserializer=proto_dot_leaving__pb2.LeaveRequest.FromString,
                     response_serializer=proto_dot_leaving__pb2.LeaveReply.SerializeToString,
+            ),
+            'StoreAudit': grpc.unary_unary_rpc_method_handler(
+                    servicer.StoreAudit,
+                    request_deserializer=proto_dot_audit__pb2.StoreAuditRequest.FromString,
+                    response_serializer=proto_dot_audit__pb2.StoreAuditReply.SerializeToString,
             ),
             'ReturnRevocations': grpc.unary_unary_rpc_method_handler(
                     servicer.ReturnRevocations,
@@ -887,6 +905,33 @@ class Host:
             '/fairway.v1.Host/LeaveCluster',
             proto_dot_leaving__pb2.LeaveRequest.SerializeToString,
             proto_dot_leaving__pb2.LeaveReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StoreAudit(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/StoreAudit',
+            proto_dot_audit__pb2.StoreAuditRequest.SerializeToString,
+            proto_dot_audit__pb2.StoreAuditReply.FromString,
             options,
             channel_credentials,
             insecure,

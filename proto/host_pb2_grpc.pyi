@@ -8,6 +8,7 @@ id is taken from its certificate, never from a message.
 from collections import abc as _abc
 from grpc import aio as _aio
 from proto import accounts_api_pb2 as _accounts_api_pb2
+from proto import audit_pb2 as _audit_pb2
 from proto import chaos_pb2 as _chaos_pb2
 from proto import doctor_pb2 as _doctor_pb2
 from proto import garbage_pb2 as _garbage_pb2
@@ -98,6 +99,8 @@ class HostStub:
     """Whether the callee has done its part of a phase of a rotation."""
     LeaveCluster: _grpc.UnaryUnaryMultiCallable[_leaving_pb2.LeaveRequest, _leaving_pb2.LeaveReply]
     """To the leader: removes the calling host from the cluster."""
+    StoreAudit: _grpc.UnaryUnaryMultiCallable[_audit_pb2.StoreAuditRequest, _audit_pb2.StoreAuditReply]
+    """To the leader: records of calls that the calling voter serves. Harmless to repeat."""
     ReturnRevocations: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.ReturnRevocationsRequest, _accounts_api_pb2.ReturnRevocationsReply]
     """To the leader: revocations that the caller remembers and the cluster lacks."""
     ReadBlob: _grpc.UnaryStreamMultiCallable[_host_pb2.ReadBlobRequest, _host_pb2.ReadBlobReply]
@@ -174,6 +177,8 @@ class HostAsyncStub(HostStub):
     """Whether the callee has done its part of a phase of a rotation."""
     LeaveCluster: _aio.UnaryUnaryMultiCallable[_leaving_pb2.LeaveRequest, _leaving_pb2.LeaveReply]  # type: ignore[assignment]
     """To the leader: removes the calling host from the cluster."""
+    StoreAudit: _aio.UnaryUnaryMultiCallable[_audit_pb2.StoreAuditRequest, _audit_pb2.StoreAuditReply]  # type: ignore[assignment]
+    """To the leader: records of calls that the calling voter serves. Harmless to repeat."""
     ReturnRevocations: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.ReturnRevocationsRequest, _accounts_api_pb2.ReturnRevocationsReply]  # type: ignore[assignment]
     """To the leader: revocations that the caller remembers and the cluster lacks."""
     ReadBlob: _aio.UnaryStreamMultiCallable[_host_pb2.ReadBlobRequest, _host_pb2.ReadBlobReply]  # type: ignore[assignment]
@@ -283,6 +288,14 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_leaving_pb2.LeaveReply, _abc.Awaitable[_leaving_pb2.LeaveReply]]:
         """To the leader: removes the calling host from the cluster."""
+
+    @_abc_1.abstractmethod
+    def StoreAudit(
+        self,
+        request: _audit_pb2.StoreAuditRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_audit_pb2.StoreAuditReply, _abc.Awaitable[_audit_pb2.StoreAuditReply]]:
+        """To the leader: records of calls that the calling voter serves. Harmless to repeat."""
 
     @_abc_1.abstractmethod
     def ReturnRevocations(

@@ -13,7 +13,7 @@ from spec.kinds import Text, Texts
 from spec.stored import WORDS
 from spec.table import Field
 
-ALL, WARNING = "all", "warning"
+ALL, WARNING, AUDIT = "all", "warning", "audit"  # ALL does not include AUDIT
 
 
 def address_problem(host: str) -> str:
@@ -49,7 +49,7 @@ def _url_problem(text: str) -> str:
 
 def _warning(webhook: Any) -> str:
     url = webhook.sealed_url.decode()
-    if not is_loopback(urlsplit(url).hostname or ""):
+    if webhook.confined or not is_loopback(urlsplit(url).hostname or ""):
         return ""
     return (
         "events go to a port of whichever host is the leader; a strict cluster sends them only after "
@@ -59,9 +59,9 @@ def _warning(webhook: Any) -> str:
 
 def _event_problem(text: str) -> str:
     kind, _, action = text.partition(".")
-    if kind in (ALL, WARNING) and not action:
+    if kind in (ALL, WARNING, AUDIT) and not action:
         return ""
-    return "" if kind in WORDS else f"{text!r} is not {ALL}, {WARNING}, or a kind like node or task.failed"
+    return "" if kind in WORDS else f"{text!r} is not {ALL}, {WARNING}, {AUDIT}, or a kind like node or task.failed"
 
 
 def _settle(webhook: Any) -> None:
@@ -78,7 +78,7 @@ WEBHOOK = Form(
         "event",
         "events",
         Texts(Text(rule=_event_problem), count_max=32),
-        f"{ALL}, {WARNING} (default), a kind such as node, or an action such as task.failed",
+        f"{ALL}, {WARNING} (default), a kind such as node, an action such as task.failed, or {AUDIT}",
     ),
     Field("app", "only_app", Text(rule=app_name_problem), "only events of this app"),
     needs=("url",),

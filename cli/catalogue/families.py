@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cli.catalogue.apps import APPS
+from cli.catalogue.audit import AUDIT
 from cli.catalogue.auth import AUTH
 from cli.catalogue.budgets import BUDGETS
 from cli.catalogue.chaos import CHAOS
@@ -31,7 +32,10 @@ GROUPS = {
         "deploy plan config down scale rm exec run trigger build restart stop signal attach debug cp port-forward",
         "",
     ),
-    "monitoring and debugging": ("ls ps why show logs events stats top inspect doctor check metrics status", "chaos"),
+    "monitoring and debugging": (
+        "ls ps why show logs events audit stats top inspect doctor check metrics status",
+        "chaos",
+    ),
     OTHERS: ("", ""),
     "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance"),
     "people and access": ("audit", "auth tenant"),
@@ -63,6 +67,7 @@ FAMILIES = {
     "auth token": "create tokens for programs",
     "auth provider": "manage OpenID Connect providers for logins and pipelines",
     "auth rule": "map groups and repositories to grants",
+    "audit": "show who did what, and set how long it is kept",
     "token": "manage join tokens",
     "raft": "manage Raft consensus",
     "backup": "manage backups of the cluster's state",
@@ -73,6 +78,7 @@ FAMILIES = {
 
 COMMANDS: tuple[Command, ...] = (
     *APPS,
+    *AUDIT,
     *SERVICES,
     *STORED,
     *IMAGES,

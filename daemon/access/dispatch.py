@@ -50,7 +50,8 @@ async def _serve(
             await meter.pay_for(request)
         call = Call(**vars(voter), method=method, caller=caller, meter=meter)
         for enclose in around:
-            call, request = await stack.enter_async_context(enclose(call, request)) or (call, request)
+            replaced = await stack.enter_async_context(enclose(call, request))
+            call, request = replaced or (call, request)
         access = call.access
         try:
             reply = await handler(request, call, *(partial(_send, meter, each) for each in send))

@@ -1,14 +1,22 @@
-"""Which events and audit records a call may read. Pure."""
+"""Which events and audit records a call may read, and whose a record is. Pure."""
 
 from __future__ import annotations
 
 from daemon.access.admission import Access
+from daemon.access.rights import actor_of
+from daemon.identity.certificates import PeerKind
+from daemon.rpc.caller import Caller
 from daemon.state.history import owner_of_event, predates_tenant
 from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account
+from proto.audit_pb2 import AuditRecord
+from proto.rules.callers import Rule, Scope
 from proto.rules.roles import Verb
 from raft.schema import Owner
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
+
+ASKED_TENANT = "asked_tenant"  # in the details of a record that is not filed under the tenant that its call named
 
 
 def may_see_event(store: Store, access: Access, event: objects.Event) -> bool:
@@ -18,6 +26,29 @@ def may_see_event(store: Store, access: Access, event: objects.Event) -> bool:
         return not access.confined and access.rights.has(Verb.ADMIN if owner is Owner.ADMINS else Verb.VIEW)
     tenant = event.tenant or DEFAULT_TENANT
     return access.reaches(tenant) and _covers(store, access, tenant, event.app, event.unix_ms)
+
+
+def may_see_record(store: Store, access: Access, record: AuditRecord) -> bool:
+    """An admin of the cluster who names no tenant sees all records, those of isolated tenants too."""
+    tenant = record.meta.tenant
+    if access.rights.is_admin:
+        return not access.confined or access.tenant in (tenant, record.details.get(ASKED_TENANT))
+    return bool(tenant) and access.reaches(tenant) and _covers(store, access, tenant, record.app, record.unix_ms)
+
+
+def filed_under(store: Store, caller: Caller, rule: Rule, asked: str) -> tuple[str, str]:
+    """The actor and the tenant of a call's record, also where the caller was revoked. It is never a tenant in which
+    the caller has no grant, so that nobody writes into the log of another."""
+    peer = caller.peer
+    account = store.get(Account, peer.name) if peer is not None and peer.kind is PeerKind.ACCOUNT else None
+    if account is None:
+        actor, tenants = caller.actor, set() if peer is not None and peer.kind is PeerKind.ACCOUNT else {""}
+    else:
+        actor, tenants = actor_of(account), {grant.tenant for grant in account.grants}
+    exists = asked == DEFAULT_TENANT or store.table(objects.Tenant).unique("name", asked) is not None
+    if rule.scope is not Scope.CLUSTER and exists and tenants & {"", asked}:
+        return actor, asked
+    return actor, tenants.pop() if len(tenants) == 1 else ""
 
 
 def _covers(store: Store, access: Access, tenant: str, app: str, unix_ms: int) -> bool:

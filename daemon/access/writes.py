@@ -13,8 +13,10 @@ from daemon.errors import Kind, Refused
 from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
 from proto.rules.roles import Verb
+from proto.webhooks_pb2 import Webhook
 from raft.schema import Owner, kind_of_message
 from raft.store import Change, Store
+from spec.webhooks import AUDIT
 
 _HOLDERS = (objects.Node, objects.Service, objects.Task, objects.Network)  # of leases
 
@@ -41,7 +43,8 @@ def _check_rights(store: Store, access: Access, changes: Iterable[Change]) -> No
 
 def _check(access: Access, stored: Any, verb: Verb) -> None:
     rights = access.rights
-    if kind_of_message(type(stored)).owner is not Owner.TENANT or isinstance(stored, objects.Tenant):
+    of_cluster = isinstance(stored, objects.Tenant) or (isinstance(stored, Webhook) and not stored.confined)
+    if of_cluster or kind_of_message(type(stored)).owner is not Owner.TENANT:
         if not rights.is_admin:
             raise rights.refusal(Verb.ADMIN)
         return
@@ -53,12 +56,14 @@ def _check(access: Access, stored: Any, verb: Verb) -> None:
 
 
 def _verb_for(access: Access, change: Change) -> Verb:
-    """Whoever may deploy may not delete data."""
+    """Whoever may deploy may not delete data. Only who may read the audit log decides where it is sent."""
     if images.needs_admin(change):
         return Verb.ADMIN
     before, after = change.before, change.after
     if isinstance(before, objects.Volume) and not before.removing and getattr(after, "removing", True):
         return Verb.MANAGE
+    if any(isinstance(each, Webhook) and AUDIT in each.events for each in (before, after)):
+        return Verb.ADMIN
     return access.verb
 
 

@@ -5,18 +5,19 @@ from __future__ import annotations
 from typing import cast
 
 from daemon.state.claims import failover_words
-from daemon.state.files import kind_word
+from daemon.state.history import change_word, kind_word_of, name_of
 from daemon.state.services import follows_hosts, is_job
 from daemon.state.tasks import ending
+from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule
 from proto.rotation_pb2 import Rotation
-from raft.schema import CREATED, REMOVED, UPDATED, kind_of_table
+from raft.schema import CREATED, REMOVED, kind_of_table
 from raft.store import Change, ChangeBatch
-from spec.stored import WORD_OF
 
 RECOVERED = "recovered"  # the action that ends a warning
+_THE_CLUSTER = ("leader", "node")  # actors that events do not name
 Words = tuple[str, str, bool]  # action, message, warning
 
 _TASK_ACTIONS = {
@@ -65,7 +66,7 @@ def _words(change: Change) -> list[Words]:
             version = cast(objects.TaskFile, after or before).version
             return [(CREATED if before is None else REMOVED, f"version {version}", False)]
     kind = kind_of_table(change.table)
-    action = CREATED if before is None else REMOVED if after is None else UPDATED
+    action = change_word(change)
     return [(action, "", False)] if kind is not None and action in kind.told else []
 
 
@@ -223,23 +224,16 @@ def _image(before: objects.Image | None, after: objects.Image | None) -> list[Wo
 
 def _event(revision: int, change: Change, action: str, message: str, warning: bool) -> objects.Event:
     subject = cast(objects.Task, change.after or change.before)  # any kind: only Meta and app are read
-    app = getattr(subject, "app", "")
-    name = subject.meta.name
     return objects.Event(
         unix_ms=change.unix_ms or subject.meta.updated_unix_ms,
-        kind=_kind(change),
+        kind=kind_word_of(subject),
         action=action,
         subject_id=change.id,
-        subject=f"{app}/{name}" if app else name,
+        subject=name_of(subject),
         message=message,
-        tenant=name if change.table == "tenants" else subject.meta.tenant,
-        app=app or (name if change.table == "apps" else ""),
+        tenant=subject.meta.name if change.table == "tenants" else subject.meta.tenant,
+        app=app_of(subject),
         revision=revision,
         warning=warning,
+        actor=change.actor if change.actor.partition("/")[0] not in _THE_CLUSTER else "",
     )
-
-
-def _kind(change: Change) -> str:
-    if change.table == "task_files":
-        return kind_word(cast(objects.TaskFile, change.after or change.before).kind)
-    return WORD_OF.get(change.table, change.table)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -43,7 +44,6 @@ class LogRelay:
         self._context = context
         self._store = store
         self._request = request
-        self._targets = [each for each in (request.target, *request.targets) if each]
         self._send = send
         self._lock = trio.Lock()
         self._places: dict[str, LogPlace] = {}  # by task, of what was merged and is to go on
@@ -51,15 +51,19 @@ class LogRelay:
 
     async def run(self) -> None:
         """Until all was sent. Raises Refused where a target is nothing."""
-        tasks = tasks_of(self._store, self._targets)[-TASKS_MAX:]
+        names = dict.fromkeys(filter(None, (self._request.target, *self._request.targets)))
+        if len(names) > TASKS_MAX:
+            raise Refused(f"logs are read of at most {TASKS_MAX} apps, services or tasks at once")
+        targets = [_target(self._store, name) for name in names]
+        tasks = _tasks_of(self._store, targets)[-TASKS_MAX:]
         if self._request.follow:
-            await self._follow(tasks)
+            await self._follow(targets, tasks)
         else:
             await self._merge(tasks)
 
-    async def _follow(self, tasks: list[objects.Task]) -> None:
+    async def _follow(self, targets: Sequence[_Target], tasks: list[objects.Task]) -> None:
         following: set[str] = set()
-        tail_lines = self._request.tail_lines
+        tail_lines, revision = self._request.tail_lines, self._store.revision
         if len(tasks) > 1:
             over = {task.meta.id for task in tasks if ended(task)}
             await self._merge(tasks)
@@ -73,11 +77,14 @@ class LogRelay:
                 if 0 < self._request.until_unix_ms < clock.unix_ms():
                     return
                 await trio.sleep(FOLLOW_LOOK_S)
-                try:  # tasks that replace the first ones are followed too, each from its first line
-                    tasks = tasks_of(self._store, self._targets)[-TASKS_MAX:]
-                except Refused:
+                if revision == self._store.revision:
+                    continue
+                if not any(target.exists(self._store) for target in targets):
                     return
-                tail_lines = -1
+                # Tasks that replace the first ones are followed too, each from its first line.
+                revision, tasks = self._store.revision, _tasks_of(self._store, targets)
+                following &= {task.meta.id for task in tasks}
+                tasks, tail_lines = tasks[-TASKS_MAX:], -1
 
     async def _pass_on(self, chunk: host.LogChunk) -> None:
         async with self._lock:
@@ -252,18 +259,49 @@ def _closed() -> trio.MemoryReceiveChannel[host.LogChunk]:
     return receive
 
 
-def tasks_of(store: Store, targets: Sequence[str]) -> list[objects.Task]:
-    """Those of tasks, services and apps that have had a host, each once, the oldest first. Raises Refused."""
-    found: dict[str, objects.Task] = {}
-    for target in targets:
-        try:
-            tasks = lookup.find_tasks(store, target)
-        except Refused:
-            if not any(app.meta.name == target for app in store.table(objects.App)):
-                raise
-            tasks = [task for task in store.table(objects.Task) if task.app == target]
-        found.update((task.meta.id, task) for task in tasks if task.node_id)
-    return sorted(found.values(), key=lambda task: task.meta.created_unix_ms)
+@dataclass(frozen=True)
+class _Target:
+    """What a name meant when the call began. Its tasks are then found by index, in those apps alone."""
+
+    apps: Collection[tuple[str, str]]  # tenant and name
+    services: Collection[str] = ()  # by name; empty: all
+    has: Callable[[objects.Task], bool] | None = None  # where it names tasks
+
+    def tasks(self, store: Store) -> list[objects.Task]:
+        tasks = (task for app in self.apps for task in store.table(objects.Task).by("app", app))
+        return list(filter(self.has, (each for each in tasks if not self.services or each.service in self.services)))
+
+    def exists(self, store: Store) -> bool:
+        if self.has is not None:
+            return bool(self.tasks(store))
+        if not self.services:
+            return any(store.table(objects.App).unique("name", app) for app in self.apps)
+        return any(
+            store.table(objects.Service).unique("name", (*app, name)) for app in self.apps for name in self.services
+        )
+
+
+def _target(store: Store, name: str) -> _Target:
+    """Of a task, service or app. Raises Refused."""
+    try:
+        tasks = lookup.find_tasks(store, name)
+    except Refused as refused:
+        if refused.kind is not Kind.NOT_FOUND or all(app.meta.name != name for app in store.table(objects.App)):
+            raise
+        return _Target([(lookup.find_app(store, name).meta.tenant, name)])
+    apps, slot = {(task.meta.tenant, task.app) for task in tasks}, name.rpartition("/")[2]
+    if tasks and tasks[0].meta.name == slot:
+        return _Target(apps, has=lambda task: task.meta.name == slot)
+    if tasks and tasks[0].meta.id.startswith(name) and name != tasks[0].service:
+        return _Target(apps, has=lambda task: task.meta.id == tasks[0].meta.id)
+    services = lookup.find_services(store, name)
+    return _Target({(each.meta.tenant, each.app) for each in services}, {each.meta.name for each in services})
+
+
+def _tasks_of(store: Store, targets: Sequence[_Target]) -> list[objects.Task]:
+    """Those that have had a host, each once, the oldest first."""
+    found = {task.meta.id: task for target in targets for task in target.tasks(store) if task.node_id}
+    return sorted(found.values(), key=lambda task: (task.meta.created_unix_ms, task.slot, task.meta.id))
 
 
 def _note(task: objects.Task, words: str) -> host.LogChunk:

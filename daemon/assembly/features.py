@@ -20,6 +20,7 @@ from daemon.agent.unchanged_volumes import watch_unchanged
 from daemon.api.admin_contexts import keep_recording
 from daemon.api.control.accounts import ControlAccounts
 from daemon.api.control.apps import ControlApps
+from daemon.api.control.audit import ControlAudit
 from daemon.api.control.backup import ControlBackup
 from daemon.api.control.budgets import ControlBudgets
 from daemon.api.control.cluster import ControlCluster
@@ -43,6 +44,7 @@ from daemon.api.control.task_access import ControlTaskAccess
 from daemon.api.control.tasks import ControlTasks
 from daemon.api.control.tenants import ControlTenants
 from daemon.api.control.volumes import ControlVolumes
+from daemon.api.host.audit import AuditApi
 from daemon.api.host.chaos import ChaosApi
 from daemon.api.host.doctor import DoctorApi
 from daemon.api.host.garbage import GarbageApi
@@ -57,6 +59,9 @@ from daemon.api.host.tasks import TasksApi
 from daemon.api.host.volumes import VolumesApi
 from daemon.assembly.feature import Feature
 from daemon.assembly.parts import Parts
+from daemon.audit.calls import audited
+from daemon.audit.index import AuditIndex
+from daemon.audit.retention import Retention
 from daemon.chaos.experiment import ControlChaos
 from daemon.chaos.on_host import HostFaults
 from daemon.doctor.host_metrics import HostMetrics
@@ -80,9 +85,21 @@ from daemon.upgrade.fetching import PackageFetcher
 from daemon.volumes.importing import VolumeImports
 from daemon.volumes.metrics import volume_metrics
 from daemon.volumes.serving import VolumeServing
-from daemon.webhooks import WebhookSender
+from daemon.webhooks import AuditSender, WebhookSender
 from net.addresses import tunnel_mac
 from proto import objects_pb2 as objects
+
+
+def audit(parts: Parts) -> Iterator[Feature]:
+    yield Feature(host_handlers=[AuditApi(parts.audit)])
+    if (voter := parts.voter) is not None and parts.audit is not None:
+        index = AuditIndex(voter.store)
+        yield Feature(
+            side_loops={"audit records": parts.audit.run, "audit index": index.run},
+            leader_loops=[Retention(voter, index).loop(), AuditSender(voter, index).loop()],
+            control_handlers=[ControlAudit(index)],
+            around_calls=[partial(audited, parts.audit)],
+        )
 
 
 def membership(parts: Parts) -> Iterator[Feature]:
@@ -348,6 +365,7 @@ def backups(parts: Parts) -> Iterator[Feature]:
 
 
 FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
+    audit,  # first, so that it records the refusals of the others
     membership,
     rotation,
     description,

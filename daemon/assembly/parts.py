@@ -27,6 +27,7 @@ from daemon.api.event_log import EventLog
 from daemon.api.task_file_contents import read_contents
 from daemon.assembly.leader_link import LeaderLink
 from daemon.assembly.places import Places
+from daemon.audit.recorder import Recorder
 from daemon.backup.project_files import FileArchives
 from daemon.backup.schedule import ScheduledBackups
 from daemon.config.sections import Config
@@ -62,7 +63,7 @@ from proto.process.grpc_trio import call
 
 
 class Parts:
-    """Builds them and starts nothing. `voter`, `pulls` and `backups` are None on a host without a part in consensus."""
+    """Builds them and starts nothing. `voter`, `audit`, `pulls` and `backups` are None on a worker."""
 
     def __init__(
         self,
@@ -80,6 +81,7 @@ class Parts:
         self.trust = Trust(identity)
         self.metrics = Registry()
         self.events = EventLog()
+        self.audit = Recorder(voter, machine.system.statvfs) if voter is not None else None
         self.revocations = RevocationMemory(config.host.state_folder, identity.cluster_id, view)
         self.exchanges: dict[str, Exchange] = {}  # of all features, for the join port
         self.attachments = Attachments()

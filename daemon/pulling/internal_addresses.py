@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Iterator
-from ipaddress import IPv4Network, IPv6Network, ip_network
 
-from daemon.state.leases import FLOATING_PREFIX
+from daemon.state.cluster_networks import cluster_networks
 from daemon.state.tenants import isolated_tenant
 from proto import objects_pb2 as objects
 from proto.rules.addresses import METADATA_SERVICES, address_in, is_loopback, is_metadata
@@ -21,10 +19,7 @@ class InternalAddresses:
     def __init__(self, store: Store, tenant: str) -> None:
         """`store`: the whole one."""
         self._listed = {name.partition("/")[0].lower() for name in _listed(store, tenant)}
-        self._networks: list[IPv4Network | IPv6Network] = []
-        for text in _cluster_addresses(store):
-            with contextlib.suppress(ValueError):  # not set
-                self._networks.append(ip_network(text, strict=False))
+        self._networks = cluster_networks(store)
 
     def may_connect(self, host: str, port: int, address: str) -> bool:
         """`host` is what a URL names, and `address` what that resolves to."""
@@ -45,12 +40,3 @@ def _listed(store: Store, tenant: str) -> Iterator[str]:
             yield from registry.mirrors
     if stored := isolated_tenant(store, tenant):
         yield from stored.registries
-
-
-def _cluster_addresses(store: Store) -> Iterator[str]:
-    for cluster in store.table(objects.Cluster):
-        yield from (cluster.network.host_pool, cluster.network.vip_pool, cluster.network.ipv6_prefix)
-    for node in store.table(objects.Node):
-        yield from (node.address, *node.description.addresses)
-    for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS):
-        yield lease.meta.name.removeprefix(FLOATING_PREFIX)

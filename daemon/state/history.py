@@ -1,14 +1,32 @@
-"""To whom the past belongs. Pure."""
+"""What events and audit records call an object, and whose they are. Pure."""
 
 from __future__ import annotations
 
 from functools import cache
+from typing import Any
 
+from daemon.state.files import kind_word
 from proto import objects_pb2 as objects
-from raft.schema import Owner, kind_of_table
-from raft.store import Store
+from raft.schema import CREATED, REMOVED, UPDATED, Owner, kind_of_message, kind_of_table
+from raft.store import Change, Store
 from raft.view import whole
-from spec.stored import WORDS
+from spec.stored import WORD_OF, WORDS
+
+
+def kind_word_of(stored: Any) -> str:
+    if isinstance(stored, objects.TaskFile):
+        return kind_word(stored.kind)
+    table = kind_of_message(type(stored)).table
+    return WORD_OF.get(table) or table.removesuffix("s").replace("_", "-")
+
+
+def name_of(stored: Any) -> str:
+    app = getattr(stored, "app", "")
+    return f"{app}/{stored.meta.name}" if app else stored.meta.name
+
+
+def change_word(change: Change) -> str:
+    return CREATED if change.before is None else REMOVED if change.after is None else UPDATED
 
 
 def owner_of_event(event: objects.Event) -> Owner:
@@ -23,6 +41,8 @@ def predates_tenant(store: Store, name: str, unix_ms: int) -> bool:
 
 @cache
 def _owner_of_word(word: str) -> Owner:
-    table = WORDS[word].plural if word in WORDS else word
+    if word == "certificate":  # shared with all hosts, and that of the tenant whose route it serves
+        return Owner.TENANT
+    table = WORDS[word].plural if word in WORDS else f"{word.replace('-', '_')}s"
     kind = kind_of_table("task_files" if table == "files" else table)
     return kind.owner if kind is not None else Owner.ADMINS

@@ -71,7 +71,7 @@ _PORTS = {"syslog": {"tcp": 514, "udp": 514, "tcp+tls": 6514}, "fluentd": {"tcp"
 _KEYS = {"syslog": "syslog-address", "fluentd": "fluentd-address", "otlp": "otlp-endpoint"}
 _USUAL = {"syslog": "unix:///dev/log", "fluentd": "tcp://127.0.0.1:24224", "otlp": "http://127.0.0.1:4318"}
 _TEMPLATE = re.compile(r"\{\{\s*\.([A-Za-z]+)\s*\}\}")
-TAG_WORDS = frozenset({"Name", "ID", "FullID", "ImageName", "App", "Service", "DaemonName"})
+TAG_WORDS = frozenset({"Name", "ID", "FullID", "ImageName", "Tenant", "App", "Service", "DaemonName"})
 
 
 @dataclass(frozen=True)

@@ -30,6 +30,7 @@ def journald(line: LogLine, tag: str, words: Mapping[str, str]) -> bytes:
         "CONTAINER_ID_FULL": words["FullID"].encode(),
         "CONTAINER_NAME": words["Name"].encode(),
         "IMAGE_NAME": words["ImageName"].encode(),
+        "FAIRWAY_TENANT": words.get("Tenant", "").encode(),  # not in what earlier releases stored
         "FAIRWAY_APP": words["App"].encode(),
         "FAIRWAY_SERVICE": words["Service"].encode(),
         "FAIRWAY_TIME_UNIX_NS": str(line.unix_ns).encode(),
@@ -76,6 +77,7 @@ def forward(lines: Sequence[LogLine], tag: str, words: Mapping[str, str], chunk:
             "source": "stderr" if line.standard_error else "stdout",
             "container_id": words["FullID"],
             "container_name": words["Name"],
+            "tenant": words.get("Tenant", ""),
             "app": words["App"],
             "service": words["Service"],
             "node": words["DaemonName"],
@@ -98,6 +100,7 @@ def otlp_request(lines: Sequence[LogLine], words: Mapping[str, str]) -> bytes:
     resource = {
         "service.name": words["Service"],
         "service.namespace": words["App"],
+        "fairway.tenant": words.get("Tenant", ""),
         "service.instance.id": words["FullID"],
         "container.id": words["FullID"],
         "container.name": words["Name"],

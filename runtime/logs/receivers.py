@@ -52,6 +52,7 @@ def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
         "ID": task_id[:12],
         "FullID": task_id,
         "ImageName": request.spec.image,
+        "Tenant": labels.get("tenant", ""),
         "App": app,
         "Service": service,
         "DaemonName": node,

@@ -17,15 +17,19 @@ import trio
 import trio.testing
 
 from daemon import webhooks
+from daemon.access.admission import Access
+from daemon.access.rights import Rights
 from daemon.api.control.objects import ControlObjects
 from daemon.api.event_log import EventLog
 from daemon.api.events_plan import events_of
 from daemon.api.inspecting import inspect
 from daemon.errors import Refused
+from daemon.state.webhooks import confined_problem
 from daemon.webhooks import Answer, WebhookSender, post, wants
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import clock
+from proto.rules.roles import Verb
 from proto.webhooks_pb2 import Webhook
 from raft.transaction import TransactionBuilder
 from spec.webhooks import WEBHOOK, address_problem
@@ -92,6 +96,7 @@ def voter(model: ClusterModel) -> Any:
         leadership=SimpleNamespace(current=leading),
         leading=lambda: leading,
         tenant="default",
+        access=Access(Rights("local/root"), Verb.MANAGE),
         change=lambda plan: leading.writer.commit(lambda store, *_: (plan(store), None), "test"),
     )
 
@@ -128,7 +133,7 @@ async def _send_events(receiver: Receiver) -> None:
         events.add(events_of(model.batches[-1]))
         await until(lambda: receiver.got)
         headers, body = receiver.got.pop()
-        assert json.loads(body)["text"] == "webhook team created"
+        assert json.loads(body)["text"] == "webhook team created by test"
         assert headers["X-Fairway-Signature"] == "sha256=" + hmac.new(b"s3", body, hashlib.sha256).hexdigest()
         assert abs(json.loads(body)["sent_unix_ms"] - clock.unix_ms()) < 3_600_000
         assert headers["Host"] == receiver.url.split("/")[2]
@@ -179,6 +184,17 @@ def test_a_strict_cluster_sends_to_its_leader_only_with_a_permission(receiver: R
     assert sent()
     allow(model, kind="KIND_LOG_RECEIVER", value=origin)
     assert not sent()
+
+
+def test_a_tenants_webhook_reaches_nothing_of_the_cluster(receiver: Receiver) -> None:
+    model = ClusterModel(1)
+    answer = trio.run(post, receiver.url, b"{}", b"", partial(webhooks.confined_refusal, model.store))
+    assert "an address of the cluster itself" in answer.problem and not receiver.got
+    (node,), (cluster,) = model.store.table(objects.Node), model.store.table(objects.Cluster)
+    task, service = (pool.partition("/")[0] for pool in (cluster.network.host_pool, cluster.network.vip_pool))
+    for host in ("127.1", "::1", "app.localhost", "169.254.7.7", node.address, f"::ffff:{node.address}", task, service):
+        assert confined_problem(model.store, host), host
+    assert not confined_problem(model.store, "203.0.113.200") and not confined_problem(model.store, "chat.example.com")
 
 
 def test_redirects_are_not_followed_and_refused_addresses_get_nothing(receiver: Receiver) -> None:

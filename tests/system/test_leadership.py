@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import sys
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -26,17 +28,44 @@ http.server.HTTPServer((sys.argv[1], 8099), Handler).serve_forever()
 """
 
 
-def test_whoever_leads_sends_events_to_webhooks(cluster: Cluster, tmp_path: Path) -> None:
-    client = cluster.lab.client()
-    address, got = cluster.lab.address(client), tmp_path / "got"
+BOX = """
+services:
+  box: {image: static-web:1, command: [sleep, "1000"], stop_grace_period: 0s}
+"""
+
+
+def test_whoever_leads_sends_events_and_audit_records_to_webhooks(
+    cluster: Cluster, deployed: Callable[[str], str], tmp_path: Path
+) -> None:
+    client, app = cluster.lab.client(), deployed(BOX)
+    address, got, passphrase = cluster.lab.address(client), tmp_path / "got", tmp_path / "passphrase"
+    passphrase.write_text("passphrase of the test\n")
     with got.open("w") as output:
         receiver = cluster.lab.popen(client, [sys.executable, "-c", RECEIVER, address], stdout=output)
     try:
-        cluster.fairway("webhook", "create", "team", "--url", f"http://{address}:8099/key", "--event", "network")
-        cluster.wait(lambda: "webhook team created" in got.read_text(), "the webhook works")
+        url = f"http://{address}:8099/key"
+        cluster.fairway("webhook", "create", "team", "--url", url, "--event", "network", "--event", "audit")
+        cluster.wait(lambda: "webhook team created by" in got.read_text(), "the webhook works")
         cluster.fairway("raft", "transfer")
         cluster.fairway("network", "create", "hooked")
-        cluster.wait(lambda: "network hooked created" in got.read_text(), "the next leader sends events too")
+        cluster.wait(lambda: "network hooked created by" in got.read_text(), "the next leader sends events too")
+
+        follower = next(host for host in cluster.lab.hosts() if host != cluster.leader())
+        cluster.fairway("exec", "-e", "KEY=hunter2", f"{app}/box", "--", "echo", "--token=hunter2", host=follower)
+        cluster.fairway("cp", f"{app}/box:/etc/hosts", str(tmp_path / "hosts"), host=follower)
+        cluster.fairway("cp", str(tmp_path / "hosts"), f"{app}/box:/tmp")
+        cluster.fairway("backup", "create", str(tmp_path / "backup"), "--passphrase-file", str(passphrase))
+        cluster.wait(lambda: "create-backup" in got.read_text() and got.read_text().endswith("\n"), "all has arrived")
+        bodies = map(json.loads, got.read_text().splitlines())
+        sent = list({each["id"]: each for body in bodies for each in body.get("audit", ())}.values())
+        stored = [json.loads(line) for line in cluster.fairway("audit", "-o", "json").stdout.splitlines()]
+        first = stored.index(sent[0])
+        assert sent == stored[first : first + len(sent)] and "hunter2" not in got.read_text()
+        ran, fetched, copied = (each for each in sent if each["app"] == app)
+        assert (ran["action"], ran["origin"], ran["command"]) == ("exec", follower, ["echo", "--token=***"])
+        assert [each["name"] for each in ran["objects"]] == [f"{app}/box.1"]
+        assert (fetched["action"], fetched["details"]["path"]) == ("copy-from", "/etc/hosts")
+        assert (copied["action"], copied["details"]["path"]) == ("copy-to", "/tmp")
     finally:
         receiver.kill()
         receiver.wait()

@@ -10,8 +10,10 @@ from daemon.access.call import Call
 from daemon.errors import Kind, Refused
 from daemon.identity.field_sealing import seal_fields
 from daemon.ids import new_id
+from daemon.state.webhooks import plan_webhook
 from proto import control_pb2 as control
 from proto.http_pb2 import Fault
+from proto.webhooks_pb2 import Webhook
 from raft.features import ACCESS_LEVEL
 from raft.schema import Kind as StoredKind
 from raft.schema import kind_of_table, without_secrets
@@ -38,6 +40,8 @@ class ControlObjects:
         if problems := form.problems(made):
             raise Refused(f"{row.word} {made.meta.name}: {'; '.join(map(str, problems))}")
         form.settle(made)
+        if isinstance(made, Webhook):
+            made.confined = call.access.confined or not call.access.rights.is_admin
         made.meta.id, made.meta.tenant, made.meta.format = new_id(), call.tenant, 1
         seal_fields(call.identity, made)
         await call.change(lambda store: plan_create(store, row, made))
@@ -58,8 +62,10 @@ def plan_create(store: Store, row: Stored, made: Any) -> TransactionBuilder:
     table: list[Any] = list(store.table(_kind(row).message))
     if any(each.meta.name == made.meta.name for each in table):
         raise Refused(f"there is a {row.word} {made.meta.name} already; remove it first", Kind.CONFLICT)
-    if len(table) >= OBJECTS_MAX:
+    if not _has_own_limit(made) and sum(not _has_own_limit(each) for each in table) >= OBJECTS_MAX:
         raise Refused(f"there are {OBJECTS_MAX} {row.plural} already", Kind.EXHAUSTED)
+    if isinstance(made, Webhook):
+        return plan_webhook(store, made)
     if isinstance(made, Fault):
         service = lookup.find_service(store, made.service)
         if not service.spec.http.routes and not (service.spec.http.HasField("mesh") and service.spec.http.port):
@@ -73,10 +79,16 @@ def plan_create(store: Store, row: Stored, made: Any) -> TransactionBuilder:
 def plan_remove(store: Store, row: Stored, name: str) -> TransactionBuilder:
     """Raises Refused (NOT_FOUND)."""
     table: Iterable[Any] = store.table(_kind(row).message)
-    for each in table:
-        if name in (each.meta.name, each.meta.id):
-            return TransactionBuilder().delete(each)
+    found = [each for each in table if name in (each.meta.name, each.meta.id)]
+    if len(found) > 1:
+        raise Refused(f"there is a {row.word} {name!r} in several tenants; choose one with --tenant")
+    if found:
+        return TransactionBuilder().delete(found[0])
     raise Refused(f"there is no {row.word} {name!r}; `{row.ls}` lists them", Kind.NOT_FOUND)
+
+
+def _has_own_limit(stored: Any) -> bool:
+    return isinstance(stored, Webhook) and stored.confined
 
 
 def _kind(row: Stored) -> StoredKind:

@@ -1,0 +1,1 @@
+"""The audit log: who did what, as records in the store."""

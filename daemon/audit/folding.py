@@ -1,0 +1,51 @@
+"""Folds a flood of records into a few with a count. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from copy import deepcopy
+
+from proto.audit_pb2 import AuditRecord
+
+WINDOW_S = 60.0
+REPEATS_MAX = 5  # of the same call in a window, stored one by one
+REFUSALS_MAX = 30  # of one actor in a window, and as many failures
+VARIOUS = "various"  # the action of those beyond
+
+
+class Folding:
+    """One window. A call that was allowed is only ever folded with identical ones, so no flood hides it."""
+
+    def __init__(self) -> None:
+        self._stored: Counter[object] = Counter()
+        self._folded: dict[bytes, AuditRecord] = {}
+
+    def folds(self, record: AuditRecord) -> bool:
+        """False: it is to be stored by itself."""
+        key, budget = _key(record), (record.actor, record.outcome)
+        if self._stored[key] >= REPEATS_MAX:
+            self._fold(record, record.origin)
+        elif record.outcome != AuditRecord.OUTCOME_ALLOWED and self._stored[budget] >= REFUSALS_MAX:
+            various = AuditRecord(unix_ms=record.unix_ms, actor=record.actor, action=VARIOUS, outcome=record.outcome)
+            various.meta.CopyFrom(record.meta)
+            self._fold(various, record.origin)
+        else:
+            self._stored.update((key, budget))
+            return False
+        return True
+
+    def summaries(self) -> list[AuditRecord]:
+        return list(self._folded.values())
+
+    def _fold(self, record: AuditRecord, origin: str) -> None:
+        """The summary has an origin only if all of its calls have the same."""
+        summary = self._folded.setdefault(_key(record), deepcopy(record))
+        summary.origin = origin if not summary.count or summary.origin == origin else ""
+        summary.count += 1
+        summary.last_unix_ms = record.unix_ms
+
+
+def _key(record: AuditRecord) -> bytes:
+    timeless = deepcopy(record)
+    timeless.meta.id, timeless.unix_ms = "", 0
+    return timeless.SerializeToString(deterministic=True)

@@ -1,0 +1,104 @@
+"""The records of a voter's store in order.
+
+Their table is never walked, so it keeps them serialised (raft/table.py), which takes a fraction of the memory.
+"""
+
+from __future__ import annotations
+
+import sys
+from bisect import bisect_right
+from collections.abc import Callable, Iterable
+from operator import attrgetter
+from typing import NamedTuple, cast
+
+import trio
+
+from proto.audit_pb2 import AuditPage, AuditRecord
+from raft.store import ChangeBatch, Store
+
+TABLE = "audit"
+READ_MAX = 500  # records that are looked at for one page
+PAGE_RECORDS = 50  # a page has more only to end with a whole transaction
+
+
+class Entry(NamedTuple):
+    """What ordering and retention need of a record."""
+
+    revision: int
+    unix_ms: int
+    id: str
+    size_bytes: int
+    tenant: str
+    allowed: bool
+    actor: str
+
+
+class AuditIndex:
+    """`entries` is sorted, and is replaced rather than changed except by appending."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._revision = -1
+        self._followed = trio.Event()
+        self.entries: list[Entry] = []
+        self.size_bytes = 0
+        self.added = trio.Event()
+
+    async def run(self) -> None:
+        """Follows the store until cancelled."""
+        async with self._store.watch() as batches:
+            self._follow(ChangeBatch(self._store.revision, resync=True))
+            async for batch in batches:
+                self._follow(batch)
+
+    async def catch_up(self) -> None:
+        """Returns when it has all that the store has now."""
+        revision = self._store.revision
+        while self._revision < revision:
+            await self._followed.wait()
+
+    def has_more(self, revision: int) -> bool:
+        return bool(self.entries) and self.entries[-1].revision > revision
+
+    def page(self, after_revision: int, wanted: Callable[[AuditRecord], bool]) -> AuditPage:
+        """The next records, with bounded work: it may be empty although more follow."""
+        page = AuditPage(revision=after_revision)
+        first = bisect_right(self.entries, after_revision, key=attrgetter("revision"))
+        for position in range(first, len(self.entries)):
+            entry = self.entries[position]
+            if entry.revision > page.revision and (position - first >= READ_MAX or len(page.records) >= PAGE_RECORDS):
+                break
+            page.revision = entry.revision
+            record = self._store.get(AuditRecord, entry.id)
+            if record is not None and wanted(record):
+                page.records.append(record)
+        return page
+
+    def _follow(self, batch: ChangeBatch) -> None:
+        if batch.resync:
+            held = self._store.table(AuditRecord).held()
+            self.entries, self.size_bytes = [], 0
+            self._append(AuditRecord.FromString(each) if isinstance(each, bytes) else each for each in held)
+            self._revision = self._store.revision
+        elif batch.revision > self._revision:
+            changes = [change for change in batch.changes if change.table == TABLE]
+            if removed := {change.id for change in changes if change.after is None}:
+                self.entries = [entry for entry in self.entries if entry.id not in removed]
+                self.size_bytes = sum(entry.size_bytes for entry in self.entries)
+            self._append(cast(AuditRecord, change.after) for change in changes if change.after is not None)
+            self._revision = batch.revision
+        self._followed.set()
+        self._followed = trio.Event()
+
+    def _append(self, records: Iterable[AuditRecord]) -> None:
+        if new := sorted(map(_entry, records)):
+            self.entries += new
+            self.size_bytes += sum(entry.size_bytes for entry in new)
+            self.added.set()
+            self.added = trio.Event()
+
+
+def _entry(record: AuditRecord) -> Entry:
+    meta, allowed = record.meta, record.outcome == AuditRecord.OUTCOME_ALLOWED
+    tenant, actor = sys.intern(meta.tenant), sys.intern(record.actor)
+    return Entry(meta.version, record.unix_ms, meta.id, record.ByteSize(), tenant, allowed, actor)

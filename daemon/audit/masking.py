@@ -1,0 +1,74 @@
+"""Users' text as it may be stored in a record: bounded, and without what looks like a secret. Pure.
+
+A mask covers one word at most, so that it cannot hide the commands around it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+MASK = "***"
+CUT = "…"
+TEXT_BYTES_MAX = 256
+COMMAND_BYTES_MAX = 2048
+ARGUMENTS_MAX = 64
+
+_NAME = r"(?:pass(?:word|wd|phrase)?|pwd|secret|token|credentials?|auth|[_-]key|apikey)"
+_WORD = r"""(?:'[^'\n]{0,128}'|"(?![^"]*\$\()[^"\n`]{0,128}"|(?!\S*\$\()[^\s;|&'"`]+)"""
+_OPTION = rf"(?<![\w-])--?[\w-]{{0,32}}{_NAME}"
+_SECRETS = tuple(
+    re.compile(pattern)
+    for pattern in (  # each keeps its first group
+        rf"(?i)(\b(?:bearer|authorization:\s*(?:basic|token))\s+){_WORD}",
+        rf"""(?i)((?!authorization:){_NAME}[\w-]{{0,32}}["']?(?:=|:\s*)){_WORD}""",
+        rf"(?i)({_OPTION}\s+){_WORD}",
+        rf"((?<![\w-])[A-Z][A-Z0-9_]{{0,63}}=){_WORD}",  # an environment variable
+        rf"(?i)(\b(?:identified\s+by|password)\s+)(?=['\"]){_WORD}",
+        r"""(\s(?:-u|--user)[\s=][^\s:]{1,64}:)[^\s;|&'"`]+""",
+        r"(://[^\s/:@]*:)[^\s/]+(?=@)",
+        rf"(\b(?:mysql|mariadb)[\w-]*\s(?:[^;|&\n]{{0,200}}?\s)?-p){_WORD}",
+        r"(?<![\w+=-])(?<!sha256:)()(?=[\w+=-]*[A-Z])(?=[\w+=-]*[0-9])[\w+=-]{40,}",  # a random key
+        r"(?<![\w+=-])(?<!sha256:)()[\w+=-]{64,}",
+    )
+)
+_SECRET_OPTION = re.compile(f"(?i){_OPTION}")
+_SECRET_ASSIGNMENT = re.compile(rf"(?i:[\w-]{{0,32}}{_NAME}[\w-]{{0,32}})=|[A-Z][A-Z0-9_]{{0,63}}=")
+_SHELL_SYNTAX = re.compile(r"[\s;|&`]")
+# Programs that take a password after a short option.
+_PASSWORD_OPTIONS = {"redis-cli": "-a", "valkey-cli": "-a", "mongo": "-p", "mongosh": "-p", "sshpass": "-p"}
+
+
+def safe_text(text: str, bytes_max: int = TEXT_BYTES_MAX) -> str:
+    masked = text[: 2 * bytes_max]
+    for secret in _SECRETS:
+        masked = secret.sub(rf"\1{MASK}", masked)
+    encoded = masked.encode(errors="replace")
+    is_whole = len(text) <= 2 * bytes_max and len(encoded) <= bytes_max
+    return encoded[:bytes_max].decode(errors="ignore") + ("" if is_whole else CUT)
+
+
+def safe_command(command: Sequence[str]) -> list[str]:
+    program = command[0].rpartition("/")[2] if command else ""
+    kept: list[str] = []
+    room_bytes, before = COMMAND_BYTES_MAX, ""
+    for argument in command:
+        if room_bytes <= 0 or len(kept) >= ARGUMENTS_MAX:
+            return [*kept, CUT]
+        if _SECRET_OPTION.fullmatch(before) or before == _PASSWORD_OPTIONS.get(program):
+            kept.append(MASK)
+        elif before in ("-u", "--user") and ":" in argument:
+            kept.append(f"{safe_text(argument.partition(':')[0])}:{MASK}")
+        elif program.startswith(("mysql", "mariadb")) and argument.startswith("-p") and argument != "-p":
+            kept.append(f"-p{MASK}")
+        elif (name := _SECRET_ASSIGNMENT.match(argument)) and not _is_script(before, argument):
+            kept.append(name[0] + MASK)
+        else:
+            kept.append(safe_text(argument, room_bytes))
+        room_bytes, before = room_bytes - len(kept[-1].encode()), argument
+    return kept
+
+
+def _is_script(before: str, argument: str) -> bool:
+    """As after `sh -c` or `bash -lc`."""
+    return before.startswith("-") and before.endswith("c") and _SHELL_SYNTAX.search(argument) is not None

@@ -1,0 +1,39 @@
+"""What a tenant's webhook may be and reach. Pure."""
+
+from __future__ import annotations
+
+from daemon.errors import Kind, Refused
+from daemon.state.cluster_networks import cluster_networks
+from daemon.state.tenants import tenant_of
+from proto.rules.addresses import address_in, is_loopback
+from proto.webhooks_pb2 import Webhook
+from raft.features import ACCESS_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.webhooks import AUDIT, address_problem
+
+TENANT_WEBHOOKS_MAX = 10  # beside those of the cluster, so that no tenant takes another's place
+INSIDE = "{} is an address of the cluster itself, to which a tenant's webhook sends nothing"
+
+
+def plan_webhook(store: Store, webhook: Webhook) -> TransactionBuilder:
+    """Raises Refused."""
+    if webhook.confined:
+        tenant = tenant_of(webhook)
+        if sum(each.confined and tenant_of(each) == tenant for each in store.table(Webhook)) >= TENANT_WEBHOOKS_MAX:
+            raise Refused(f"tenant {tenant} has {TENANT_WEBHOOKS_MAX} webhooks already; remove one", Kind.EXHAUSTED)
+        if problem := confined_problem(store, webhook.host):
+            raise Refused(f"webhook {webhook.meta.name}: {problem}", Kind.DENIED)
+    webhook.audit_revision = store.revision if AUDIT in webhook.events else 0
+    builder = TransactionBuilder().create(webhook)
+    return builder.needs(ACCESS_LEVEL) if webhook.confined or AUDIT in webhook.events else builder
+
+
+def confined_problem(store: Store, host: str) -> str:
+    """Why a tenant's webhook gets nothing at an address; a name is checked when it is resolved. The leader sends the
+    requests, and it reaches every host and the tasks of every tenant."""
+    if problem := address_problem(host):
+        return problem
+    address = address_in(host)
+    inside = address is not None and any(address in each for each in cluster_networks(store))
+    return INSIDE.format(host) if inside or is_loopback(host) else ""

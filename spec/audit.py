@@ -1,0 +1,71 @@
+"""Audit records as people and programs read them, and the limits of their retention. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Any
+
+from proto.audit_pb2 import AuditObject, AuditRecord, AuditRetention
+from spec.words import bytes_text, duration_text
+
+AGE_MS_DEFAULT = 90 * 86_400_000
+AGE_MS_MIN, AGE_MS_MAX = 60_000, 365 * 86_400_000
+BYTES_DEFAULT = 8 << 20  # every voter holds the log in memory
+BYTES_MIN, BYTES_MAX = 64 << 10, 64 << 20
+OBJECTS_SHOWN_MAX = 3
+
+
+def retention_problem(retention: AuditRetention) -> str:
+    if retention.age_ms_max and not AGE_MS_MIN <= retention.age_ms_max <= AGE_MS_MAX:
+        return f"the age must be between {duration_text(AGE_MS_MIN)} and {duration_text(AGE_MS_MAX)}"
+    if retention.bytes_max and not BYTES_MIN <= retention.bytes_max <= BYTES_MAX:
+        return f"the size must be between {bytes_text(BYTES_MIN)} and {bytes_text(BYTES_MAX)}"
+    return ""
+
+
+def outcome_word(record: AuditRecord) -> str:
+    return AuditRecord.Outcome.Name(record.outcome).removeprefix("OUTCOME_").lower()
+
+
+def record_fields(record: AuditRecord) -> dict[str, Any]:
+    """For JSON."""
+    names = [field.name for field in AuditObject.DESCRIPTOR.fields]
+    return {
+        "id": record.meta.id,
+        "revision": record.meta.version,
+        "unix_ms": record.unix_ms,
+        "actor": record.actor,
+        "origin": record.origin,
+        "tenant": record.meta.tenant,
+        "app": record.app,
+        "action": record.action,
+        "target": record.target,
+        "outcome": outcome_word(record),
+        "reason": record.reason,
+        "objects": [{name: getattr(each, name) for name in names} for each in record.objects],
+        "objects_omitted": record.objects_omitted,
+        "details": dict(sorted(record.details.items())),
+        "command": list(record.command),
+        "count": record.count or 1,
+        "last_unix_ms": record.last_unix_ms or record.unix_ms,
+    }
+
+
+def record_line(record: AuditRecord) -> str:
+    """All but the time, on one line. What the caller chose is quoted, so it cannot pass for another part."""
+    parts = [shlex.quote(record.actor), f"from {record.origin}" if record.origin else ""]
+    parts += [f"in {record.meta.tenant}" if record.meta.tenant else "", outcome_word(record), record.action]
+    parts += [shlex.quote(record.target) if record.target else ""]
+    parts += [f"{name}={shlex.quote(value)}" for name, value in sorted(record.details.items())]
+    if record.objects:
+        shown = [_object_words(each) for each in record.objects[:OBJECTS_SHOWN_MAX]]
+        more = len(record.objects) - len(shown) + record.objects_omitted
+        parts.append(f"[{', '.join(shown)}{f', {more} more' if more else ''}]")
+    parts += [f"({record.count} times)" if record.count > 1 else "", f"({record.reason})" if record.reason else ""]
+    parts += ["--", *map(shlex.quote, record.command)] if record.command else []
+    line = " ".join(filter(None, parts))
+    return "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in line)
+
+
+def _object_words(subject: AuditObject) -> str:
+    return " ".join(filter(None, (subject.kind, shlex.quote(subject.name or subject.id), subject.change)))
