@@ -96,7 +96,7 @@ class Quota(_message.Message):
     services: _builtins.int
     routes: _builtins.int
     files: _builtins.int
-    """versions of secrets and configs"""
+    """secrets and configs, each once whatever its versions"""
     image_bytes: _builtins.int
     """images and project files"""
     calls_per_second: _builtins.int

@@ -27,6 +27,7 @@ from spec.sharing import SHARING
 from spec.single_task import SINGLE_TASK
 from spec.stored import STORED
 from spec.table import Field, Table
+from spec.tenants import QUOTA, TENANT
 from spec.volumes.mounts import MOUNTS
 
 MODULE = "spec.reference"
@@ -50,6 +51,8 @@ def parts() -> dict[str, list[str]]:
         **{f"options of {row.word}": _options(form_of(row.form)) for row in STORED if row.form},
         "options of a run": _options(maintenance.RUN),
         "options of a schedule": _options(maintenance.CALENDAR),
+        "options of a tenant": _options(TENANT),
+        "options of a quota": _options(QUOTA),
         "keys": _keys(),
         "keys of http": _described((field.key, field) for field in TABLE.fields),
         "keys of a route": _described(ROUTE.rows()),

@@ -160,13 +160,15 @@ QUOTA = Table(
     Field("ports", "published_ports", _COUNT, "maximum published ports", "N"),
     Field("volumes", "volumes", _COUNT, "maximum named volumes; stateful services use one per task", "N"),
     Field("cpu-limit", "cpu_limit_millis", _CORES, "maximum sum of CPU limits; every task then needs one", "CORES"),
-    Field("memory-limit", "memory_limit_bytes", Size(), "maximum sum of memory limits; likewise", "SIZE"),
+    Field(
+        "memory-limit", "memory_limit_bytes", Size(), "maximum sum of memory limits; every task then needs one", "SIZE"
+    ),
     Field("gpus", "devices", _COUNT, "maximum GPUs and other CDI devices", "N"),
     Field("disk", "disk_bytes", Size(), "maximum size of volumes with their copies; each then needs a size", "SIZE"),
     Field("networks", "networks", _COUNT, "maximum networks", "N"),
     Field("services", "services", _COUNT, "maximum services, each of which takes a virtual IP", "N"),
     Field("routes", "routes", _COUNT, "maximum HTTP routes", "N"),
-    Field("secrets", "files", _COUNT, "maximum versions of secrets and configs", "N"),
+    Field("secrets", "files", _COUNT, "maximum secrets and configs", "N"),
     Field("images", "image_bytes", Size(), "maximum size of images and project files", "SIZE"),
     Field("calls", "calls_per_second", Integer(1, 1_000_000), "API calls a second per identity (default 100)", "N"),
     Field("streams", "streams", Integer(1, 1_000_000), "open streams per identity (default 128)", "N"),

@@ -64,7 +64,7 @@ def _of_service(tenant: objects.Tenant, service: Any, /) -> Iterator[str]:
         yield f"has priority {priority}, and tenant {name} may have {tenant.priority_max} at most; {hint}"
     if tenant.isolated and spec.container.stop_grace_ms > drain_wait_ms(tenant):
         grace = duration_text(spec.container.stop_grace_ms)
-        hint = grant_hint(name, "max-drain-wait", grace)
+        hint = grant_hint(name, "max-drain-wait", f"{-(-spec.container.stop_grace_ms // 1000)}s")
         yield f"has a stop_grace_period of {grace}, which would hold up a drain; {hint}"
 
 

@@ -19,13 +19,12 @@ from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
-from raft.view import whole
 from spec.app import DEFAULT_TENANT
 from spec.files import content_problem, file_name_problem
 from spec.http.files import all_files
 
 DEPLOY_BYTES_MAX = 1 << 20  # of new content in one deploy: one transaction takes it
-FILES_MAX = 5_000  # versions in the cluster
+FILES_MAX = 5_000  # versions of one tenant
 
 
 def check_file(kind: int, name: str, content: bytes) -> None:
@@ -139,8 +138,9 @@ def _created(
     new_id: str,
     app: str,
 ) -> objects.TaskFile:
-    if len(whole(store).table(objects.TaskFile)) >= FILES_MAX:
-        raise Refused(f"the cluster has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
+    tenant, table = prepared.meta.tenant, store.table(objects.TaskFile)
+    if sum(each.meta.tenant == tenant for each in table) >= FILES_MAX:
+        raise Refused(f"tenant {tenant} has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
     made = deepcopy(prepared)
     made.meta.id, made.app, made.fingerprint = new_id, app, prepared.fingerprint[:FINGERPRINT_BYTES]
     made.version = newest.version + 1 if newest is not None else 1

@@ -35,7 +35,7 @@ _NOUNS = {
     "networks": "network",
     "services": "service",
     "routes": "route",
-    "files": "secret or config version",
+    "files": "secret or config file",
     "image_bytes": "of images",
 }
 Key = tuple[str, int, int, int]  # service, slot, run, and of a blue/green change the version

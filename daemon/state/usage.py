@@ -48,7 +48,7 @@ _COUNTED: dict[str, tuple[type[Message], Callable[[Holdings], int]]] = {
     "networks": (objects.Network, lambda held: len(held.all(objects.Network))),
     "services": (objects.Service, lambda held: sum(not each.removing for each in held.all(objects.Service))),
     "routes": (objects.Service, _routes),
-    "files": (objects.TaskFile, lambda held: len(held.all(objects.TaskFile))),
+    "files": (objects.TaskFile, lambda held: len({(each.kind, each.meta.name) for each in held.all(objects.TaskFile)})),
     "image_bytes": (objects.Image, _image_bytes),
 }
 

@@ -50,3 +50,10 @@ def test_rm_asks_for_it(server: ControlServer, fairway: Run) -> None:
     server.on("RemoveQuota", control_pb2.RemoveQuotaReply(quota=VIEW))
     assert fairway("quota", "rm", "team-a").code == EXIT_OK
     assert server.asked("RemoveQuota")[0].tenant == "team-a"
+
+
+def test_a_daemon_that_knows_no_tenants_gets_no_command_for_one(server: ControlServer, fairway: Run) -> None:
+    server.on("RemoveApp", control_pb2.RemoveAppReply())
+    ended = fairway("rm", "shop", "--tenant", "team-a")
+    assert "too old for --tenant" in ended.err
+    assert not server.asked("RemoveApp")
