@@ -52,8 +52,11 @@ class TokenSession:
                 try:
                     self._renew(now_s, patient=not usable)
                 except CommandFailed as failure:
-                    if not usable or failure.exit_code != EXIT_UNREACHABLE:
+                    if failure.exit_code != EXIT_UNREACHABLE:
                         raise
+                    if not usable:
+                        hint = f"{failure}. If the voters have moved, set {ADDRESS_VARIABLE}"
+                        raise CommandFailed("", hint, EXIT_UNREACHABLE) from None
             assert self._answer is not None
             return self._answer.addresses, self._answer.pem(self._key)
 

@@ -71,14 +71,16 @@ def listed(store: Store) -> list[Account]:
     return sorted(map(public, accounts), key=lambda account: account.meta.name)
 
 
-def find_account(store: Store, text: str) -> Account:
-    """By NAME, KIND/NAME or id. An operator that has no account yet is found as operator/NAME, and has no id."""
+def find_account(store: Store, text: str, *, any_operator: bool = False) -> Account:
+    """By NAME, KIND/NAME or id. The first admin, or `any_operator` as operator/NAME, needs no stored account and has
+    no id then."""
     table = store.table(Account)
     kind, _, name = text.rpartition("/")
     account = table.unique("name", text) or table.unique("name", name) or table.get(name)
     if account is not None and text in (account.meta.name, actor_of(account), account.meta.id):
         return account
-    if account is None and (text == FIRST_OPERATOR or (kind == "operator" and is_operator_name(name))):
+    is_first = name == FIRST_OPERATOR and kind in ("", "operator") and account is None
+    if is_first or (any_operator and kind == "operator" and is_operator_name(name)):
         return _unrecorded_operator(store, name)
     near = did_you_mean(text[:64], (each.meta.name for each in table))
     raise Refused(f"there is no account {text[:64]!r}{near}; `fairway auth ls` lists them", Kind.NOT_FOUND)
@@ -265,7 +267,7 @@ def plan_revoke(
     store: Store, request: api.RevokeAccountRequest, actor: str, cluster_key: bytes, now_unix_ms: int
 ) -> tuple[api.AccountReply, TransactionBuilder]:
     require_level(store)
-    before = find_account(store, request.name)
+    before = find_account(store, request.name, any_operator=True)
     account, builder = deepcopy(before), TransactionBuilder()
     account.revoked_unix_ms = account.revoked_unix_ms or now_unix_ms
     add_revocation(builder, store, account, cluster_key)
@@ -273,11 +275,14 @@ def plan_revoke(
         if account.meta.id:
             builder.delete(before)
     elif not account.meta.id:
-        account.meta.id = new_id()
-        builder.create(account)
+        if store.table(Account).unique("name", account.meta.name) is None:
+            account.meta.id = new_id()
+            builder.create(account)
     elif not before.revoked_unix_ms:
         builder.update(account)
     reply = api.AccountReply(account=public(account))
+    if not before.meta.id and not before.revoked_unix_ms and account.meta.name != FIRST_OPERATOR:
+        reply.warnings.append(f"the cluster had no record of {actor_of(account)}; check the spelling")
     if actor_of(account) == actor:
         reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context create`")
     made = [each for each in store.table(Account) if each.created_by == actor_of(account)]

@@ -15,6 +15,8 @@ from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.backup_pb2 import BackupHeader
 from proto.storage_pb2 import VolumeSearch
+from raft.cluster_level import level_of
+from raft.features import ACCESS_LEVEL
 from raft.recovery import StoredMember
 from raft.store import Store
 from spec.volumes.storage import IMAGE, LOCAL, driver_of
@@ -37,6 +39,8 @@ def restore_plan(
     plan.kept.append("Its certificate authority: certificates of its hosts and operators stay valid.")
     plan.kept.append(f"{node.meta.name} ({node.address}) is its only voter.")
     plan.lost.append(f"Everything that was changed after {made}.")
+    if level_of(store) >= ACCESS_LEVEL:
+        plan.next.append("Check `fairway auth ls`: later revocations return only when a host that knew them joins.")
     if replaced_names:
         plan.lost.append(f"{_names(replaced_names)}: this host takes its name or address and stands in its place.")
     _add_volumes(plan, store, others)

@@ -6,40 +6,20 @@ import hashlib
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
 
 from daemon.identity import base32
 from daemon.ids import LENGTH
+from proto.formats.keys import PrivateKey as PrivateKey
+from proto.formats.keys import certificate_request_pem as certificate_request_pem
+from proto.formats.keys import load_private_key as load_private_key
+from proto.formats.keys import new_private_key as new_private_key
+from proto.formats.keys import private_key_pem as private_key_pem
 
-PrivateKey = ec.EllipticCurvePrivateKey
 PublicKey = ec.EllipticCurvePublicKey
 
 REQUEST_BYTES_MAX = 16 << 10
-
-
-def new_private_key() -> PrivateKey:
-    """A fresh key on P-256."""
-    return ec.generate_private_key(ec.SECP256R1())
-
-
-def private_key_pem(key: PrivateKey) -> bytes:
-    """PKCS #8, not encrypted: the file's mode protects it."""
-    return key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-
-
-def load_private_key(pem: bytes) -> PrivateKey:
-    """Raises ValueError where `pem` is no unencrypted key on P-256."""
-    try:
-        key = serialization.load_pem_private_key(pem, None)
-    except (TypeError, UnsupportedAlgorithm) as error:
-        raise ValueError(f"no private key that can be used: {error}") from error
-    if not isinstance(key, ec.EllipticCurvePrivateKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise ValueError("the private key is not on the curve P-256")
-    return key
 
 
 def require_p256(key: object) -> PublicKey:
@@ -58,13 +38,6 @@ def public_key_sha256(key: PublicKey) -> bytes:
 def node_id_of(key: PublicKey) -> str:
     """The id of the node that holds `key`: the first 26 characters of its hash in base 32."""
     return base32.encode(public_key_sha256(key))[:LENGTH]
-
-
-def certificate_request_pem(key: PrivateKey) -> bytes:
-    """A request (RFC 2986) signed by `key`. Nothing but the public key is ever read out of it."""
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, node_id_of(key.public_key()))])
-    request = x509.CertificateSigningRequestBuilder().subject_name(name).sign(key, hashes.SHA256())
-    return request.public_bytes(serialization.Encoding.PEM)
 
 
 def requested_key(request_pem: bytes) -> PublicKey:

@@ -24,7 +24,7 @@ def invite(options: argparse.Namespace) -> int:
     if options.valid is not None:
         request.invitation_valid_ms = option_duration_ms("--valid", options.valid)
     reply = _create(options, f"invite {options.name}", request)
-    until = _minute(reply.account.invitation_expires_unix_ms)
+    until = _minute(ends_unix_ms(reply.account))
     note = (
         f"Invited {options.name} as {grants_text(reply.account.grants)}. Send them this; it works once, until {until}."
     )

@@ -16,7 +16,7 @@ _COMMANDS_OF = {
     "config ls, config inspect, net policy ls, net policy show, net policy test, route ls, route test, route logs,"
     "webhook ls, webhook inspect, fault ls, fault inspect",
     "GetCluster": "status, node ls, node show, quota ls, quota show, allow ls, tenant ls, tenant show, volume pools,"
-    "issuer ls, issuer inspect, auth whoami, auth can-i",
+    "issuer ls, issuer inspect, auth whoami, auth can-i, auth accept, auth login, auth logout, route ca",
     "Logs": "logs",
     "ReadUsage": "stats",
     "ListProcesses": "top",
@@ -52,7 +52,7 @@ _COMMANDS_OF = {
     "CreateObject": "webhook, fault",
     "RunChaos": "chaos",
     Verb.ADMIN.value: "node, token, quota, allow, tenant, rebalance, prune, net encryption, upgrade, maintenance, raft,"
-    "backup, signer, issuer, auth",
+    "backup, signer, issuer, auth, route rotate-ca",
 }
 # Methods whose objects belong to no app, and the word for them where the command does not begin with it.
 _OF_TENANTS = {"CreateFile": "", "CreatePart": "", "UpdateRegistry": "", "ApplyPolicies": "policy"}

@@ -12,6 +12,14 @@ import pytest
 
 from cli import contexts, exchange
 from daemon.access import accounts as planners
+from cli.catalogue import auth as catalogue
+from cli.catalogue.families import COMMANDS, FAMILIES
+from cli.commands.auth.command_rights import ACTIONS
+from daemon.access.rights import rights_of
+from daemon.errors import Refused
+from daemon.identity.certificates import PeerIdentity, PeerKind
+from proto.rules.callers import METHODS
+from proto.rules.roles import ROLES, Verb
 from daemon.joining.join_limits import JoinLimits
 from proto.accounts_pb2 import Account, Revocation
 from proto.contexts_pb2 import GetContextRequest
@@ -277,3 +285,30 @@ def test_no_account_is_created_while_a_host_runs_an_older_build(
     for command in ("invite anna --role viewer", "token create ci --role viewer", "revoke admin"):
         assert "Upgrade Fairway on all hosts" in refusal(single, "auth", *command.split())
     assert states(single) == {"admin": "active"}
+
+
+def test_tokens_and_invitations_outlast_the_ca(single: Cluster) -> None:
+    token, line = create_token(single, "ci", "--role", "viewer"), invite(single, "anna")
+    before = single.hosts[0].daemon.parts.identity.ca_pem
+    single.fairway("auth", "rotate-ca", "--yes")
+    assert before not in single.hosts[0].daemon.parts.identity.ca_pem
+    single.fairway("ls", "--context", single.json(*line)["context"])
+    with with_token(token):
+        single.fairway("status")
+
+
+def test_an_operator_is_revoked_by_name_and_stays_so(single: Cluster) -> None:
+    assert "there is no account" in refusal(single, "auth", "show", "operator/bob")
+    assert "check the spelling" in single.fairway("auth", "revoke", "operator/bob").stderr
+    assert "exists already" in refusal(single, "auth", "invite", "admin", "--role", "viewer")
+    single.fairway("auth", "revoke", "admin")
+    single.fairway(*invite(single, "admin"))
+    for name in ("admin", "bob"):
+        with pytest.raises(Refused, match="was revoked"):
+            rights_of(single.store, PeerIdentity(PeerKind.OPERATOR, name), 0)
+
+
+def test_can_i_knows_only_real_commands_and_methods() -> None:
+    assert list(ROLES) == list(catalogue.ROLES)
+    assert set(ACTIONS.values()) <= {*METHODS["fairway.v1.Control"], *(verb.value for verb in Verb)}
+    assert set(ACTIONS) - {*(command.path for command in COMMANDS), *FAMILIES} <= {"rollback", *(verb.value for verb in Verb)}
