@@ -18,13 +18,14 @@ from urllib.parse import quote
 
 import grpc
 
-from cli import context_expiry, context_refresh, contexts, ssh
+from cli import context_expiry, context_refresh, context_rotation, contexts, ssh
 from cli.addresses import SOCKET_DEFAULT, race, why_unreachable
 from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.oidc import sessions
 from cli.printing.plain_replies import without_colours
 from proto import control_pb2_grpc
-from proto.rules.metadata import ALL_TENANTS, REFUSAL_CODE, TENANT
+from proto.contexts_pb2 import GetContextReply
+from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, REFUSAL_CODE, TENANT
 from proto.tenants_api_pb2 import CheckTenantsRequest
 
 T = TypeVar("T")
@@ -59,7 +60,7 @@ class Target:
     context: str = ""
     folder: Path | None = None  # where the context is stored, and kept current
     refresh: Callable[[Target], Target] | None = None  # called before each new connection
-    recover: Callable[[Target], Target] | None = None  # called once where the cluster no longer takes its certificate
+    recover: Callable[[Target], Target] | None = None  # called where the cluster no longer takes its certificate
 
     @property
     def is_ssh(self) -> bool:
@@ -101,18 +102,18 @@ def _token_target(environment: Mapping[str, str]) -> Target:
         raise CommandFailed("", "FAIRWAY_TOKEN and FAIRWAY_LOGIN are both set; unset one")
     session = TokenSession(environment) if _has_token(environment) else PipelineSession(environment)
 
-    def refresh(target: Target) -> Target:
-        addresses, pem = session.current()
+    def refresh(target: Target, outdated: bool = False) -> Target:
+        addresses, pem = session.current(outdated=outdated)
         return replace(target, addresses=addresses, pem=pem)
 
-    return Target(addresses=session.addresses, refresh=refresh)
+    return Target(addresses=session.addresses, refresh=refresh, recover=partial(refresh, outdated=True))
 
 
 def stored_target(known: contexts.Contexts, name: str) -> Target:
     chosen = known.find(name)
     target = Target(addresses=chosen.addresses, pem=contexts.read_pem(known, chosen), context=name, folder=known.folder)
     if sessions.stored_login(known, name) is None:
-        return target
+        return replace(target, recover=_with_traded_certificate)
 
     def refresh(current: Target, early: bool = False) -> Target:
         sessions.refresh(known.folder, name, early=early)
@@ -120,6 +121,12 @@ def stored_target(known: contexts.Contexts, name: str) -> Target:
         return replace(current, pem=contexts.read_pem(now, now.find(name)))
 
     return replace(target, refresh=refresh, recover=partial(refresh, early=True))
+
+
+def _with_traded_certificate(target: Target) -> Target:
+    assert target.folder is not None
+    hosts = [host_port(address)[0] for address in target.addresses]
+    return replace(target, pem=context_rotation.traded(target.folder, target.context, target.pem, hosts))
 
 
 def connect(options: argparse.Namespace, *, prompts: bool = True, all_tenants: bool = False) -> Cluster:
@@ -215,7 +222,7 @@ class Cluster:
 
     def ask(self, asked: str, *, repeatable: bool = False) -> control_pb2_grpc.ControlStub:
         """`call` for one request and one reply: `cluster.ask("remove the app").RemoveApp(request)`."""
-        return cast("control_pb2_grpc.ControlStub", _Methods(partial(self.call, asked, repeatable=repeatable)))
+        return cast("control_pb2_grpc.ControlStub", _Methods(partial(self._ask, asked, repeatable)))
 
     def read(self, asked: str) -> control_pb2_grpc.ControlStub:
         """The same for methods that change nothing, and so are repeatable."""
@@ -278,6 +285,17 @@ class Cluster:
                 setattr(stub, name, partial(method, metadata=((TENANT, quote(self.tenant, safe="*")),)))
         return stub
 
+    def _ask(self, asked: str, repeatable: bool, invoke: Callable[[control_pb2_grpc.ControlStub], T]) -> T:
+        try:
+            return self.call(asked, invoke, repeatable=repeatable)
+        except CommandFailed as failure:
+            if _refusal_code(failure.__cause__) != CA_REPLACED:
+                raise
+        self.reconnect()  # the call was refused before it began, and a stored context is renewed as it connects
+        if self.target.refresh is not None and self.target.recover is not None:
+            self.target = self.target.recover(self.target)
+        return self.call(asked, invoke, repeatable=repeatable)
+
     def _attempt(self, asked: str, invoke: Callable[[grpc.Channel], T], repeatable: bool) -> T:
         attempts = max(len(self.target.places), 1) if repeatable else 1
         if not repeatable:
@@ -301,7 +319,7 @@ class Cluster:
         if time.monotonic() - self._checked_s < UNCHECKED_SECONDS_MAX:
             return
         try:
-            usable = _has_leader(replace(target, folder=None), self._place, channel)
+            usable = _get_context(replace(target, folder=None), self._place, channel).has_leader
         except grpc.RpcError as error:
             usable = _is_final(error)
         self._checked_s = time.monotonic()
@@ -338,7 +356,7 @@ class Cluster:
                 reasons.append(str(failure))
         raise CommandFailed(asked, "; ".join(reasons), EXIT_UNREACHABLE)
 
-    def _open_best(self, asked: str, places: Sequence[str]) -> tuple[str, grpc.Channel]:
+    def _open_best(self, asked: str, places: Sequence[str], renews: bool = True) -> tuple[str, grpc.Channel]:
         """The first voter that answers and has a leader, so that no change is sent to one that is frozen, cut off or
         removed. Failing that, any daemon: the call itself then says what is wrong."""
         target, reasons, refused_by_tls = self.target, {}, False
@@ -351,21 +369,34 @@ class Cluster:
                 continue
             channel = _open(target, place)
             try:
-                if place.startswith("/") or _has_leader(target, place, channel):
+                if place.startswith("/"):
+                    return place, channel
+                reply = _get_context(target, place, channel)
+                if reply.new_ca_due and renews and target.folder is not None:
+                    with contextlib.closing(channel):
+                        pem = context_rotation.renewed(target.folder, target.context, target.pem, channel)
+                    self.target = replace(target, pem=pem)
+                    return self._open_best(asked, places, False)
+                if reply.has_leader:
                     return place, channel
                 without_leader.append(place)
             except grpc.RpcError as refusal:
-                if target.recover is not None and (_refusal_code(refusal) == "expired" or _is_refused_by_tls(refusal)):
+                if renews and target.refresh and target.recover and _refusal_code(refusal) == "expired":
                     channel.close()
-                    self.target = replace(target.recover(target), recover=None)
-                    return self._open_best(asked, places)
+                    self.target = target.recover(target)
+                    return self._open_best(asked, places, False)
                 if _is_final(refusal):
                     return place, channel
-                if refusal.code() == grpc.StatusCode.UNAVAILABLE and _is_refused_by_tls(refusal):
+                by_tls = refusal.code() == grpc.StatusCode.UNAVAILABLE and _is_refused_by_tls(refusal)
+                if by_tls or _refusal_code(refusal) == CA_REPLACED:
                     reasons[place], refused_by_tls = f"{place}: {explain('', refusal)}", True
                 else:
                     failing.insert(0 if _refusal_code(refusal) else len(failing), place)
             channel.close()
+        if refused_by_tls and renews and target.recover is not None:
+            self.target = target.recover(target)
+            if self.target.pem != target.pem:
+                return self._open_best(asked, places, False)
         self._has_alternatives = False
         if place := next(iter(without_leader + failing), ""):
             return place, _open(target, place)
@@ -373,13 +404,14 @@ class Cluster:
         raise CommandFailed(asked, _blame_context(target, message) if refused_by_tls else message, EXIT_UNREACHABLE)
 
 
-def _has_leader(target: Target, place: str, channel: grpc.Channel) -> bool:
+def _get_context(target: Target, place: str, channel: grpc.Channel) -> GetContextReply:
     """Also updates the stored context. Raises RpcError."""
     control = control_pb2_grpc.ControlStub(channel)
     reply = control.GetContext(context_refresh.question(target.pem), timeout=CONNECT_SECONDS_MAX)
     if reply.has_leader and target.folder is not None:
         context_refresh.refresh(target.folder, target.context, target.pem, place, reply, control)
-    return reply.has_leader
+        context_rotation.remember_join_port(target.folder, target.context, reply.join_port)
+    return reply
 
 
 def _is_final(error: grpc.RpcError) -> bool:
@@ -393,7 +425,10 @@ def _blame_context(target: Target, message: str) -> str:
         return message
     validity = context_expiry.Validity.of(target.pem["certificate"])
     problem = validity.problem(target.context) if validity is not None else ""
-    return problem or f"{message}. A context also ends when it misses a rotation of the CA; {context_expiry.WAY_BACK}"
+    return (
+        problem
+        or f"{message}. After a rotation of the CA, a context must reach a join port once; {context_expiry.WAY_BACK}"
+    )
 
 
 def _refusal_code(error: Any) -> str:

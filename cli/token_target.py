@@ -42,12 +42,12 @@ class TokenSession:
         """Of the API, as the token has them."""
         return [exchange.api_place(each) for each in self._ticket.addresses]
 
-    def current(self) -> tuple[list[str], dict[str, bytes]]:
+    def current(self, *, outdated: bool = False) -> tuple[list[str], dict[str, bytes]]:
         """The addresses and PEM texts for a new connection. Raises CommandFailed."""
         with self._lock:
             now_s = time.time_ns() / 1e9  # unlike the monotonic clock, it runs while a laptop sleeps
             age_s = abs(now_s - self._answered_s)
-            usable = self._answer is not None and age_s < self._answer.reply.credential.valid_ms / 1000
+            usable = not outdated and self._answer is not None and age_s < self._answer.reply.credential.valid_ms / 1000
             if not usable or age_s > REUSE_SECONDS_MAX:
                 try:
                     self._renew(now_s, patient=not usable)

@@ -415,7 +415,10 @@ class ExchangeRequest(_message.Message):
     CERTIFICATE_REQUEST_PEM_FIELD_NUMBER: _builtins.int
     ACCOUNT_FIELD_NUMBER: _builtins.int
     OIDC_FIELD_NUMBER: _builtins.int
+    OLD_CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
     certificate_request_pem: _builtins.bytes
+    old_certificate_pem: _builtins.bytes
+    """of a user or an operator, for the same key, from an earlier CA"""
     @_builtins.property
     def account(self) -> Global___AccountProof: ...
     @_builtins.property
@@ -426,12 +429,13 @@ class ExchangeRequest(_message.Message):
         certificate_request_pem: _builtins.bytes = ...,
         account: Global___AccountProof | None = ...,
         oidc: _oidc_pb2.OidcRequest | None = ...,
+        old_certificate_pem: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "oidc", b"oidc", "proof", b"proof"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "oidc", b"oidc", "old_certificate_pem", b"old_certificate_pem", "proof", b"proof"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "certificate_request_pem", b"certificate_request_pem", "oidc", b"oidc", "proof", b"proof"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "certificate_request_pem", b"certificate_request_pem", "oidc", b"oidc", "old_certificate_pem", b"old_certificate_pem", "proof", b"proof"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_proof: _TypeAlias = _typing.Literal["account", "oidc"]  # noqa: Y015
+    _WhichOneofReturnType_proof: _TypeAlias = _typing.Literal["account", "oidc", "old_certificate_pem"]  # noqa: Y015
     _WhichOneofArgType_proof: _TypeAlias = _typing.Literal["proof", b"proof"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_proof) -> _WhichOneofReturnType_proof | None: ...
 

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/contexts.proto\x12\nfairway.v1\"?\n\x11GetContextRequest\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x12\x11\n\tca_sha256\x18\x02 \x01(\x0c\"\x88\x01\n\x0fGetContextReply\x12\x12\n\nhas_leader\x18\x01 \x01(\x08\x12\x17\n\x0fvoter_addresses\x18\x02 \x03(\t\x12\x0e\n\x06\x63\x61_pem\x18\x03 \x01(\x0c\x12\x13\n\x0brenewal_due\x18\x04 \x01(\x08\x12#\n\x1b\x63\x65rtificate_expires_unix_ms\x18\x05 \x01(\x03\"*\n\x13RenewContextRequest\x12\x13\n\x0brequest_pem\x18\x01 \x01(\x0c\"<\n\x11RenewContextReply\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x12\x0e\n\x06\x63\x61_pem\x18\x02 \x01(\x0c\":\n\x14\x43reateContextRequest\x12\x13\n\x0brequest_pem\x18\x01 \x01(\x0c\x12\r\n\x05label\x18\x02 \x01(\t\"\xa5\x01\n\x12\x43reateContextReply\x12\r\n\x05\x61\x64min\x18\x01 \x01(\t\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63\x61_pem\x18\x03 \x01(\x0c\x12\x12\n\ncluster_id\x18\x04 \x01(\t\x12\x14\n\x0c\x63luster_name\x18\x05 \x01(\t\x12\x17\n\x0fvoter_addresses\x18\x06 \x03(\t\x12\x14\n\x0cnot_recorded\x18\x07 \x01(\t\"h\n\x12RecordAdminRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tissued_on\x18\x02 \x01(\t\x12\x16\n\x0eissued_unix_ms\x18\x03 \x01(\x03\x12\x19\n\x11public_key_sha256\x18\x04 \x01(\x0c\"\x12\n\x10RecordAdminReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/contexts.proto\x12\nfairway.v1\"?\n\x11GetContextRequest\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x12\x11\n\tca_sha256\x18\x02 \x01(\x0c\"\xb1\x01\n\x0fGetContextReply\x12\x12\n\nhas_leader\x18\x01 \x01(\x08\x12\x17\n\x0fvoter_addresses\x18\x02 \x03(\t\x12\x0e\n\x06\x63\x61_pem\x18\x03 \x01(\x0c\x12\x13\n\x0brenewal_due\x18\x04 \x01(\x08\x12#\n\x1b\x63\x65rtificate_expires_unix_ms\x18\x05 \x01(\x03\x12\x13\n\nnew_ca_due\x18\xc0\x02 \x01(\x08\x12\x12\n\tjoin_port\x18\xc1\x02 \x01(\r\"*\n\x13RenewContextRequest\x12\x13\n\x0brequest_pem\x18\x01 \x01(\x0c\"<\n\x11RenewContextReply\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x12\x0e\n\x06\x63\x61_pem\x18\x02 \x01(\x0c\":\n\x14\x43reateContextRequest\x12\x13\n\x0brequest_pem\x18\x01 \x01(\x0c\x12\r\n\x05label\x18\x02 \x01(\t\"\xa5\x01\n\x12\x43reateContextReply\x12\r\n\x05\x61\x64min\x18\x01 \x01(\t\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63\x61_pem\x18\x03 \x01(\x0c\x12\x12\n\ncluster_id\x18\x04 \x01(\t\x12\x14\n\x0c\x63luster_name\x18\x05 \x01(\t\x12\x17\n\x0fvoter_addresses\x18\x06 \x03(\t\x12\x14\n\x0cnot_recorded\x18\x07 \x01(\t\"h\n\x12RecordAdminRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tissued_on\x18\x02 \x01(\t\x12\x16\n\x0eissued_unix_ms\x18\x03 \x01(\x03\x12\x19\n\x11public_key_sha256\x18\x04 \x01(\x0c\"\x12\n\x10RecordAdminReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,17 +34,17 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETCONTEXTREQUEST']._serialized_start=36
   _globals['_GETCONTEXTREQUEST']._serialized_end=99
   _globals['_GETCONTEXTREPLY']._serialized_start=102
-  _globals['_GETCONTEXTREPLY']._serialized_end=238
-  _globals['_RENEWCONTEXTREQUEST']._serialized_start=240
-  _globals['_RENEWCONTEXTREQUEST']._serialized_end=282
-  _globals['_RENEWCONTEXTREPLY']._serialized_start=284
-  _globals['_RENEWCONTEXTREPLY']._serialized_end=344
-  _globals['_CREATECONTEXTREQUEST']._serialized_start=346
-  _globals['_CREATECONTEXTREQUEST']._serialized_end=404
-  _globals['_CREATECONTEXTREPLY']._serialized_start=407
-  _globals['_CREATECONTEXTREPLY']._serialized_end=572
-  _globals['_RECORDADMINREQUEST']._serialized_start=574
-  _globals['_RECORDADMINREQUEST']._serialized_end=678
-  _globals['_RECORDADMINREPLY']._serialized_start=680
-  _globals['_RECORDADMINREPLY']._serialized_end=698
+  _globals['_GETCONTEXTREPLY']._serialized_end=279
+  _globals['_RENEWCONTEXTREQUEST']._serialized_start=281
+  _globals['_RENEWCONTEXTREQUEST']._serialized_end=323
+  _globals['_RENEWCONTEXTREPLY']._serialized_start=325
+  _globals['_RENEWCONTEXTREPLY']._serialized_end=385
+  _globals['_CREATECONTEXTREQUEST']._serialized_start=387
+  _globals['_CREATECONTEXTREQUEST']._serialized_end=445
+  _globals['_CREATECONTEXTREPLY']._serialized_start=448
+  _globals['_CREATECONTEXTREPLY']._serialized_end=613
+  _globals['_RECORDADMINREQUEST']._serialized_start=615
+  _globals['_RECORDADMINREQUEST']._serialized_end=719
+  _globals['_RECORDADMINREPLY']._serialized_start=721
+  _globals['_RECORDADMINREPLY']._serialized_end=739
 # @@protoc_insertion_point(module_scope)

@@ -51,6 +51,8 @@ class GetContextReply(_message.Message):
     CA_PEM_FIELD_NUMBER: _builtins.int
     RENEWAL_DUE_FIELD_NUMBER: _builtins.int
     CERTIFICATE_EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
+    NEW_CA_DUE_FIELD_NUMBER: _builtins.int
+    JOIN_PORT_FIELD_NUMBER: _builtins.int
     has_leader: _builtins.bool
     """false: the voter may be behind, so it leaves the other fields empty"""
     ca_pem: _builtins.bytes
@@ -58,6 +60,10 @@ class GetContextReply(_message.Message):
     renewal_due: _builtins.bool
     """the client should call RenewContext"""
     certificate_expires_unix_ms: _builtins.int
+    new_ca_due: _builtins.bool
+    """the CA is being replaced: the client should call RenewContext for its present key"""
+    join_port: _builtins.int
+    """of this voter"""
     @_builtins.property
     def voter_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """host:port of the API"""
@@ -70,10 +76,12 @@ class GetContextReply(_message.Message):
         ca_pem: _builtins.bytes = ...,
         renewal_due: _builtins.bool = ...,
         certificate_expires_unix_ms: _builtins.int = ...,
+        new_ca_due: _builtins.bool = ...,
+        join_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "has_leader", b"has_leader", "renewal_due", b"renewal_due", "voter_addresses", b"voter_addresses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "has_leader", b"has_leader", "join_port", b"join_port", "new_ca_due", b"new_ca_due", "renewal_due", b"renewal_due", "voter_addresses", b"voter_addresses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

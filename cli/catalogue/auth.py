@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeated
+from cli.catalogue.rotation import ROTATION
 
 ROLES = ("viewer", "deployer", "developer", "admin")  # as in proto/rules/roles.py, which help does not load
 _ACCOUNTS, _GRANTS, _OWN = (f"cli.commands.auth.{module}:" for module in ("accounts", "grants", "own"))
@@ -128,4 +129,5 @@ AUTH: tuple[Command, ...] = (
             OUTPUT,
         ),
     ),
+    *ROTATION,
 )

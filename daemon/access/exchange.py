@@ -15,7 +15,7 @@ from daemon.access.rights import EXPIRED, REVOKED, actor_of, rights_of
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity import keys
-from daemon.identity.authority import cluster_of, open_authority
+from daemon.identity.authority import cluster_of, open_for_clients
 from daemon.identity.certificates import PeerIdentity, PeerKind
 from daemon.identity.client_renewal_plan import DAY_MS, renewed_end_unix_ms
 from daemon.identity.identity import Identity
@@ -47,7 +47,7 @@ def credential(store: Store, identity: Identity, account: Account, key: keys.Pub
     if account.kind == Account.KIND_TOKEN or not end_unix_ms:
         end_unix_ms = min(filter(None, (end_unix_ms, now_unix_ms + SHORT_CERTIFICATE_MS)))
     cluster, valid_ms = cluster_of(store), end_unix_ms - now_unix_ms
-    authority = open_authority(cluster, identity.cluster_key)
+    authority = open_for_clients(cluster, identity)
     caller = GetCallerReply(
         actor=actor_of(account),
         grants=account.grants,

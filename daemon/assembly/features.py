@@ -81,6 +81,7 @@ from daemon.rotation.catching_up import CatchingUp
 from daemon.rotation.control import ControlRotation
 from daemon.rotation.following import Follower
 from daemon.rotation.leading import RotationDriver
+from daemon.rotation.returning_clients import trade_certificate
 from daemon.upgrade.fetching import PackageFetcher
 from daemon.volumes.importing import VolumeImports
 from daemon.volumes.metrics import volume_metrics
@@ -212,6 +213,7 @@ def rotation(parts: Parts) -> Iterator[Feature]:
             side_loops={"cluster key": partial(follower.follow_key, voter.store)},
             leader_loops=[driver.loop()],
             control_handlers=[ControlRotation(driver)],
+            exchanges={"old_certificate_pem": partial(trade_certificate, voter, parts.revocations)},
         )
 
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from daemon.errors import Kind, Refused
 from daemon.identity.certificates import CertificateAuthority
+from daemon.identity.identity import Identity
 from daemon.identity.sealing import CONTEXT_CA_KEY, SealBroken, seal, unseal
 from proto import objects_pb2 as objects
+from proto.formats.authorities import bundle_of
 from proto.rotation_pb2 import Rotation
 from raft.store import Store
 
@@ -26,6 +28,12 @@ def open_newest_authority(cluster: objects.Cluster, cluster_key: bytes | None) -
         return open_authority(cluster, cluster_key)
     certificate_pem = cluster.authorities[-1].certificate_pem
     return _open(cluster.meta.id, certificate_pem, cluster.next_ca_private_key_sealed, cluster_key)
+
+
+def open_for_clients(cluster: objects.Cluster, identity: Identity) -> CertificateAuthority:
+    """The newest CA that this host already accepts."""
+    is_accepted = identity.ca_pem == bundle_of(cluster)
+    return (open_newest_authority if is_accepted else open_authority)(cluster, identity.cluster_key)
 
 
 def is_replacing_ca(cluster: objects.Cluster) -> bool:

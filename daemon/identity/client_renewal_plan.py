@@ -58,7 +58,7 @@ def account_of(store: Store, peer: PeerIdentity) -> Account | None:
 
 def knows_key(account: Account, key: PublicKey) -> bool:
     """Whether the cluster itself certified `key`, which a stolen CA cannot fake."""
-    return public_key_sha256(key) in account.renewed_keys_sha256
+    return public_key_sha256(key) in (account.public_key_sha256, *account.renewed_keys_sha256)
 
 
 def is_unrecorded(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:

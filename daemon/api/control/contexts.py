@@ -10,21 +10,23 @@ from cryptography.exceptions import UnsupportedAlgorithm
 
 from daemon.access.call import Call
 from daemon.errors import Kind, Refused
-from daemon.identity.authority import cluster_of, is_replacing_ca, open_authority
-from daemon.identity.certificates import PeerKind, is_operator_name, load_certificate, validity_unix_ms
+from daemon.identity.authority import cluster_of, is_replacing_ca, open_for_clients
+from daemon.identity.certificates import PeerIdentity, PeerKind, is_operator_name, load_certificate, validity_unix_ms
 from daemon.identity.client_renewal_plan import (
     DAY_MS,
     account_of,
     is_due,
     is_unrecorded,
+    knows_key,
     plan_admin,
     plan_new_key,
     renewed_end_unix_ms,
 )
-from daemon.identity.keys import requested_key, require_p256
+from daemon.identity.keys import PublicKey, requested_key, require_p256
 from daemon.identity.places import voter_addresses
 from proto import contexts_pb2 as contexts
 from proto.process import clock
+from raft.store import Store
 from raft.view import whole
 
 CATCH_UP_S_MAX = 1.0  # every command waits for GetContext
@@ -37,7 +39,9 @@ class ControlContexts:
         if call.leader() is None:
             return contexts.GetContextReply()
         store, peer, now_unix_ms = whole(call.store), call.caller.peer, clock.unix_ms()
-        reply = contexts.GetContextReply(has_leader=True, voter_addresses=voter_addresses(store))
+        reply = contexts.GetContextReply(
+            has_leader=True, voter_addresses=voter_addresses(store), join_port=call.config.join.port
+        )
         # A voter that is behind could hand out the bundle from before a rotation.
         if request.ca_sha256 != hashlib.sha256(_bundle(call)).digest() and await _catches_up(call):
             reply.ca_pem = _bundle(call)
@@ -50,7 +54,10 @@ class ControlContexts:
             raise Refused("certificate_pem is not a certificate of this cluster in PEM format") from error
         reply.certificate_expires_unix_ms = validity_unix_ms(certificate)[1]
         end_unix_ms = renewed_end_unix_ms(account_of(store, peer), now_unix_ms)
-        if end_unix_ms is not None and not is_replacing_ca(cluster_of(store)):
+        if is_replacing_ca(cluster_of(store)):
+            is_old = call.identity.issuer_of(certificate) != call.identity.ca_certificate
+            reply.new_ca_due = is_old and _is_known(store, peer, key)
+        elif end_unix_ms is not None:
             signer = load_certificate(cluster_of(store).ca_certificate_pem)
             reply.renewal_due = is_unrecorded(store, peer, key) or is_due(certificate, signer, end_unix_ms, now_unix_ms)
         return reply
@@ -64,14 +71,14 @@ class ControlContexts:
             raise Refused(f"cannot renew the certificate: {error}") from error
         store = whole(await call.current_store())
         cluster, now_unix_ms = cluster_of(store), clock.unix_ms()
-        if is_replacing_ca(cluster):  # the caller's certificate may be forged with the old CA's key
-            raise Refused("certificates are not renewed while the CA is being replaced", Kind.NOT_POSSIBLE)
+        if is_replacing_ca(cluster) and not _is_known(store, peer, key):  # the caller's certificate may be forged
+            raise Refused("while the CA is being replaced, only keys on record get a certificate", Kind.NOT_POSSIBLE)
         if (end_unix_ms := renewed_end_unix_ms(account_of(store, peer), now_unix_ms)) is None:
             raise Refused(
                 f"the certificate of {call.actor} is short-lived and cannot be renewed; use the token or log in again",
                 Kind.NOT_POSSIBLE,
             )
-        authority = open_authority(cluster, call.identity.cluster_key)
+        authority = open_for_clients(cluster, call.identity)
         await call.change_own_account(lambda newest, new_id: plan_new_key(newest, peer, key, new_id))
         sign = authority.sign_operator if peer.kind is PeerKind.OPERATOR else authority.sign_account
         certificate_pem = sign(key, cluster.meta.id, peer.name, now_unix_ms, (end_unix_ms - now_unix_ms) / DAY_MS)
@@ -84,6 +91,10 @@ class ControlContexts:
             raise Refused("issued_on is too long, or public_key_sha256 is not a SHA-256 digest")
         await call.commit(lambda store, _now, new_id: (plan_admin(store, request, new_id), None))
         return contexts.RecordAdminReply()
+
+
+def _is_known(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
+    return (account := account_of(store, peer)) is not None and knows_key(account, key)
 
 
 def _bundle(call: Call) -> bytes:

@@ -1,0 +1,44 @@
+"""The commands that replace the cluster's CA and key."""
+
+from __future__ import annotations
+
+from cli.catalogue.command import DETACH, OUTPUT, TIMEOUT, Command, flag, repeated
+
+_RUN = "cli.commands.auth.rotation:"
+_COMMON = (
+    repeated("--skip", metavar="NODE", help="do not wait for this node, which catches up later; may be repeated"),
+    DETACH,
+    TIMEOUT,
+    OUTPUT,
+)
+
+ROTATION: tuple[Command, ...] = (
+    Command(
+        "auth rotate-ca",
+        f"{_RUN}rotate_ca",
+        "Replace the CA of hosts and accounts without an outage.",
+        ("fairway auth rotate-ca", "fairway auth rotate-ca --stolen"),
+        (
+            flag(
+                "--stolen",
+                help="a voter or a backup was stolen: also replace the cluster key and the CA of routes, "
+                "revoke all join tokens, and end all other operators' contexts",
+            ),
+            *_COMMON,
+        ),
+    ),
+    Command(
+        "auth rotate-key",
+        f"{_RUN}rotate_key",
+        "Replace the cluster key and encrypt all stored secrets again, without an outage.",
+        ("fairway auth rotate-key",),
+        _COMMON,
+    ),
+    Command(
+        "auth rotation",
+        f"{_RUN}status",
+        "Show the latest rotation, what it waits for, and what a thief could have read.",
+        ("fairway auth rotation", "fairway auth rotation -o json"),
+        (OUTPUT,),
+    ),
+)

@@ -1,0 +1,166 @@
+"""`auth rotate-ca`, `auth rotate-key` and `auth rotation`."""
+
+from __future__ import annotations
+
+import argparse
+import secrets
+import sys
+import time
+from collections.abc import Callable, Iterator
+from typing import TypeVar
+
+from cli import context_rotation, contexts
+from cli.connection import Cluster, connect
+from cli.failure import EXIT_INTERRUPTED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from cli.moments import option_duration_ms
+from cli.printing import output, words
+from proto.formats import keys
+from proto.rotation_pb2 import GetRotationReply, GetRotationRequest, Rotation, StartRotationRequest
+
+T = TypeVar("T")
+
+POLL_SECONDS = 0.25
+QUIET_SECONDS = 1.5  # hosts that are ready by then are not named
+UNREACHABLE_SECONDS_MAX = 30.0
+NAMES_SHOWN_MAX = 20
+AFTER_THEFT = "After a theft, run: fairway auth rotate-ca --stolen"
+PHASES = {
+    Rotation.PHASE_TRUST: "Phase 1 of 3: hosts learn the new {}",
+    Rotation.PHASE_RENEW: "Phase 2 of 3: everything moves to the new {}",
+    Rotation.PHASE_DROP: "Phase 3 of 3: hosts drop the old {}",
+}
+
+
+def rotate_ca(options: argparse.Namespace) -> int:
+    return _rotate(options, "replace the CA", StartRotationRequest(ca=True, key=options.stolen, stolen=options.stolen))
+
+
+def rotate_key(options: argparse.Namespace) -> int:
+    return _rotate(options, "replace the cluster key", StartRotationRequest(key=True))
+
+
+def status(options: argparse.Namespace) -> int:
+    return _show(options, connect(options), "show the rotation")
+
+
+def _rotate(options: argparse.Namespace, asked: str, request: StartRotationRequest) -> int:
+    timeout_ms = option_duration_ms("--timeout", options.timeout)
+    request.request_id = secrets.token_hex(13)
+    request.skip_nodes.extend(options.skip)
+    cluster = connect(options)
+    number = _start(cluster, asked, request)
+    if not options.detach:
+        try:
+            _wait(cluster, asked, number, timeout_ms)
+        except KeyboardInterrupt:
+            _say("\nDetached. It continues; see: fairway auth rotation")
+            return EXIT_INTERRUPTED
+    return _show(options, cluster, asked)
+
+
+def _start(cluster: Cluster, asked: str, request: StartRotationRequest) -> int:
+    """Returns the rotation's number. An operator's context gets a new key, as the old one may have been stolen too."""
+    cluster.open(asked)
+    folder, name, key = cluster.target.folder, cluster.target.context, keys.new_private_key()
+    if request.ca and folder is not None and cluster.target.refresh is None and cluster.target.pem:
+        try:
+            contexts.require_renewable(folder, name)
+            request.operator_request_pem = keys.certificate_request_pem(key)
+        except CommandFailed as failure:
+            if request.stolen:
+                raise CommandFailed(asked, f"context {name} could not take a new key: {failure}") from failure
+    reply = _patiently(cluster, lambda: cluster.read(asked).StartRotation(request))
+    if reply.was_running:
+        _say("A rotation is running already.")
+    if reply.operator_certificate_pem and folder is not None:
+        pem = {"certificate": reply.operator_certificate_pem, "key": keys.private_key_pem(key), "ca": reply.ca_pem}
+        context_rotation.store(folder, name, pem)
+    return reply.rotation.number
+
+
+def _wait(cluster: Cluster, asked: str, number: int, timeout_ms: int) -> None:
+    deadline_s = time.monotonic() + timeout_ms / 1000
+    phase, phase_since_s, said = Rotation.PHASE_UNSPECIFIED, 0.0, ""
+    while True:
+        time.sleep(POLL_SECONDS)
+        reply = _patiently(cluster, lambda: cluster.read(asked).GetRotation(GetRotationRequest()))
+        if reply.rotation.number != number or reply.rotation.phase == Rotation.PHASE_DONE:
+            return
+        if reply.rotation.phase != phase:
+            phase, phase_since_s = reply.rotation.phase, time.monotonic()
+            _say(f"{_phase(reply.rotation)}.")
+            cluster.reconnect()  # which brings the context up to date
+        waiting = _waiting(reply)
+        if waiting not in ("", said) and time.monotonic() - phase_since_s > QUIET_SECONDS:
+            _say(f"  {waiting}")
+            said = waiting
+        if time.monotonic() > deadline_s:
+            hint = f" {waiting} To go on without a host, repeat the command with --skip NODE." if waiting else ""
+            raise CommandFailed(
+                asked, f"not done after {words.duration(timeout_ms)}; it continues.{hint}", EXIT_TIMED_OUT
+            )
+
+
+def _patiently(cluster: Cluster, call: Callable[[], T]) -> T:
+    """Outlasts the loss of a voter or of the leader."""
+    until_s = time.monotonic() + UNREACHABLE_SECONDS_MAX
+    while True:
+        try:
+            return call()
+        except CommandFailed as failure:
+            if failure.exit_code != EXIT_UNREACHABLE or time.monotonic() > until_s:
+                raise
+        time.sleep(POLL_SECONDS)
+        cluster.reconnect()
+
+
+def _show(options: argparse.Namespace, cluster: Cluster, asked: str) -> int:
+    reply = cluster.read(asked).GetRotation(GetRotationRequest(exposed=True))
+    return output.print_result(options, reply, "\n".join([*_summary(reply), *_exposed(reply)]))
+
+
+def _summary(reply: GetRotationReply) -> Iterator[str]:
+    rotation = reply.rotation
+    if rotation.phase in PHASES:
+        yield f"{_phase(rotation)}. See: fairway auth rotation"
+        yield from filter(None, [_waiting(reply)])
+    for what, unix_ms in (
+        ("CA:         ", rotation.ca_replaced_unix_ms),
+        ("Cluster key:", rotation.key_replaced_unix_ms),
+    ):
+        yield f"{what} {f'replaced {words.timestamp(unix_ms)}' if unix_ms else 'never replaced'}"
+    if reply.absent_nodes and rotation.number:
+        yield f"Not waited for: {_listed(list(reply.absent_nodes))}. They catch up unless you remove them."
+    if rotation.stolen:
+        yield "This rotation also ends all join tokens and other operators' contexts, and replaces the CA of routes."
+    elif rotation.key and not rotation.ca:
+        yield f"This rotation does not replace the CA, whose key the old cluster key opened. {AFTER_THEFT}"
+    elif rotation.ca:
+        kept = "join tokens and operators' contexts" if rotation.key else "the cluster key, join tokens and contexts"
+        yield f"This rotation leaves {kept} valid. {AFTER_THEFT}"
+
+
+def _exposed(reply: GetRotationReply) -> Iterator[str]:
+    if reply.exposed:
+        yield "\nIf a voter or a backup was stolen, these are exposed:"
+    for each in reply.exposed:
+        yield f"  {each.kind}: {_listed(list(each.names), each.count)}"
+        yield f"    {each.remedy}"
+
+
+def _phase(rotation: Rotation) -> str:
+    replaced = [name for name, wanted in (("CA", rotation.ca), ("cluster key", rotation.key)) if wanted]
+    return PHASES[rotation.phase].format(" and ".join(replaced))
+
+
+def _waiting(reply: GetRotationReply) -> str:
+    return f"Waiting: {_listed(list(reply.waiting_for), separator='; ')}." if reply.waiting_for else ""
+
+
+def _listed(names: list[str], count: int = 0, separator: str = ", ") -> str:
+    more = max(count, len(names)) - NAMES_SHOWN_MAX
+    return separator.join(names[:NAMES_SHOWN_MAX]) + (f" and {more} more (see -o json)" if more > 0 else "")
+
+
+def _say(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)

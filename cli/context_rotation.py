@@ -1,0 +1,92 @@
+"""Takes a stored context through a rotation of the cluster's CA. It keeps its key: the new CA signs only known ones."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from pathlib import Path
+
+import grpc
+
+from cli import context_expiry, contexts
+from cli.failure import EXIT_FAILED, CommandFailed
+from proto.contexts_pb2 import RenewContextRequest
+from proto.control_pb2_grpc import ControlStub
+from proto.process import durable
+from proto.rules.metadata import CA_REPLACED
+
+JOIN_PORT_DEFAULT = 7445
+RENEW_SECONDS_MAX = 5.0
+_JOIN_PORT = "join-port"  # a file of the context, where the cluster uses another port
+
+Pem = dict[str, bytes]
+
+
+def remember_join_port(folder: Path, name: str, port: int) -> None:
+    if port and port != _join_port(folder, name):
+        with contextlib.suppress(CommandFailed, OSError):
+            contexts.require_renewable(folder, name)
+            durable.write(folder / name / _JOIN_PORT, b"%d\n" % port)
+
+
+def renewed(folder: Path, name: str, pem: Pem, channel: grpc.Channel) -> Pem:
+    """Over a connection that the old CA still allows. Unchanged where that fails."""
+    try:
+        reply = ControlStub(channel).RenewContext(
+            RenewContextRequest(request_pem=_request_pem(pem)), timeout=RENEW_SECONDS_MAX
+        )
+    except grpc.RpcError:
+        return pem
+    return _adopted(folder, name, pem, reply.certificate_pem, reply.ca_pem)
+
+
+def traded(folder: Path, name: str, pem: Pem, hosts: Sequence[str]) -> Pem:
+    """At the join port of one of these voters, which have refused the context. Unchanged where a rotation is not the
+    reason. Raises CommandFailed where the cluster does not take the context back."""
+    # Slow to load, and most commands need none.
+    from cli import exchange
+    from proto.accounts_api_pb2 import ExchangeRequest, Ticket, VoterAddress
+    from proto.formats.authorities import fingerprints
+
+    addresses = [VoterAddress(host=host, join_port=_join_port(folder, name)) for host in hosts]
+    try:
+        request = ExchangeRequest(certificate_request_pem=_request_pem(pem), old_certificate_pem=pem["certificate"])
+        ticket = Ticket(addresses=addresses, ca_sha256=fingerprints(pem["ca"])[-1])
+        credential = exchange.exchange("", ticket, request).reply.credential
+    except exchange.ExchangeRefused as refused:
+        if refused.reply.code not in (CA_REPLACED, "revoked", "expired"):
+            return pem
+        raise CommandFailed(f"context {name}", f"{refused}; {context_expiry.WAY_BACK}", EXIT_FAILED) from None
+    except (CommandFailed, ValueError):
+        return pem
+    return _adopted(folder, name, pem, credential.certificate_pem, credential.ca_certificate_pem)
+
+
+def store(folder: Path, name: str, pem: Pem, instead_of: Pem | None = None) -> None:
+    """With `instead_of`, only if no other command has renewed the context meanwhile. Raises CommandFailed."""
+    contexts.require_renewable(folder, name)
+    with contexts.locked(folder):
+        known = contexts.read(folder)
+        context = known.find(name)
+        if instead_of is None or contexts.read_pem(known, context)["certificate"] == instead_of["certificate"]:
+            contexts.replace_pem(known, context, pem)
+
+
+def _adopted(folder: Path, name: str, pem: Pem, certificate_pem: bytes, ca_pem: bytes) -> Pem:
+    new = {**pem, "certificate": certificate_pem, "ca": ca_pem}
+    with contextlib.suppress(CommandFailed):  # a read-only context uses it for this command only
+        store(folder, name, new, instead_of=pem)
+    return new
+
+
+def _request_pem(pem: Pem) -> bytes:
+    from proto.formats.keys import certificate_request_pem, load_private_key  # slow to load
+
+    return certificate_request_pem(load_private_key(pem["key"]))
+
+
+def _join_port(folder: Path, name: str) -> int:
+    with contextlib.suppress(OSError, ValueError):
+        if 0 < (port := int((folder / name / _JOIN_PORT).read_bytes())) < 1 << 16:
+            return port
+    return JOIN_PORT_DEFAULT
