@@ -193,13 +193,20 @@ class Revocation(_message.Message):
     META_FIELD_NUMBER: _builtins.int
     PROOF_FIELD_NUMBER: _builtins.int
     EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
+    BANNED_FIELD_NUMBER: _builtins.int
+    BAN_PROOF_FIELD_NUMBER: _builtins.int
     proof: _builtins.bytes
     """that the cluster made it"""
     expires_unix_ms: _builtins.int
     """when the account would have ended anyway; 0: never"""
+    ban_proof: _builtins.bytes
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """id: see `revocation_id` in daemon/access/rights.py; name: the actor"""
+
+    @_builtins.property
+    def banned(self) -> Global___OidcIdentity:
+        """who may not log in again, also where a restored backup lacks the account"""
 
     def __init__(
         self,
@@ -207,10 +214,12 @@ class Revocation(_message.Message):
         meta: _nodes_pb2.Meta | None = ...,
         proof: _builtins.bytes = ...,
         expires_unix_ms: _builtins.int = ...,
+        banned: Global___OidcIdentity | None = ...,
+        ban_proof: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["banned", b"banned", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "meta", b"meta", "proof", b"proof"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ban_proof", b"ban_proof", "banned", b"banned", "expires_unix_ms", b"expires_unix_ms", "meta", b"meta", "proof", b"proof"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

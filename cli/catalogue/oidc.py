@@ -73,7 +73,12 @@ OIDC: tuple[Command, ...] = (
         f"{_PROVIDERS}update",
         "Change settings of a provider. An empty value restores the default.",
         ("fairway auth provider update corp --client-secret-file secret.txt",),
-        (_PROVIDER, *_SETTINGS, *_SHOWN),
+        (
+            _PROVIDER,
+            *_SETTINGS,
+            flag("--new-link", help="replace the key of the link, and of all refresh tokens"),
+            *_SHOWN,
+        ),
     ),
     Command("auth provider ls", f"{_PROVIDERS}ls", "List providers.", ("fairway auth provider ls",), (QUIET, OUTPUT)),
     Command(

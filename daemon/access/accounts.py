@@ -270,7 +270,7 @@ def plan_revoke(
     before = find_account(store, request.name, any_operator=True)
     account, builder = deepcopy(before), TransactionBuilder()
     account.revoked_unix_ms = account.revoked_unix_ms or now_unix_ms
-    add_revocation(builder, store, account, cluster_key)
+    add_revocation(builder, store, account, cluster_key, bans=not request.remove)
     if request.remove:
         if account.meta.id:
             builder.delete(before)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import json
 import secrets
 from collections.abc import Iterable
 from copy import deepcopy
@@ -34,12 +35,19 @@ def revocation_id_of(account: Account) -> str:
     return revocation_id(PeerIdentity(PeerKind.OPERATOR, account.meta.name)) if is_operator else account.meta.id
 
 
-def add_revocation(builder: TransactionBuilder, store: Store, account: Account, cluster_key: bytes) -> None:
-    """Never refuses: at the bound, the oldest revocation of an account that is gone makes room."""
+def add_revocation(
+    builder: TransactionBuilder, store: Store, account: Account, cluster_key: bytes, *, bans: bool = False
+) -> None:
+    """Never refuses: at the bound, the oldest revocation of an account that is gone makes room. `bans`: who has it
+    through OIDC may not log in again."""
     table, identifier = store.table(Revocation), revocation_id_of(account)
     if identifier in table:
         return
-    builder.create(_revocation(identifier, actor_of(account), account, cluster_key))
+    revocation = _revocation(identifier, actor_of(account), account, cluster_key)
+    if bans and account.HasField("oidc"):
+        revocation.banned.CopyFrom(account.oidc)
+        revocation.ban_proof = _ban_proof(revocation, cluster_key)
+    builder.create(revocation)
     if len(table) >= REVOCATIONS_MAX:
         spare = [each for each in table if each.meta.id not in store.table(Account) and not is_of_operator(each)]
         if spare:
@@ -57,10 +65,18 @@ def plan_return(
     """Also returns who is revoked again. `trusted`: they come from a voter, which could revoke anybody anyway."""
     builder, actors = TransactionBuilder(), []
     accounts = {revocation_id_of(account): account for account in store.table(Account)}
+    names = {account.meta.name for account in accounts.values()}
     for identifier, given in {each.meta.id: each for each in returned}.items():
         if identifier in store.table(Revocation) or not is_id(identifier):
             continue
         account = accounts.get(identifier)
+        if account is None and given.HasField("banned"):
+            if trusted or hmac.compare_digest(given.ban_proof, _ban_proof(given, cluster_key)):
+                banned = _banned_account(given, names, now_unix_ms)
+                names.add(banned.meta.name)
+                add_revocation(builder.create(banned), store, banned, cluster_key, bans=True)
+                actors.append(actor_of(banned))
+            continue
         actor = actor_of(account) if account is not None else given.meta.name[:_NAME_CHARACTERS_MAX]
         if account is None and identifier != revocation_id(PeerIdentity(PeerKind.OPERATOR, actor.partition("/")[2])):
             continue  # created after the backup, so nothing was revived
@@ -76,6 +92,18 @@ def plan_return(
         builder.create(revocation)
         actors.append(revocation.meta.name)
     return builder, actors
+
+
+def _banned_account(given: Revocation, taken: set[str], now_unix_ms: int) -> Account:
+    word, _, name = given.meta.name[:_NAME_CHARACTERS_MAX].partition("/")
+    meta = objects.Meta(id=given.meta.id, name=f"{given.meta.id}-{name}" if name in taken else name, format=1)
+    kind = Account.KIND_PIPELINE if word == "pipeline" else Account.KIND_LOGIN
+    return Account(meta=meta, kind=kind, oidc=given.banned, revoked_unix_ms=now_unix_ms, revocation_proof=new_proof())
+
+
+def _ban_proof(revocation: Revocation, cluster_key: bytes) -> bytes:
+    said = [revocation.meta.id, revocation.meta.name, revocation.banned.issuer, revocation.banned.subject]
+    return hmac.digest(cluster_key, f"fairway/ban/{json.dumps(said)}".encode(), hashlib.sha256)[:_PROOF_BYTES]
 
 
 def _revocation(identifier: str, actor: str, account: Account, cluster_key: bytes) -> Revocation:

@@ -162,7 +162,7 @@ def accounts(parts: Parts) -> Iterator[Feature]:
 def oidc(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is not None:
         web = parts.machine.web()
-        exchange = OidcExchange(voter, web, parts.revocations)
+        exchange = OidcExchange(voter, web, parts.revocations, parts.audit)
         yield Feature(control_handlers=[ControlOidc(web)], exchanges={"oidc": exchange})
 
 

@@ -28,7 +28,7 @@ DEPTH_MAX = 4
 # The first of these that a request has is its target.
 _TARGETS = (
     *("target", "task_id", "service", "volume", "image", "registry", "policy", "run", "run_id", "app", "app.name"),
-    *("name", "node", "part.name", "schedule.meta.name", "tenant"),
+    *("name", "node", "part.name", "schedule.meta.name", "provider.meta.name", "rule.meta.name", "tenant"),
 )
 _TEXTS = frozenset(
     {
@@ -36,6 +36,7 @@ _TEXTS = frozenset(
         *("nodes", "node_id", "host", "kind", "path", "signal", "user", "working_dir", "reason", "value", "uses"),
         *("snapshot", "remove_snapshot", "restore", "clone", "move", "from_snapshot", "driver", "pool"),
         *("remove_labels", "unbound", "credential_helper"),
+        *("provider", "issuer", "audience", "update", "group", "repository", "branch", "tag", "environment", "domains"),
     }
 )
 _LEFT_OUT = frozenset(  # recorded in another way, or noise

@@ -9,6 +9,7 @@ from typing import Any
 from daemon.access.exchange import credential, requested_key
 from daemon.access.revocation_memory import RevocationMemory
 from daemon.access.rights import actor_of, revoked
+from daemon.audit.recorder import ANONYMOUS, Recorder
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind
@@ -39,7 +40,7 @@ class _Attempt:
     issuer: Issuer
     session_key: bytes = field(repr=False)
     reply: OidcReply = field(default_factory=lambda: OidcReply(outcome=OidcReply.OUTCOME_DONE), repr=False)
-    actor: str = "anonymous"
+    actor: str = ANONYMOUS
     target: str = ""  # for the audit log
 
     def keep(self, account_id: str, tokens: Mapping[str, Any]) -> None:
@@ -56,10 +57,11 @@ class _Attempt:
 
 
 class OidcExchange:
-    def __init__(self, voter: VoterContext, web: Web, memory: RevocationMemory) -> None:
+    def __init__(self, voter: VoterContext, web: Web, memory: RevocationMemory, audit: Recorder) -> None:
         self._voter = voter
         self._web = web
         self._memory = memory
+        self._audit = audit
         self._issuers: dict[str, Issuer] = {}  # by provider id
 
     async def __call__(self, request: ExchangeRequest, address: str) -> ExchangeReply:
@@ -82,6 +84,10 @@ class OidcExchange:
                 OidcReply.OUTCOME_UNAVAILABLE if refused.kind is Kind.UNAVAILABLE else OidcReply.OUTCOME_REFUSED
             )
             reply.problem = refused.message
+        action = _ACTIONS.get(step.WhichOneof("step") or "")
+        if action and reply.outcome in (OidcReply.OUTCOME_DONE, OidcReply.OUTCOME_REFUSED):
+            target = f"{provider.meta.name} {attempt.target}".strip()
+            self._audit.note(attempt.actor, action, origin=address, target=target, refused=reply.problem)
         answer.oidc_envelope = envelopes.seal(reply)
         return answer
 
@@ -167,5 +173,5 @@ class OidcExchange:
 
 
 def _stale_link() -> Refused:
-    problem = "the provider of this link was removed; an admin gets the current link with `fairway auth provider show`"
+    problem = "this link is out of date, or its provider was removed; an admin gets the current one with `fairway auth provider show`"
     return Refused(problem, Kind.NOT_FOUND)

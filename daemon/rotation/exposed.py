@@ -32,7 +32,7 @@ SEALED = {
     "schedules": ("scripts of schedules", "change any credentials in them, then set the schedule again"),
     "oidc_providers": (
         "OIDC client secrets and session keys",
-        "get a new client secret, then remove the provider and create it again",
+        "run `fairway auth provider update NAME --new-link`, with a new client secret",
     ),
     "route_authorities": (
         "CA of routes",

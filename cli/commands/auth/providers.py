@@ -31,6 +31,8 @@ def create(options: argparse.Namespace) -> int:
 
 def update(options: argparse.Namespace) -> int:
     asked, settings = f"update provider {options.name}", _settings(options)
+    if options.new_link:
+        settings["sealed_session_key"] = b""  # the leader chooses it
     if not settings:
         raise CommandFailed(asked, "give at least one setting to change", EXIT_USAGE)
     return _set(options, api.SetProviderRequest(provider=OidcProvider(**settings), update=settings), asked)

@@ -33,11 +33,11 @@ class ControlOidc:
         store, name = await call.current_store(), request.provider.meta.name
         require_level(store)
         before = plan.find_provider(store, name) if request.update else None
+        request.provider.sealed_session_key = new_key()
         if before is None:
             plan.check_new_provider(store, name)
             provider = request.provider
             provider.meta.CopyFrom(objects.Meta(id=new_id(), name=name, format=1))
-            provider.sealed_session_key = new_key()
         else:
             opened = deepcopy(before)
             opened.sealed_client_secret = opened_field(call.identity, before, "sealed_client_secret")

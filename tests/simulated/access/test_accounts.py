@@ -11,20 +11,20 @@ from typing import Any
 import pytest
 
 from cli import contexts, exchange
-from daemon.access import accounts as planners
 from cli.catalogue import auth as catalogue
 from cli.catalogue.families import COMMANDS, FAMILIES
 from cli.commands.auth.command_rights import ACTIONS
+from daemon.access import accounts as planners
 from daemon.access.rights import rights_of
 from daemon.errors import Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind
-from proto.rules.callers import METHODS
-from proto.rules.roles import ROLES, Verb
 from daemon.joining.join_limits import JoinLimits
 from proto.accounts_pb2 import Account, Revocation
 from proto.contexts_pb2 import GetContextRequest
 from proto.control_pb2 import RaftStatusRequest
 from proto.formats import tickets
+from proto.rules.callers import METHODS
+from proto.rules.roles import ROLES, Verb
 from raft.features import ACCESS_LEVEL
 from tests.simulated.access.accounts import add_account, add_tenant, create_token, grant, with_token
 from tests.simulated.world.cluster import Cluster
@@ -311,4 +311,7 @@ def test_an_operator_is_revoked_by_name_and_stays_so(single: Cluster) -> None:
 def test_can_i_knows_only_real_commands_and_methods() -> None:
     assert list(ROLES) == list(catalogue.ROLES)
     assert set(ACTIONS.values()) <= {*METHODS["fairway.v1.Control"], *(verb.value for verb in Verb)}
-    assert set(ACTIONS) - {*(command.path for command in COMMANDS), *FAMILIES} <= {"rollback", *(verb.value for verb in Verb)}
+    assert set(ACTIONS) - {*(command.path for command in COMMANDS), *FAMILIES} <= {
+        "rollback",
+        *(verb.value for verb in Verb),
+    }

@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import itertools
 import json
+from copy import deepcopy
+from pathlib import Path
 
 import pytest
 
 from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE
-from proto.accounts_pb2 import Account
-from proto.formats import tickets
+from daemon.access.revocations import plan_return
+from proto.accounts_pb2 import Account, Revocation
+from proto.audit_pb2 import AuditRecord
+from proto.formats import passphrase, tickets
 from proto.formats.envelopes import public_key_of
+from proto.process import durable
+from raft.store import Store
 from tests.oidc.fake_provider import CLIENT, ISSUER, FakeProvider
 from tests.simulated.world.cluster import Cluster
 
@@ -136,7 +142,7 @@ def test_an_account_belongs_to_a_subject_and_a_revocation_lasts(site: Site) -> N
     assert "login/anna@corp was revoked" in site.log_in(ok=False).stderr
     assert "anna-2@corp lost" in site.admin("provider rm corp")
     assert "no account" in site.refused(name="other")
-    assert "link was removed" in site.log_in(ok=False).stderr
+    assert "provider was removed" in site.log_in(ok=False).stderr
     site.link = site.add_corp()
     assert "login/anna@corp was revoked" in site.log_in(ok=False).stderr
     site.admin("rm anna@corp")
@@ -151,9 +157,54 @@ def test_the_session_on_a_lost_laptop_stays_dead_after_a_new_login(site: Site) -
     assert "was removed" in site.refused(name="lost")
     site.run("ls", "new")
     site.admin("rule rm devs")
-    assert "expired" in site.refused(name="new")
+    assert "no rule of provider corp" in site.refused(name="new")
     kept = b"".join(path.read_bytes() for path in (site.cluster.folder / "config").rglob("*") if path.is_file())
     assert not any(token.encode() in kept for token in site.provider.refresh_tokens)
+
+
+def test_a_person_who_was_revoked_after_a_backup_stays_out_after_the_restore(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(passphrase, "SCRYPT_LOG2_N", 10)
+    durable.write(tmp_path / "passphrase", b"correct horse battery staple")
+    cluster, backup = site.cluster, (str(tmp_path / "backup"), "--passphrase-file", str(tmp_path / "passphrase"))
+    old, worker = cluster.hosts[0], cluster.add_host(worker=True)
+    cluster.fairway("backup", "create", *backup)
+    site.log_in()
+    site.admin("revoke anna@corp")
+    cluster.sleep(1)
+    (changed,), key = map(deepcopy, cluster.store.table(Revocation)), old.daemon.parts.identity.cluster_key
+    changed.banned.subject = "somebody else"
+    assert plan_return(Store(), [changed], False, key, 1)[1] == []
+    old.cut_power()
+    worker.kill_daemon()
+    worker.start_daemon()
+    fresh = cluster.new_host()
+    cluster.sleep(1)
+    cluster.fairway("restore", *backup, "--yes", "--address", fresh.address, host=fresh)
+    cluster.wait_leader()
+    token = cluster.fairway("token", "create", "--role", "worker", "-q", host=fresh).stdout.strip()
+    cluster.fairway("join", fresh.address, "--token", token, host=worker)
+    cluster.poll(lambda: fresh.daemon.parts.voter.store.table(Revocation), "the revocation is back", 3, every_s=0.1)
+    refused = cluster.fairway("auth", "login", site.link, "--address", fresh.address, host=fresh, ok=False)
+    assert "login/anna@corp was revoked" in refused.stderr
+
+
+@pytest.mark.parametrize("stolen", ["", "--stolen"])
+def test_a_login_outlasts_new_rules_and_a_rotation_of_the_ca_and_the_key(site: Site, stolen: str) -> None:
+    site.provider.secret = "sesame"
+    site.admin("provider update corp --client-secret-file - --valid 24h", stdin="sesame")
+    site.log_in()
+    site.admin("rule rm devs")
+    site.admin("rule create again --provider corp --group devs --role viewer")
+    site.run("ls")
+    route_ca = site.cluster.fairway("route", "ca").stdout
+    site.admin(f"rotate-ca {stolen}")
+    site.admin("rotate-key")
+    assert site.run("auth whoami -q").stdout == "login/anna@corp\n"
+    site.log_in("with-the-old-link")
+    assert (site.cluster.fairway("route", "ca").stdout != route_ca) == bool(stolen)
+    site.cluster.fairway("route", "rotate-ca", "--now")
 
 
 def test_a_login_never_replaces_other_credentials(site: Site) -> None:
@@ -184,6 +235,11 @@ def test_the_client_secret_can_be_replaced_and_is_never_shown(site: Site) -> Non
     assert (json.loads(shown)["link"], json.loads(shown)["valid_ms"]) == (site.link, 300_000)
     site.log_in()
     assert "sesame" not in shown + site.admin("provider show corp")
+    assert "sesame" not in site.cluster.fairway("audit", "-o", "json").stdout
+    fresh = site.admin("provider update corp --new-link -q").strip()
+    assert "out of date" in site.log_in(ok=False).stderr
+    site.link = fresh
+    site.log_in()
     assert "--no-check" in site.admin("provider create typo --issuer https://typo.test --client-id a", ok=False)
     assert site.admin("provider ls -q") == "corp\n"
 
@@ -227,6 +283,10 @@ def test_a_pipeline_deploys_with_its_own_token(site: Site, monkeypatch: pytest.M
     assert "lacks the right 'deploy'" in site.refused("restart web", "job")
     site.admin("revoke acme-shop-prod@ci")
     assert "was revoked" in job(ref="refs/heads/topic").stderr
+    cluster.sleep(1)
+    logins = [each for each in cluster.store.table(AuditRecord) if each.action == "login"]
+    assert ("pipeline/acme-shop-prod@ci", "ci acme/shop main prod 77") in {(each.actor, each.target) for each in logins}
+    assert any("from a fork" in each.reason and each.actor == "anonymous" for each in logins)
 
 
 def test_the_ca_for_routes_is_switched_in_two_steps(make_cluster) -> None:
