@@ -60,6 +60,7 @@ from daemon.api.host.volumes import VolumesApi
 from daemon.assembly.feature import Feature
 from daemon.assembly.parts import Parts
 from daemon.audit.calls import audited
+from daemon.audit.exchanges import recorded
 from daemon.audit.index import AuditIndex
 from daemon.audit.retention import Retention
 from daemon.chaos.experiment import ControlChaos
@@ -143,7 +144,7 @@ def accounts(parts: Parts) -> Iterator[Feature]:
         followers=[memory.view_changed],
         host_handlers=[RevocationsApi(voter)],
     )
-    if voter is None:
+    if voter is None or parts.audit is None:
         return
 
     async def prune() -> None:
@@ -151,11 +152,11 @@ def accounts(parts: Parts) -> Iterator[Feature]:
 
     enforcement = Enforcement(voter, memory)
     yield Feature(
-        vital_loops=[enforcement.run],
+        side_loops={"open streams": enforcement.run},
         leader_loops=[Loop("old accounts", 600, prune)],
         control_handlers=[ControlAccounts()],
         around_calls=[enforcement.around],
-        exchanges={"account": AccountExchange(voter, memory)},
+        exchanges={"account": recorded(AccountExchange(voter, memory), parts.audit)},
     )
 
 

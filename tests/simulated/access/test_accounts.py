@@ -70,6 +70,9 @@ def test_an_invitation_works_once_and_replaces_no_context(single: Cluster) -> No
     assert single.json("auth", "whoami", "--context", "simulated-anna")["actor"] == "user/anna"
     assert contexts.read_pem(known, known.find("simulated")) == before
     assert "already used" in refusal(single, *line)
+    single.sleep(2)
+    exchanges = [(each["actor"], each["outcome"]) for each in single.json("audit") if each["action"] == "exchange"]
+    assert exchanges == [("user/anna", "allowed"), ("anonymous", "refused")]
     assert not list(folder.glob(".invitation*"))
     assert "exists already" in refusal(single, "auth", "invite", "anna", "--role", "admin")
 
