@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from lab import images
 from tests.system.cluster import Cluster
 from tests.system.conftest import unique_name
 from tests.system.openssh import Laptop
@@ -33,12 +34,10 @@ with grpc.secure_channel(f"{sys.argv[1]}:7443", grpc.ssl_channel_credentials(*pe
 
 
 @pytest.fixture
-def tenant(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+def tenant(cluster: Cluster) -> Iterator[str]:
     name = unique_name()
     cluster.fairway("tenant", "create", name)
-    with monkeypatch.context() as patch:
-        patch.setenv("FAIRWAY_TENANT", name)
-        cluster.load_image("static-web")
+    cluster.fairway("image", "load", str(images.build("static-web")), "--tenant", name)
     yield name
     for account in ("anna", "ci"):
         cluster.fairway("auth", "rm", account, ok=False)

@@ -71,7 +71,8 @@ def test_an_invitation_works_once_and_replaces_no_context(single: Cluster) -> No
     assert contexts.read_pem(known, known.find("simulated")) == before
     assert "already used" in refusal(single, *line)
     single.sleep(2)
-    exchanges = [(each["actor"], each["outcome"]) for each in single.json("audit") if each["action"] == "exchange"]
+    records = map(json.loads, single.fairway("audit", "-o", "json").stdout.splitlines())
+    exchanges = [(each["actor"], each["outcome"]) for each in records if each["action"] == "exchange"]
     assert exchanges == [("user/anna", "allowed"), ("anonymous", "refused")]
     assert not list(folder.glob(".invitation*"))
     assert "exists already" in refusal(single, "auth", "invite", "anna", "--role", "admin")
@@ -293,7 +294,7 @@ def test_no_account_is_created_while_a_host_runs_an_older_build(
 def test_tokens_and_invitations_outlast_the_ca(single: Cluster) -> None:
     token, line = create_token(single, "ci", "--role", "viewer"), invite(single, "anna")
     before = single.hosts[0].daemon.parts.identity.ca_pem
-    single.fairway("auth", "rotate-ca", "--yes")
+    single.fairway("auth", "rotate-ca")
     assert before not in single.hosts[0].daemon.parts.identity.ca_pem
     single.fairway("ls", "--context", single.json(*line)["context"])
     with with_token(token):

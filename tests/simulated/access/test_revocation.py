@@ -94,6 +94,7 @@ def test_a_voter_that_is_cut_off_serves_only_admins(cluster: Cluster, image: Non
         cluster.call(viewer.control(lonely).RaftStatus, control.RaftStatusRequest())
     assert not cluster.call(admin.control(lonely).RaftStatus, control.RaftStatusRequest()).quorum
     cluster.make_whole()
+    cluster.poll(lambda: lonely.raft.status().quorum, "it follows the leader again", every_s=0.1)
     assert cluster.call(viewer.control(lonely).RaftStatus, control.RaftStatusRequest()).quorum
 
 
