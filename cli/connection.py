@@ -1,4 +1,4 @@
-"""Which cluster a command speaks to, and calls to it whose failures are sentences."""
+"""A connection to a cluster, and calls to it whose failures are sentences."""
 
 from __future__ import annotations
 
@@ -8,24 +8,25 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Generator, Iterator, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
 from operator import methodcaller
-from pathlib import Path
 from typing import Any, TypeVar, cast
 from urllib.parse import quote
 
 import grpc
 
-from cli import context_expiry, context_refresh, context_rotation, contexts, ssh
-from cli.addresses import SOCKET_DEFAULT, race, why_unreachable
-from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
-from cli.oidc import sessions
+from cli import context_expiry, context_refresh, context_rotation, contexts
+from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.printing.plain_replies import without_colours
+from cli.reaching import ssh
+from cli.reaching.addresses import SOCKET_DEFAULT, host_port, race, why_unreachable
+from cli.reaching.call_errors import explain, is_final, is_refused_by_tls, refusal_code
+from cli.reaching.targets import Target, choose_target, stored_target
 from proto import control_pb2_grpc
 from proto.contexts_pb2 import GetContextReply
-from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, REFUSAL_CODE, TENANT
+from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, TENANT
 from proto.tenants_api_pb2 import CheckTenantsRequest
 
 T = TypeVar("T")
@@ -34,7 +35,6 @@ CONNECT_SECONDS_MAX = 3.0
 CALL_SECONDS_MAX = 30.0
 UNCHECKED_SECONDS_MAX = 2.0  # after which a voter is checked again before it is sent a change
 MESSAGE_BYTES_MAX = 64 << 20
-API_PORT_DEFAULT = 7443
 # The servers' certificates name node ids; this name is in every one of them.
 API_NAME = "api.fairway"
 OPTIONS = [
@@ -48,85 +48,6 @@ OPTIONS = [
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.client_idle_timeout_ms", 2**31 - 1),  # never: an ssh tunnel takes one connection only
 ]
-
-
-@dataclass(frozen=True)
-class Target:
-    """Where to connect: a Unix socket, ssh:// URLs, or addresses with the PEM files of a context."""
-
-    socket: str = ""
-    addresses: list[str] = field(default_factory=list)
-    pem: dict[str, bytes] = field(default_factory=dict, repr=False)
-    context: str = ""
-    folder: Path | None = None  # where the context is stored, and kept current
-    refresh: Callable[[Target], Target] | None = None  # called before each new connection
-    recover: Callable[[Target], Target] | None = None  # called where the cluster no longer takes its certificate
-
-    @property
-    def is_ssh(self) -> bool:
-        return any(map(ssh.is_url, self.addresses))
-
-    @property
-    def places(self) -> list[str]:
-        return [self.socket] if self.socket else self.addresses
-
-
-def choose_target(context: str | None, socket_path: str | None, environment: Mapping[str, str]) -> Target:
-    """Flags, then the environment, then the current context, then the host's own socket."""
-    if socket_path:
-        return Target(socket=socket_path)
-    if not context:
-        if _has_token(environment) or "FAIRWAY_LOGIN" in environment:
-            return _token_target(environment)
-        if given := environment.get("FAIRWAY_SOCKET"):
-            return Target(socket=given)
-        context = environment.get("FAIRWAY_CONTEXT")
-    if context and ssh.is_url(context):
-        return Target(addresses=[context])
-    known = contexts.read(contexts.folder_of(environment))
-    name = context or known.current
-    return stored_target(known, name) if name else Target(socket=SOCKET_DEFAULT)
-
-
-def _has_token(environment: Mapping[str, str]) -> bool:
-    """Scripts may keep a join token under this name."""
-    token = environment.get("FAIRWAY_TOKEN")
-    return token is not None and not token.strip().startswith(("fairway-voter-", "fairway-worker-"))
-
-
-def _token_target(environment: Mapping[str, str]) -> Target:
-    from cli.oidc.pipelines import PipelineSession  # both are slow to load
-    from cli.token_target import TokenSession
-
-    if _has_token(environment) and "FAIRWAY_LOGIN" in environment:
-        raise CommandFailed("", "FAIRWAY_TOKEN and FAIRWAY_LOGIN are both set; unset one")
-    session = TokenSession(environment) if _has_token(environment) else PipelineSession(environment)
-
-    def refresh(target: Target, outdated: bool = False) -> Target:
-        addresses, pem = session.current(outdated=outdated)
-        return replace(target, addresses=addresses, pem=pem)
-
-    return Target(addresses=session.addresses, refresh=refresh, recover=partial(refresh, outdated=True))
-
-
-def stored_target(known: contexts.Contexts, name: str) -> Target:
-    chosen = known.find(name)
-    target = Target(addresses=chosen.addresses, pem=contexts.read_pem(known, chosen), context=name, folder=known.folder)
-    if sessions.stored_login(known, name) is None:
-        return replace(target, recover=_with_traded_certificate)
-
-    def refresh(current: Target, early: bool = False) -> Target:
-        sessions.refresh(known.folder, name, early=early)
-        now = contexts.read(known.folder)
-        return replace(current, pem=contexts.read_pem(now, now.find(name)))
-
-    return replace(target, refresh=refresh, recover=partial(refresh, early=True))
-
-
-def _with_traded_certificate(target: Target) -> Target:
-    assert target.folder is not None
-    hosts = [host_port(address)[0] for address in target.addresses]
-    return replace(target, pem=context_rotation.traded(target.folder, target.context, target.pem, hosts))
 
 
 def connect(options: argparse.Namespace, *, prompts: bool = True, all_tenants: bool = False) -> Cluster:
@@ -289,7 +210,7 @@ class Cluster:
         try:
             return self.call(asked, invoke, repeatable=repeatable)
         except CommandFailed as failure:
-            if _refusal_code(failure.__cause__) != CA_REPLACED:
+            if refusal_code(failure.__cause__) != CA_REPLACED:
                 raise
         self.reconnect()  # the call was refused before it began, and a stored context is renewed as it connects
         if self.target.refresh is not None and self.target.recover is not None:
@@ -321,14 +242,14 @@ class Cluster:
         try:
             usable = _get_context(replace(target, folder=None), self._place, channel).has_leader
         except grpc.RpcError as error:
-            usable = _is_final(error)
+            usable = is_final(error)
         self._checked_s = time.monotonic()
         if not usable:
             self.reconnect()
 
     def _explain(self, asked: str, error: grpc.RpcError) -> CommandFailed:
         failure, tunnel = explain(asked, error), self._tunnel
-        if failure.exit_code == EXIT_UNREACHABLE and not _refusal_code(error) and tunnel and not tunnel.is_open:
+        if failure.exit_code == EXIT_UNREACHABLE and not refusal_code(error) and tunnel and not tunnel.is_open:
             return CommandFailed(asked, tunnel.why_closed(), EXIT_UNREACHABLE)
         return failure
 
@@ -381,17 +302,17 @@ class Cluster:
                     return place, channel
                 without_leader.append(place)
             except grpc.RpcError as refusal:
-                if renews and target.refresh and target.recover and _refusal_code(refusal) == "expired":
+                if renews and target.refresh and target.recover and refusal_code(refusal) == EXPIRED:
                     channel.close()
                     self.target = target.recover(target)
                     return self._open_best(asked, places, False)
-                if _is_final(refusal):
+                if is_final(refusal):
                     return place, channel
-                by_tls = refusal.code() == grpc.StatusCode.UNAVAILABLE and _is_refused_by_tls(refusal)
-                if by_tls or _refusal_code(refusal) == CA_REPLACED:
+                by_tls = refusal.code() == grpc.StatusCode.UNAVAILABLE and is_refused_by_tls(refusal)
+                if by_tls or refusal_code(refusal) == CA_REPLACED:
                     reasons[place], refused_by_tls = f"{place}: {explain('', refusal)}", True
                 else:
-                    failing.insert(0 if _refusal_code(refusal) else len(failing), place)
+                    failing.insert(0 if refusal_code(refusal) else len(failing), place)
             channel.close()
         if refused_by_tls and renews and target.recover is not None:
             self.target = target.recover(target)
@@ -414,12 +335,6 @@ def _get_context(target: Target, place: str, channel: grpc.Channel) -> GetContex
     return reply
 
 
-def _is_final(error: grpc.RpcError) -> bool:
-    """Whether another voter would do no better: this one is an older build, or refuses the caller."""
-    older_or_busy = error.code() in (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.RESOURCE_EXHAUSTED)
-    return older_or_busy or _refusal_code(error) in ("revoked", "expired")
-
-
 def _blame_context(target: Target, message: str) -> str:
     if target.folder is None:
         return message
@@ -431,12 +346,6 @@ def _blame_context(target: Target, message: str) -> str:
     )
 
 
-def _refusal_code(error: Any) -> str:
-    """Empty unless a daemon refused the call."""
-    trailing = error.trailing_metadata() if hasattr(error, "trailing_metadata") else ()
-    return next((str(value) for key, value in trailing or () if key == REFUSAL_CODE), "")
-
-
 def _check_tenants(stub: control_pb2_grpc.ControlStub, tenant: str) -> None:
     """Raises grpc.RpcError, or CommandFailed."""
     try:
@@ -446,16 +355,6 @@ def _check_tenants(stub: control_pb2_grpc.ControlStub, tenant: str) -> None:
             raise
         message = "this host's fairwayd is too old for --tenant and FAIRWAY_TENANT; upgrade it, or leave the tenant out"
         raise CommandFailed(f"work in tenant {tenant}", message) from None
-
-
-def host_port(address: str) -> tuple[str, int]:
-    """ "host", "host:port" or "[v6]:port"."""
-    host, colon, port = address.rpartition(":")
-    if not colon or (":" in host and not host.startswith("[")):
-        return address.strip("[]"), API_PORT_DEFAULT
-    if not port.isdigit():
-        raise CommandFailed(f"connect to {address}", "this is not host:port")
-    return host.strip("[]"), int(port)
 
 
 def _probe(place: str) -> None:
@@ -481,38 +380,3 @@ def _open(target: Target, place: str) -> grpc.Channel:
     host, port = host_port(place)
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     return grpc.secure_channel(address, credentials, [*OPTIONS, ("grpc.ssl_target_name_override", API_NAME)])
-
-
-def _is_refused_by_tls(status: Any) -> bool:
-    """Whether no fairwayd answered, since TLS failed: gRPC tells that in words only. Those of release 0.1 send no code
-    with their refusals, so their words are taken for gRPC's.
-
-    By TLS 1.3 (RFC 8446, 2 and 4.4.2) a client has finished before its certificate is looked at: a server that
-    does not want it just hangs up. That something listens there was seen before (`_probe`)."""
-    if _refusal_code(status):
-        return False
-    words = (status.details() or "").lower()
-    hung_up = "failed to connect" in words and ("socket closed" in words or "connection reset" in words)
-    return "handshak" in words or "certificate" in words or (hung_up and "unix:" not in words)
-
-
-def explain(asked: str, error: grpc.RpcError) -> CommandFailed:
-    """The sentence and the exit code of a failed call."""
-    status: Any = error  # grpcio's errors are calls as well, which its types do not say
-    if not hasattr(error, "code"):
-        return CommandFailed(asked, str(error) or "the call failed")
-    code, details = status.code(), status.details() or ""
-    if code == grpc.StatusCode.UNAVAILABLE:
-        if _is_refused_by_tls(status):
-            details = (
-                "the host answers, but does not accept this context's certificate, or belongs to another "
-                f"cluster ({details.rsplit('last error: ', 1)[-1]})"
-            )
-        return CommandFailed(asked, details or "the cluster does not answer", EXIT_UNREACHABLE)
-    if code == grpc.StatusCode.CANCELLED:  # by a daemon that stops, as in an upgrade
-        return CommandFailed(asked, "the call was cancelled; fairwayd may be restarting", EXIT_UNREACHABLE)
-    if code == grpc.StatusCode.DEADLINE_EXCEEDED:
-        return CommandFailed(asked, "no answer in time; see 'fairway status'", EXIT_TIMED_OUT)
-    if code == grpc.StatusCode.UNIMPLEMENTED:
-        return CommandFailed(asked, "this host's fairwayd does not know the request; is it of another version?")
-    return CommandFailed(asked, details or code.name.lower().replace("_", " "), EXIT_FAILED)

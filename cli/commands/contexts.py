@@ -11,8 +11,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from cli import context_expiry, contexts, ssh
+from cli import context_expiry, contexts
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.reaching import ssh
 
 _ADDRESS = re.compile(r"(?:\w[\w.-]{0,252}|\[[0-9A-Fa-f:.]+\])(?::(?P<port>\d{1,5}))?", re.ASCII)
 
@@ -149,8 +150,9 @@ def rm(options: argparse.Namespace) -> int:
 
 
 def export(options: argparse.Namespace) -> int:
-    from cli.connection import Cluster, stored_target
+    from cli.connection import Cluster
     from cli.printing import output
+    from cli.reaching.targets import stored_target
 
     target = stored_target(_known(), options.name)
     if not target.is_ssh:

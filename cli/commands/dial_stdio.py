@@ -11,9 +11,9 @@ import socket
 import subprocess
 import threading
 
-from cli.addresses import SOCKET_DEFAULT, why_unreachable
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_UNREACHABLE, CommandFailed
-from cli.ssh import CHUNK_BYTES, GREETING, REMOTE_COMMAND
+from cli.reaching.addresses import SOCKET_DEFAULT, why_unreachable
+from cli.reaching.ssh import CHUNK_BYTES, GREETING, REMOTE_COMMAND
 
 
 def run(options: argparse.Namespace) -> int:

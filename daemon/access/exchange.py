@@ -11,7 +11,7 @@ import trio
 
 from daemon.access.accounts import HOUR_MS, voters_of
 from daemon.access.revocation_memory import RevocationMemory
-from daemon.access.rights import EXPIRED, REVOKED, actor_of, rights_of
+from daemon.access.rights import actor_of, rights_of
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity import keys
@@ -24,6 +24,7 @@ from proto.accounts_api_pb2 import Credential, ExchangeReply, ExchangeRequest, G
 from proto.accounts_pb2 import Account
 from proto.formats import tickets
 from proto.process import clock
+from proto.rules.metadata import EXPIRED, REVOKED
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 

@@ -8,10 +8,11 @@ from daemon.errors import Kind, Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind
 from daemon.ids import id_of
 from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant, Revocation
+from proto.rules.metadata import EXPIRED, REVOKED
 from proto.rules.roles import ROLES, Verb, least_role, role_name, scope_text
 from raft.store import Store
 
-REVOKED, EXPIRED, MISSING_RIGHT = "revoked", "expired", "missing right"  # codes of refusals
+MISSING_RIGHT = "missing right"  # code of a refusal
 
 
 @dataclass(frozen=True)

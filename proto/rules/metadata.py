@@ -6,3 +6,4 @@ REFUSAL_CODE = "fairway-code"  # trailing, with every refusal by a daemon: what 
 TENANT = "fairway-tenant"  # of a call: the tenant that it is about; absent: the caller's only one, or "default"
 ALL_TENANTS = "*"  # as its value, for calls that change nothing: all that the caller may see
 CA_REPLACED = "ca-replaced"  # as REFUSAL_CODE: the caller needs a certificate from the cluster's new CA
+REVOKED, EXPIRED = "revoked", "expired"  # as values of REFUSAL_CODE: the account or the certificate

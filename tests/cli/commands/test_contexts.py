@@ -20,10 +20,12 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from cli import addresses, contexts
-from cli.connection import Cluster, Target, choose_target
+from cli import contexts
+from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.ssh import Destination
+from cli.reaching import addresses
+from cli.reaching.ssh import Destination
+from cli.reaching.targets import Target, choose_target
 from proto import control_pb2
 from proto.process import durable
 from tests.cli.conftest import Ended

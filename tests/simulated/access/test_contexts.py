@@ -121,6 +121,7 @@ def test_an_admin_is_created_without_a_majority_and_recorded_afterwards(cluster:
     alone.cut_power()
     cluster.make_whole()
     cluster.wait_stored(lambda: account(cluster, json.loads(done.stdout)["admin"]), "the admin is recorded", 30)
+    assert json.loads(done.stdout)["admin"] in cluster.fairway("audit").stdout
 
 
 def test_an_admin_is_created_beside_older_builds_and_never_on_a_worker(single: Cluster) -> None:

@@ -17,7 +17,7 @@ import outcome
 
 import cli.main
 from cli import connection, exchange
-from cli.addresses import probed
+from cli.reaching.addresses import probed
 from daemon.identity.places import place_text
 from tests.simulated.world.wires.channel import BlockingChannel
 from tests.simulated.world.wires.http2 import Credentials

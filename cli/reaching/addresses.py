@@ -7,10 +7,23 @@ import queue
 import threading
 from collections.abc import Callable, Iterator, Sequence
 
+from cli.failure import CommandFailed
+
+API_PORT_DEFAULT = 7443
 SOCKET_DEFAULT = "/run/fairway/fairwayd.sock"
 HEAD_START_S = 0.25  # of each address before the next one is tried too, as in RFC 8305
 
 Probed = tuple[str, OSError | None]
+
+
+def host_port(address: str) -> tuple[str, int]:
+    """ "host", "host:port" or "[v6]:port"."""
+    host, colon, port = address.rpartition(":")
+    if not colon or (":" in host and not host.startswith("[")):
+        return address.strip("[]"), API_PORT_DEFAULT
+    if not port.isdigit():
+        raise CommandFailed(f"connect to {address}", "this is not host:port")
+    return host.strip("[]"), int(port)
 
 
 def probed(place: str, probe: Callable[[str], None]) -> Probed:

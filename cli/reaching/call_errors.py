@@ -1,0 +1,57 @@
+"""What a failed call means, for programs and for people."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import grpc
+
+from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from proto.rules.metadata import EXPIRED, REFUSAL_CODE, REVOKED
+
+
+def is_final(error: grpc.RpcError) -> bool:
+    """Whether another voter would do no better: this one is an older build, or refuses the caller."""
+    older_or_busy = error.code() in (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.RESOURCE_EXHAUSTED)
+    return older_or_busy or refusal_code(error) in (REVOKED, EXPIRED)
+
+
+def refusal_code(error: Any) -> str:
+    """Empty unless a daemon refused the call."""
+    trailing = error.trailing_metadata() if hasattr(error, "trailing_metadata") else ()
+    return next((str(value) for key, value in trailing or () if key == REFUSAL_CODE), "")
+
+
+def is_refused_by_tls(status: Any) -> bool:
+    """Whether no fairwayd answered, since TLS failed: gRPC tells that in words only. Those of release 0.1 send no code
+    with their refusals, so their words are taken for gRPC's.
+
+    By TLS 1.3 (RFC 8446, 2 and 4.4.2) a client has finished before its certificate is looked at: a server that
+    does not want it just hangs up. That something listens there was seen before (`_probe`)."""
+    if refusal_code(status):
+        return False
+    words = (status.details() or "").lower()
+    hung_up = "failed to connect" in words and ("socket closed" in words or "connection reset" in words)
+    return "handshak" in words or "certificate" in words or (hung_up and "unix:" not in words)
+
+
+def explain(asked: str, error: grpc.RpcError) -> CommandFailed:
+    """The sentence and the exit code of a failed call."""
+    status: Any = error  # grpcio's errors are calls as well, which its types do not say
+    if not hasattr(error, "code"):
+        return CommandFailed(asked, str(error) or "the call failed")
+    code, details = status.code(), status.details() or ""
+    if code == grpc.StatusCode.UNAVAILABLE:
+        if is_refused_by_tls(status):
+            details = (
+                "the host answers, but does not accept this context's certificate, or belongs to another "
+                f"cluster ({details.rsplit('last error: ', 1)[-1]})"
+            )
+        return CommandFailed(asked, details or "the cluster does not answer", EXIT_UNREACHABLE)
+    if code == grpc.StatusCode.CANCELLED:  # by a daemon that stops, as in an upgrade
+        return CommandFailed(asked, "the call was cancelled; fairwayd may be restarting", EXIT_UNREACHABLE)
+    if code == grpc.StatusCode.DEADLINE_EXCEEDED:
+        return CommandFailed(asked, "no answer in time; see 'fairway status'", EXIT_TIMED_OUT)
+    if code == grpc.StatusCode.UNIMPLEMENTED:
+        return CommandFailed(asked, "this host's fairwayd does not know the request; is it of another version?")
+    return CommandFailed(asked, details or code.name.lower().replace("_", " "), EXIT_FAILED)

@@ -1,0 +1,93 @@
+"""Which daemon or cluster the options, the environment and the current context choose."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+
+from cli import context_rotation, contexts
+from cli.failure import CommandFailed
+from cli.oidc import sessions
+from cli.reaching import ssh
+from cli.reaching.addresses import SOCKET_DEFAULT, host_port
+
+
+@dataclass(frozen=True)
+class Target:
+    """Where to connect: a Unix socket, ssh:// URLs, or addresses with the PEM files of a context."""
+
+    socket: str = ""
+    addresses: list[str] = field(default_factory=list)
+    pem: dict[str, bytes] = field(default_factory=dict, repr=False)
+    context: str = ""
+    folder: Path | None = None  # where the context is stored, and kept current
+    refresh: Callable[[Target], Target] | None = None  # called before each new connection
+    recover: Callable[[Target], Target] | None = None  # called where the cluster no longer takes its certificate
+
+    @property
+    def is_ssh(self) -> bool:
+        return any(map(ssh.is_url, self.addresses))
+
+    @property
+    def places(self) -> list[str]:
+        return [self.socket] if self.socket else self.addresses
+
+
+def choose_target(context: str | None, socket_path: str | None, environment: Mapping[str, str]) -> Target:
+    """Flags, then the environment, then the current context, then the host's own socket."""
+    if socket_path:
+        return Target(socket=socket_path)
+    if not context:
+        if _has_token(environment) or "FAIRWAY_LOGIN" in environment:
+            return _token_target(environment)
+        if given := environment.get("FAIRWAY_SOCKET"):
+            return Target(socket=given)
+        context = environment.get("FAIRWAY_CONTEXT")
+    if context and ssh.is_url(context):
+        return Target(addresses=[context])
+    known = contexts.read(contexts.folder_of(environment))
+    name = context or known.current
+    return stored_target(known, name) if name else Target(socket=SOCKET_DEFAULT)
+
+
+def _has_token(environment: Mapping[str, str]) -> bool:
+    """Scripts may keep a join token under this name."""
+    token = environment.get("FAIRWAY_TOKEN")
+    return token is not None and not token.strip().startswith(("fairway-voter-", "fairway-worker-"))
+
+
+def _token_target(environment: Mapping[str, str]) -> Target:
+    from cli.oidc.pipelines import PipelineSession  # both are slow to load
+    from cli.token_target import TokenSession
+
+    if _has_token(environment) and "FAIRWAY_LOGIN" in environment:
+        raise CommandFailed("", "FAIRWAY_TOKEN and FAIRWAY_LOGIN are both set; unset one")
+    session = TokenSession(environment) if _has_token(environment) else PipelineSession(environment)
+
+    def refresh(target: Target, outdated: bool = False) -> Target:
+        addresses, pem = session.current(outdated=outdated)
+        return replace(target, addresses=addresses, pem=pem)
+
+    return Target(addresses=session.addresses, refresh=refresh, recover=partial(refresh, outdated=True))
+
+
+def stored_target(known: contexts.Contexts, name: str) -> Target:
+    chosen = known.find(name)
+    target = Target(addresses=chosen.addresses, pem=contexts.read_pem(known, chosen), context=name, folder=known.folder)
+    if sessions.stored_login(known, name) is None:
+        return replace(target, recover=_with_traded_certificate)
+
+    def refresh(current: Target, early: bool = False) -> Target:
+        sessions.refresh(known.folder, name, early=early)
+        now = contexts.read(known.folder)
+        return replace(current, pem=contexts.read_pem(now, now.find(name)))
+
+    return replace(target, refresh=refresh, recover=partial(refresh, early=True))
+
+
+def _with_traded_certificate(target: Target) -> Target:
+    assert target.folder is not None
+    hosts = [host_port(address)[0] for address in target.addresses]
+    return replace(target, pem=context_rotation.traded(target.folder, target.context, target.pem, hosts))
