@@ -161,7 +161,7 @@ def accounts(parts: Parts) -> Iterator[Feature]:
 
 
 def oidc(parts: Parts) -> Iterator[Feature]:
-    if (voter := parts.voter) is not None:
+    if (voter := parts.voter) is not None and parts.audit is not None:
         web = parts.machine.web()
         exchange = OidcExchange(voter, web, parts.revocations, parts.audit)
         yield Feature(control_handlers=[ControlOidc(web)], exchanges={"oidc": exchange})

@@ -173,5 +173,8 @@ class OidcExchange:
 
 
 def _stale_link() -> Refused:
-    problem = "this link is out of date, or its provider was removed; an admin gets the current one with `fairway auth provider show`"
-    return Refused(problem, Kind.NOT_FOUND)
+    return Refused(
+        "this link is out of date, or its provider was removed; an admin gets the current one with "
+        "`fairway auth provider show`",
+        Kind.NOT_FOUND,
+    )

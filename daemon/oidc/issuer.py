@@ -225,7 +225,8 @@ class Issuer:
         except (ValueError, RecursionError):
             answer = None
         answer = answer if isinstance(answer, dict) else {}
-        if status >= 500 or (status == 429 and answer.get("error") != "slow_down"):
+        code = answer.get("error")
+        if status >= 500 or code == "temporarily_unavailable" or (status == 429 and code != "slow_down"):
             raise Refused(f"{issuer} answers with status {status}; try again", Kind.UNAVAILABLE)
         return status, answer
 

@@ -99,7 +99,7 @@ def test_an_existing_cluster_switches_with_an_overlap(old):
     before = old.trusted()
     assert before == cluster_of(old.store).ca_certificate_pem.decode()
     assert old.levels() == [FINDING_LEVEL_WARNING]
-    old.rotate(Request.STEP_PREPARE, domains=["Shop.Test."])
+    old.rotate(Request.STEP_PREPARE, domains=["*.Shop.Test."])
     both = old.trusted()
     old.connect(before, "a.shop.test")
     assert not is_due(ISSUED, None, 0, 0, route_ca_id(old.store))
@@ -114,6 +114,9 @@ def test_clients_enforce_the_domains_even_against_the_holder_of_the_key(old):
     old.rotate(Request.STEP_PREPARE, domains=["shop.test"])
     old.rotate(Request.STEP_FINISH)
     old.connect(old.trusted(), "shop.test")
+    authority = route_ca.open_route_ca(old.store, old.identity, "*.shop.test")
+    wildcard = b"".join(server_certificate(authority, "*.shop.test", clock.unix_ms()))
+    handshake(old.folder, wildcard, old.trusted(), "a.shop.test")
     for host in ("bank.test", "workshop.test"):
         with pytest.raises(Refused, match="not in a domain"):
             old.connect(old.trusted(), host)

@@ -75,13 +75,19 @@ def site(make_cluster) -> Site:
 
 
 def test_polling_keeps_the_interval_and_slows_down(site: Site) -> None:
-    site.provider.errors = ["authorization_pending", "slow_down", "authorization_pending"]
+    site.provider.errors = ["authorization_pending", "slow_down", "temporarily_unavailable", "authorization_pending"]
     done = site.log_in()
     assert f"Open {ISSUER}/go\nand enter the code ABCD" in done.stderr
     assert "You are login/anna@corp: viewer" in done.stdout
     times = site.provider.times("device_authorization") + site.provider.times("token")
-    assert [round(after - before) for before, after in itertools.pairwise(times)] == [5, 5, 10, 10]
+    assert [round(after - before) for before, after in itertools.pairwise(times)] == [5, 5, 10, 20, 10]
     assert "lacks the right 'admin'" in site.refused("auth provider ls")
+    site.cluster.sleep(1)
+    assert [
+        each.action
+        for each in site.cluster.store.table(AuditRecord)
+        if each.origin == site.cluster.hosts[0].address and each.outcome == each.OUTCOME_ALLOWED
+    ] == ["login"]
 
 
 def test_a_login_that_is_denied_or_not_confirmed_stores_nothing(site: Site) -> None:
@@ -287,6 +293,23 @@ def test_a_pipeline_deploys_with_its_own_token(site: Site, monkeypatch: pytest.M
     logins = [each for each in cluster.store.table(AuditRecord) if each.action == "login"]
     assert ("pipeline/acme-shop-prod@ci", "ci acme/shop main prod 77") in {(each.actor, each.target) for each in logins}
     assert any("from a fork" in each.reason and each.actor == "anonymous" for each in logins)
+
+
+def test_a_gitlab_job_gives_its_token_in_a_file(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    shown = json.loads(site.admin(f"provider create lab --type gitlab --issuer {ISSUER} -o json"))
+    site.admin("rule create tags --provider lab --repository acme/** --tag v* --role viewer")
+    monkeypatch.setenv("FAIRWAY_LOGIN", shown["link"])
+    assert f'aud: "{shown["audience"]}"' in site.admin("whoami", ok=False)
+    claims = {"project_path": "acme/web/shop", "ref": "v1", "ref_type": "tag", "pipeline_source": "push"}
+    token = site.job_token(shown["audience"], environment=None, **claims)
+    monkeypatch.setenv("FAIRWAY_ID_TOKEN_FILE", token)
+    assert token not in site.admin("whoami", ok=False)
+    (tmp_path / "token").write_text(f"\ufeff{token}\r\n")
+    monkeypatch.setenv("FAIRWAY_ID_TOKEN_FILE", str(tmp_path / "token"))
+    assert site.admin("whoami -q") == "pipeline/acme-web-shop-v1@lab\n"
+    for value, words in (("", "is empty"), (site.link, "is for people"), (shown["link"][:-9], "incomplete")):
+        monkeypatch.setenv("FAIRWAY_LOGIN", value)
+        assert words in site.admin("whoami", ok=False)
 
 
 def test_the_ca_for_routes_is_switched_in_two_steps(make_cluster) -> None:
