@@ -6,6 +6,8 @@ import json
 from pathlib import Path
 
 import pytest
+import trio
+import trio.testing
 
 from daemon.errors import Refused
 from daemon.host.view import HostView
@@ -14,7 +16,7 @@ from daemon.ingress.listing_plan import list_routes
 from daemon.ingress.order_shares import HOUR_MS, ORDERS_AN_HOUR_MAX, OrderShares
 from daemon.ingress.proxy_view import ProxyView
 from daemon.ingress.route_names import RouteNames
-from daemon.ingress.validating import check_size
+from daemon.ingress.validating import check_size, turn_of
 from daemon.leader.host_state_plan import HostStates
 from daemon.state.domains import check_app_domains
 from net.proxy.model import ProxySettings
@@ -200,6 +202,25 @@ def test_the_routes_of_a_tenant_have_a_share_of_the_proxy(model):
     check_size(model.store, "red", "shop", {"web": http}, {(page["kind"], "page"): bytes(1000)})
     with pytest.raises(Refused, match="in the proxy, and the limit is 8"):
         check_size(model.store, "red", "shop", {"web": http}, {(page["kind"], "page"): bytes(60_000)})
+
+
+def test_a_tenant_validates_one_change_at_a_time_and_holds_up_nobody_else(model):
+    entered = []
+
+    async def change(tenant):
+        async with turn_of(model.store, tenant):
+            entered.append(tenant)
+            await trio.sleep_forever()
+
+    async def flood():
+        async with trio.open_nursery() as nursery:
+            for tenant in ("red", "red", "red", "blue", "default"):
+                nursery.start_soon(change, tenant)
+            await trio.testing.wait_all_tasks_blocked()
+            assert sorted(entered) == ["blue", "default", "red"]
+            nursery.cancel_scope.cancel()
+
+    trio.run(flood)
 
 
 def test_traffic_and_the_access_log_cover_one_tenant_whatever_the_others_are_called(model, tmp_path):
