@@ -69,7 +69,7 @@ from daemon.doctor.host_metrics import HostMetrics
 from daemon.doctor.http_metrics import http_metrics
 from daemon.doctor.raft_status import ControlRaft
 from daemon.ingress.leading import IngressKeeper
-from daemon.joining.join_registration import Registration, has_valid_token
+from daemon.joining.join_registration import Registration, is_genuine
 from daemon.joining.join_server import JoinServer, LeaderPlace
 from daemon.known_peers import keep_peers_known
 from daemon.leader.loops import Loop, changes_to
@@ -185,7 +185,7 @@ def joining(parts: Parts) -> Iterator[Feature]:
         authorities=lambda: [each for cluster in voter.store.table(objects.Cluster) for each in cluster.authorities],
         renew_alone=partial(registration.renew_alone, voter.store),
         exchanges=parts.exchanges,
-        is_genuine=lambda request: has_valid_token(voter.store, request),
+        is_genuine=lambda request: is_genuine(voter.store, request),
         is_voter=lambda address: any(
             node.address == address and node.role == objects.NODE_ROLE_VOTER for node in voter.store.table(objects.Node)
         ),

@@ -29,7 +29,13 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
-def has_valid_token(store: Store, request: host_pb2.JoinRequest) -> bool:
+def is_genuine(store: Store, request: host_pb2.JoinRequest) -> bool:
+    """Whether it has a valid token, or is signed by the key of a node."""
+    if not request.token_id:
+        try:
+            return node_id_of(requested_key(request.certificate_request_pem)) in store.table(objects.Node)
+        except ValueError:
+            return False
     return tokens.check(store.get(objects.JoinToken, request.token_id), request.token_secret, clock.unix_ms()) is None
 
 

@@ -52,7 +52,7 @@ class JoinServer:
 
     `leader` says at each connection who leads, None where nobody is known to; `register(request, address of
     the peer)` is called only while this node leads. `authorities`: as in Cluster. `renew_alone` answers a request
-    without a token while no leader can. `is_genuine` tells whether a request has a valid token, and `is_voter` whether
+    without a token while no leader can. `is_genuine` tells whether a request has a valid proof, and `is_voter` whether
     an address is a voter's: strangers who share an address with those do not use up their limits.
     """
 

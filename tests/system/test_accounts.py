@@ -56,7 +56,7 @@ def test_a_token_deploys_and_revoking_a_person_ends_her_sessions(cluster: Cluste
     assert f"`fairway auth grant ci --role developer --tenant {tenant} --app shop`" in refused.stderr
     assert not pipeline.folder.exists()
 
-    follower = next(host for host in cluster.lab.hosts if host != cluster.leader())
+    follower = next(host for host in cluster.lab.hosts() if host != cluster.leader())
     line = cluster.fairway("auth", "invite", "anna", "--role", "developer", "--tenant", tenant).stdout
     laptop.fairway(*line.split()[1:], "--name", "work", "--address", cluster.lab.address(follower))
     health = [sys.executable, "-c", ASK_HEALTH, cluster.lab.address(follower), str(laptop.folder / "config/work")]

@@ -10,6 +10,7 @@ from cli.commands.auth.grants import account_name, grant_of, grants_table, grant
 from cli.connection import connect
 from cli.exchange import parse_address
 from cli.failure import EXIT_OK
+from cli.feature_level import ACCESS_LEVEL, require_level
 from cli.moments import option_duration_ms
 from cli.printing import output, words
 from proto import accounts_api_pb2 as api
@@ -49,7 +50,10 @@ def _create(options: argparse.Namespace, asked: str, request: api.CreateAccountR
     request.name = options.name
     request.grant.CopyFrom(grant_of(options))
     request.addresses.extend(parse_address("--address", text) for text in options.address)
-    reply = connect(options).ask(asked).CreateAccount(request)
+    cluster = connect(options)
+    cluster.tenant = ""
+    require_level(cluster, asked, ACCESS_LEVEL, "accounts")  # an older daemon does not know the method
+    reply = cluster.ask(asked).CreateAccount(request)
     for warning in reply.warnings:
         output.warn(warning)
     return reply
