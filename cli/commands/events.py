@@ -43,7 +43,7 @@ def events(options: argparse.Namespace) -> int:
         if options.output == "json":
             print(json.dumps(output.plain(event)), flush=True)
         else:
-            print(f"{event.tenant or '-'}  " * options.all_tenants + render(event, colour), flush=True)
+            print(f"{event.tenant or 'default':<12}  " * options.all_tenants + render(event, colour), flush=True)
     return EXIT_OK
 
 

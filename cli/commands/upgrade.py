@@ -13,4 +13,6 @@ from spec.maintenance import UPGRADE
 def upgrade(options: argparse.Namespace) -> int:
     request = StartMaintenanceRequest()
     read_options(UPGRADE, options, request.spec)
-    return start(connect(options, all_tenants=True), request, options)
+    cluster = connect(options)
+    cluster.tenant = ""  # the package belongs to no tenant, and the daemons may be too old to know any
+    return start(cluster, request, options)

@@ -8,7 +8,7 @@ from daemon.errors import Kind, Refused
 from daemon.lookup import find_tenant
 from daemon.state.quota import Use, amount_text, amount_words, quota_of, use_by
 from daemon.state.services import is_job, slots_of
-from daemon.state.usage import usage_of
+from daemon.state.usage import Holdings, usage_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.features import ACCESS_LEVEL, WORKLOADS_LEVEL
@@ -53,7 +53,7 @@ def plan_set_quota(
         builder.create(after)
     elif after != before:
         builder.update(after)
-    return _view(store, after), builder
+    return _view(Holdings(store, request.tenant), after), builder
 
 
 def plan_remove_quota(store: Store, name: str) -> tuple[control.QuotaView, TransactionBuilder]:
@@ -64,13 +64,14 @@ def plan_remove_quota(store: Store, name: str) -> tuple[control.QuotaView, Trans
     after = objects.Tenant()
     after.CopyFrom(before)
     after.ClearField("quota")
-    return _view(store, before), TransactionBuilder().update(after)
+    return _view(Holdings(store, name), before), TransactionBuilder().update(after)
 
 
 def quota_views(store: Store, name: str) -> list[control.QuotaView]:
     """Of one tenant, or of all by name. Raises Refused (NOT_FOUND)."""
     tenants = [find_tenant(store, name)] if name else list(store.table(objects.Tenant))
-    return [_view(store, tenant) for tenant in sorted(tenants, key=lambda tenant: tenant.meta.name)]
+    held = Holdings(store, name)
+    return [_view(held, tenant) for tenant in sorted(tenants, key=lambda tenant: tenant.meta.name)]
 
 
 def quota_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:
@@ -102,8 +103,6 @@ def _demand(spec: objects.ServiceSpec, nodes: dict[str, objects.Node]) -> Use:
     return Use._make(count * amount for amount in use_by(spec.resources))
 
 
-def _view(store: Store, tenant: objects.Tenant) -> control.QuotaView:
-    name = tenant.meta.name
-    return control.QuotaView(
-        tenant=name, quota=tenant.quota if tenant.HasField("quota") else None, used=usage_of(store, name)
-    )
+def _view(held: Holdings, tenant: objects.Tenant) -> control.QuotaView:
+    quota = tenant.quota if tenant.HasField("quota") else None
+    return control.QuotaView(tenant=tenant.meta.name, quota=quota, used=usage_of(held.of(tenant.meta.name)))

@@ -4,6 +4,7 @@ Pure."""
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from daemon.deploying.docker_socket import socket_advice
 from daemon.deploying.implied_permissions import implied_lacking
@@ -44,9 +45,9 @@ def check_permissions(store: Store, app: control.AppSpec) -> None:
     permissions = permissions_of(store)
     missing: list[str] = []
     allowing: list[tuple[Ask, Asker, str]] = []
+    of_app = Asker.deploying(store, app.tenant, app.name, "")
     for name in sorted(app.services):
-        spec = app.services[name]
-        asker = Asker.deploying(store, app.tenant, app.name, name)
+        spec, asker = app.services[name], replace(of_app, service=name)
         node, lacking = _best(nodes, spec, asker, permissions)
         for ask in lacking:
             missing.append(f"service {name} wants to {ask.words}")
@@ -106,10 +107,10 @@ def _best(
     return min(found, key=lambda one: len(one[1]))
 
 
-def unlimited_warnings(store: Store, spec: objects.ServiceSpec, asker: Asker) -> Iterator[str]:
+def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """What reaches into the host, and is granted only because no operator has decided about it."""
-    asked = [ask for ask in asks(spec.container) if ask.kind in LIMITED]
-    if not asked or asker.is_strict:
+    asked = [ask for ask in asks(app.services[name].container) if ask.kind in LIMITED]
+    if not asked or (asker := Asker.deploying(store, app.tenant, app.name, name)).is_strict:
         return
     decided = {each.kind for each in permissions_of(store) if applies(each, asker, each.node_id)}
     for ask in asked:

@@ -9,7 +9,6 @@ from daemon.deploying.outside_addresses import floating_warnings
 from daemon.deploying.permission_checks import permission_warnings, unlimited_warnings
 from daemon.state import constraints
 from daemon.state.budget import bounded, budget_text, required_slots
-from daemon.state.permissions import Asker
 from daemon.state.services import follows_hosts, is_job, volume_of
 from daemon.state.tasks import named_volumes
 from daemon.state.voters import few_voters_warning
@@ -93,7 +92,7 @@ def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     if spec.policy.HasField("ingress") and any(not route.allow_from for route in spec.http.routes):
         yield "its network policy does not apply to its routes; limit their clients with allow_from"
     yield from permission_warnings(spec)
-    yield from unlimited_warnings(store, spec, Asker.deploying(store, app.tenant, app.name, name))
+    yield from unlimited_warnings(store, app, name)
     yield from implied_warnings(store, app, name)
     yield from _of_budget(spec)
     yield from _of_dependencies(app, spec)

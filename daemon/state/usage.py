@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from copy import copy
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
@@ -11,6 +12,7 @@ from daemon.errors import Kind, Refused
 from daemon.state.quota import disk_bytes, excess, ports_of_tenant, used_by_tasks
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
+from raft.schema import meta_of
 from raft.store import Change, Store
 from raft.view import whole
 from spec.http.service import hosts_of
@@ -23,14 +25,23 @@ class Holdings:
     """The objects of one tenant, as they will be after `changes`."""
 
     def __init__(self, store: Store, tenant: str, changes: Sequence[Change] = ()) -> None:
-        self._store, self._tenant, self._changes = whole(store), tenant, changes
+        self.store, self.tenant, self._changes = whole(store), tenant, changes
+        self._grouped: dict[type[Message], dict[str, list[Any]]] = {}
+
+    def of(self, tenant: str) -> Holdings:
+        """Those of another tenant, without going through the store again."""
+        other = copy(self)
+        other.tenant = tenant
+        return other
 
     def all(self, kind: type[M]) -> list[M]:
-        changed: dict[str, Any] = {
-            each.id: each.after for each in self._changes if isinstance(each.after or each.before, kind)
-        }
-        kept: list[Any] = [each for each in self._store.table(kind) if each.meta.id not in changed]  # type: ignore[attr-defined]
-        return [each for each in (*kept, *changed.values()) if each is not None and tenant_of(each) == self._tenant]
+        if kind not in self._grouped:
+            after: dict[str, Any] = {meta_of(each).id: each for each in self.store.table(kind)}
+            after.update((each.id, each.after) for each in self._changes if isinstance(each.after or each.before, kind))
+            grouped = self._grouped[kind] = {}
+            for stored in filter(None, after.values()):
+                grouped.setdefault(tenant_of(stored), []).append(stored)
+        return self._grouped[kind].get(self.tenant, [])
 
 
 def _routes(held: Holdings) -> int:
@@ -53,12 +64,11 @@ _COUNTED: dict[str, tuple[type[Message], Callable[[Holdings], int]]] = {
 }
 
 
-def usage_of(store: Store, tenant: str) -> objects.Quota:
-    held = Holdings(store, tenant)
+def usage_of(held: Holdings) -> objects.Quota:
     return objects.Quota(
         **used_by_tasks(held.all(objects.Task))._asdict(),
         **{name: count(held) for name, (_, count) in _COUNTED.items()},
-        published_ports=len(ports_of_tenant(whole(store), tenant)),
+        published_ports=len(ports_of_tenant(held.store, held.tenant)),
         volumes=len(held.all(objects.Volume)),
     )
 

@@ -57,6 +57,8 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
         "FAIRWAY_TENANT; running tasks stay"
     )
     yield "its tasks and those of other tenants reach each other only where policies of both sides allow it"
+    yield "it is strict: every limit of `fairway allow` is on, and only permissions that name it count"
+    yield f"its networks, services, routes and secrets get a quota; see `fairway tenant show {name}`"
     yield "it gets its own copies of the images that it uses; registry logins are not copied"
     for field in TENANT.fields:
         if new := [

@@ -69,7 +69,7 @@ def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
         return tenant.exclusive_hosts and stored.node_id in pool
 
     if moving := sum(alive(task) and misplaced(task) for task in store.table(objects.Task)):
-        yield f"{plural(moving, 'task')} will move to keep to the pool, as far as another host fits"
+        yield f"{plural(moving, 'task')} will move because of the pool, if another host fits"
     if stranded := sorted(name_in_cluster(each) for each in store.table(objects.Volume) if misplaced(each)):
         yield (
             f"tasks cannot start again where {names_text(stranded, 'volumes', 10)} are; "

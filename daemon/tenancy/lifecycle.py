@@ -25,7 +25,6 @@ from raft.features import ACCESS_LEVEL
 from raft.schema import KINDS, Owner
 from raft.store import Store
 from raft.transaction import TransactionBuilder
-from raft.view import whole
 from spec.app import DEFAULT_TENANT, app_name_problem
 from spec.kinds import Texts
 from spec.problems import At, Findings
@@ -53,7 +52,7 @@ def plan_create_tenant(
         raise Refused(f"the cluster has {TENANTS_MAX} tenants, the maximum", Kind.EXHAUSTED)
     after = deepcopy(before or objects.Tenant(meta=objects.Meta(id=new_id(), name=name, tenant=name, format=1)))
     after.isolated = True
-    used: Any = usage_of(store, name)
+    used: Any = usage_of(Holdings(store, name))
     for field, amount in FIRST_QUOTA.items():
         if not after.quota.HasField(field):  # type: ignore[arg-type]
             setattr(after.quota, field, max(amount, getattr(used, field)))
@@ -127,23 +126,25 @@ def _reply(store: Store, before: objects.Tenant, after: objects.Tenant, adoption
     defaults = {(each.cpu_limit_default_millis, each.memory_limit_default_bytes) for each in (before, after)}
     if len(defaults) > 1 and Holdings(store, after.meta.name).all(objects.Service):
         warnings.append("services get the default limits at their next deploy")
-    return SetTenantReply(tenant=tenant_view(store, after, Strictness(store)), adoption=adoption, warnings=warnings)
+    return SetTenantReply(
+        tenant=_view(Holdings(store, after.meta.name), after, Strictness(store)), adoption=adoption, warnings=warnings
+    )
 
 
 def tenant_views(store: Store, name: str) -> list[TenantView]:
     """Of one tenant, or of all that `store` shows."""
     tenants, strictness = [find_tenant(store, name)] if name else store.table(objects.Tenant), Strictness(store)
-    return [tenant_view(whole(store), each, strictness) for each in sorted(tenants, key=tenant_of)]
+    held = Holdings(store, name)
+    return [_view(held.of(each.meta.name), each, strictness) for each in sorted(tenants, key=tenant_of)]
 
 
-def tenant_view(store: Store, tenant: objects.Tenant, strictness: Strictness) -> TenantView:
-    name = tenant.meta.name
+def _view(held: Holdings, tenant: objects.Tenant, strictness: Strictness) -> TenantView:
     return TenantView(
         tenant=tenant,
-        used=usage_of(store, name),
-        app_count=len(Holdings(store, name).all(objects.App)),
-        hosts=sorted(node.meta.name for node in hosts_for(store, tenant)),
-        strict=tenant.isolated or name in strictness,
+        used=usage_of(held),
+        app_count=len(held.all(objects.App)),
+        hosts=sorted(node.meta.name for node in hosts_for(held.store, tenant)),
+        strict=tenant.isolated or held.tenant in strictness,
     )
 
 

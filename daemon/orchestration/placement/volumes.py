@@ -17,6 +17,7 @@ from daemon.state.permissions import permissions_of
 from daemon.state.reasons import ZONE_LABEL
 from daemon.state.task_steps import stop_and_follow
 from daemon.state.tasks import alive, resumable
+from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import Group
 from daemon.state.volumes import clones_of
 from proto import objects_pb2 as objects
@@ -241,7 +242,7 @@ class VolumePlacement:
             return
         if volume.removing or volume.problem or home is None or home.state != objects.NODE_STATE_READY:
             return
-        lasting = [each for each in claims.live_copies(volume) if self._lasts(each)]
+        lasting = [each for each in claims.live_copies(volume) if self._lasts(volume, each)]
         whole = sorted((each for each in lasting if each.taken_unix_ms), key=self._keep_rank)
         spare = len(claims.live_copies(volume)) < wanted + FAILING_COPIES_MAX
         if len(whole) >= wanted:
@@ -256,8 +257,10 @@ class VolumePlacement:
         node = self._nodes[copy.node_id]
         return bool(availability_refusals(node)), node.meta.name
 
-    def _lasts(self, copy: VolumeCopy) -> bool:
+    def _lasts(self, volume: Volume, copy: VolumeCopy) -> bool:
         node = self._nodes[copy.node_id]
+        if host_refusal(node, volume.meta.tenant):  # it could not take over there
+            return False
         if node.state == objects.NODE_STATE_DOWN:
             return bool(copy.taken_unix_ms) and self._draft.now_unix_ms < node.state_since_unix_ms + COPY_WAIT_MS
         if copy.problem and self._draft.now_unix_ms > max(copy.taken_unix_ms, node.state_since_unix_ms) + COPY_WAIT_MS:

@@ -12,7 +12,6 @@ from daemon.deploying.permission_checks import check_permissions, unlimited_warn
 from daemon.errors import Refused
 from daemon.identity import keys
 from daemon.identity.authority import cluster_of
-from daemon.state.permissions import Asker
 from daemon.state.routes import serves_ingress
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -52,12 +51,12 @@ def test_with_a_strict_token_a_host_sets_only_labels_that_say_so(tmp_path: Path)
 
 @pytest.mark.parametrize("asked", [{"cap_add": ["ALL"]}, {"seccomp_profile": "unconfined"}, {"logging": TO_THE_HOST}])
 def test_what_reaches_into_the_host_is_refused_or_warned_of(tmp_path: Path, asked: dict[str, Any]) -> None:
-    spec, asker = objects.ServiceSpec(container=objects.ContainerSpec(**asked)), Asker("default", "shop", "web")
+    spec = objects.ServiceSpec(container=objects.ContainerSpec(**asked))
     usual, strict = SmallCluster(tmp_path / "usual").store, SmallCluster(tmp_path / "strict", strict=True).store
     check_permissions(usual, app_spec(web=spec))
     with pytest.raises(Refused, match="fairway allow"):
         check_permissions(strict, app_spec(web=spec))
-    assert [len(list(unlimited_warnings(store, spec, asker))) for store in (usual, strict)] == [1, 0]
+    assert [len(list(unlimited_warnings(store, app_spec(web=spec), "web"))) for store in (usual, strict)] == [1, 0]
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto import why_pb2
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec, with_volume
+from tests.daemon.devices import device
 
 MIB = 1 << 20
 
@@ -250,3 +252,31 @@ def _job(replicas: int) -> objects.ServiceSpec:
     spec = web(replicas, cpu_reserved_millis=300)
     spec.kind = objects.SERVICE_KIND_JOB
     return spec
+
+
+def test_devices_count_and_their_holders_in_other_tenants_are_not_named() -> None:
+    model = ClusterModel(node_count=0)
+    cards = [device("acme.example/card", str(number), f"/dev/card{number}") for number in (0, 1)]
+    model.add_node("host-1", description=objects.NodeDescription(devices=cards))
+    card = web(2, devices=[objects.DeviceRequest(kind="acme.example/card", count=1)])
+    set_quota(model, "red", devices=1)
+    for tenant in ("red", "blue"):
+        app = app_spec(web=card)
+        app.name, app.tenant = f"{tenant}app", tenant
+        model.deploy(app)
+        model.settle()
+    assert used(model, "red").devices == used(model, "blue").devices == 1
+    assert "`fairway quota set red --gpus 2` would be enough" in waiting(model)
+    told = str(why(model.store, why_pb2.WhyRequest(target="blueapp/web"), model.now_unix_ms))
+    assert "a task of another tenant" in told
+    assert "redapp" not in told
+
+
+def test_a_tenant_with_many_tasks_to_start_holds_up_no_other() -> None:
+    model = ClusterModel(node_count=1)
+    for tenant, replicas in (("red", 200), ("blue", 2)):
+        app = app_spec(web=web(replicas))
+        app.tenant = tenant
+        model.deploy(app)
+        model.plan()
+    assert Counter(task.meta.tenant for task in model.alive() if task.node_id) == {"red": 50, "blue": 2}

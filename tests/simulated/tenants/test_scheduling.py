@@ -123,6 +123,21 @@ def test_host_pools_hold_for_tasks_and_volumes(make_cluster: Callable[..., Clust
     cluster.wait_serving("pinned/web", 1)
 
 
+def test_a_copy_leaves_a_host_that_could_no_longer_take_over(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=2)
+    red = team(cluster, "red")
+    red.deploy(sized("size: 300m, copies: 1"))
+
+    def copies() -> list[str]:
+        (volume,) = cluster.store.table(objects.Volume)
+        return [each.node_id for each in volume.copies if each.taken_unix_ms]
+
+    cluster.wait_stored(copies, "it has a copy")
+    (left,) = copies()
+    cluster.fairway("tenant", "update", "red", "--hosts", f"node.id!={left}")
+    cluster.wait_stored(lambda: copies() and left not in copies(), "the copy is within the pool")
+
+
 def test_a_budget_holds_up_a_drain_only_for_so_long(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=1, workers=1)
     cluster.judge.waive(Rule.BUDGET)
