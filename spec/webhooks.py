@@ -49,7 +49,7 @@ def _url_problem(text: str) -> str:
 
 def _warning(webhook: Any) -> str:
     url = webhook.sealed_url.decode()
-    if webhook.confined or not is_loopback(urlsplit(url).hostname or ""):
+    if not is_loopback(urlsplit(url).hostname or ""):
         return ""
     return (
         "events go to a port of whichever host is the leader; a strict cluster sends them only after "

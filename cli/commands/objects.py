@@ -20,6 +20,7 @@ from spec.stored import WORDS
 from spec.table import Field
 
 STDIN_BYTES_MAX = 64 << 10
+_ONLY_IN_JSON = ("confined", "audit_revision")
 
 
 def create(options: argparse.Namespace) -> int:
@@ -45,7 +46,7 @@ def ls(options: argparse.Namespace) -> int:
     found = sorted(getattr(fetch(connect(options), row.word, ""), row.plural), key=lambda each: str(each.meta.name))
     kind: Any = control_pb2.InspectReply.DESCRIPTOR.fields_by_name[row.plural].message_type
     shown = [each.name for each in kind.fields if each.name != "meta" and each.type != FieldDescriptor.TYPE_BYTES]
-    shown = [name for name in shown if not name.endswith(("_pem", "_id"))]
+    shown = [name for name in shown if not name.endswith(("_pem", "_id")) and name not in _ONLY_IN_JSON]
     worded = {each.target: each for each in form_of(row.form).fields if isinstance(each.kind, Amount | Choice)}
     return output.print_list(
         options,

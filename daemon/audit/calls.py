@@ -20,7 +20,7 @@ from daemon.errors import Kind, Refused
 from daemon.rpc.service import Receive
 from proto.audit_pb2 import AuditRecord
 from proto.rules.callers import Scope
-from proto.rules.metadata import EXPIRED, REVOKED
+from proto.rules.metadata import ALL_TENANTS, EXPIRED, REVOKED
 from proto.rules.roles import Verb
 from raft.store import OPERATIONS_MAX, Store
 from raft.transaction import TransactionBuilder
@@ -151,7 +151,7 @@ class _CallAudit:
         record = new_record(actor, described.action, caller.origin or call.node_name(call.identity.node_id), tenant)
         record.MergeFrom(described)
         record.details.pop("app.tenant", None)
-        if asked and asked != tenant:
+        if asked not in ("", ALL_TENANTS, tenant) and call.method.rule.scope is not Scope.CLUSTER:
             record.details[ASKED_TENANT] = safe_text(asked)
         record.app = (
             app_named(store, tenant or DEFAULT_TENANT, record.target) if call.method.rule.scope is Scope.TENANT else ""

@@ -65,7 +65,8 @@ def safe_command(command: Sequence[str]) -> list[str]:
             kept.append(name[0] + MASK)
         else:
             kept.append(safe_text(argument, room_bytes))
-        room_bytes, before = room_bytes - len(kept[-1].encode()), argument
+        room_bytes -= max(len(kept[-1].encode()), len(argument) // 16)  # a masked argument was searched too
+        before = argument
     return kept
 
 

@@ -201,7 +201,7 @@ def test_history_lists_what_was_and_what_is() -> None:
     web.revisions.add(generation=2, started_unix_ms=2, failed=True, reason="image web:1 -> web:2")
     web.rollout.CopyFrom(Rollout(state=Rollout.STATE_GOING, generation=3, back_to=1, reason="back to revision 1"))
     rows = history_rows(web, 60_001)
-    assert [(row[0], row[2], row[4]) for row in rows] == [
+    assert [(row[0], row[2], row[-1]) for row in rows] == [
         ("1", "replaced", "first"),
         ("2", "unfinished", "image web:1 -> web:2"),
         ("3", "rolling back", "back to revision 1"),

@@ -127,8 +127,11 @@ def test_a_flood_is_folded_and_pushes_out_nobody_elses_records(cluster: Cluster)
     cluster.fairway("audit", "retention", "--size", "64k")
     cluster.fairway("network", "create", "kept", "--tenant", "red")
     gone = add_account(cluster, "gone", grant("deployer", "red"), revoked_unix_ms=1)
+    cluster.sleep(1)
+    view, revision = cluster.hosts[0].daemon.parts.view, cluster.store.revision
     requests = [control.ListServicesRequest(service=f"web{max(number - 20, 0)}") for number in range(100)]
     flood(cluster, gone.control().ListServices, requests)
+    assert view.revision <= revision < cluster.store.revision  # hosts are sent nothing
     cluster.sleep(folding.WINDOW_S)
     counts = [each["count"] for each in records(cluster, "--user", "gone")]
     assert (len(counts), sum(counts)) == (folding.REFUSALS_MAX + 2, 100)
