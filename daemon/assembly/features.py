@@ -208,13 +208,15 @@ def rotation(parts: Parts) -> Iterator[Feature]:
         followers=[follower.changed],
         host_handlers=[follower],
     )
-    if voter is not None:
+    if voter is not None and parts.audit is not None:
         driver = RotationDriver(voter)
         yield Feature(
             side_loops={"cluster key": partial(follower.follow_key, voter.store)},
             leader_loops=[driver.loop()],
             control_handlers=[ControlRotation(driver)],
-            exchanges={"old_certificate_pem": partial(trade_certificate, voter, parts.revocations)},
+            exchanges={
+                "old_certificate_pem": recorded(partial(trade_certificate, voter, parts.revocations), parts.audit)
+            },
         )
 
 

@@ -171,7 +171,7 @@ def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
         yield warning(
             "certificate authority",
             f"the cluster's own certificate expires in {days:.0f} days; nothing works after that",
-            "plan a new cluster, or ask for its rotation",
+            "replace it with `fairway auth rotate-ca`",
         )
 
 

@@ -31,11 +31,15 @@ def is_out_of_date(identity: Identity, now_unix_ms: int) -> bool:
     return not begins_unix_ms <= now_unix_ms < expires_unix_ms
 
 
+def backdated(now_unix_ms: int) -> int:
+    """The time to sign with for a certificate that is due for renewal at once."""
+    return now_unix_ms - (NODE_LIFETIME_DAYS - _DAYS_LEFT) * _DAY_MS
+
+
 def sign_own(identity: Identity, store: Store, now_unix_ms: int) -> bytes:
     """A certificate for this voter, PEM, which is due for renewal. Raises Refused where its state does not allow it."""
-    begins_unix_ms = now_unix_ms - (NODE_LIFETIME_DAYS - _DAYS_LEFT) * _DAY_MS
     authority = open_authority(cluster_of(store), identity.cluster_key)
-    return authority.sign_node(identity.key.public_key(), identity.cluster_id, begins_unix_ms)
+    return authority.sign_node(identity.key.public_key(), identity.cluster_id, backdated(now_unix_ms))
 
 
 def renew_from_disk(identity: Identity, raft_folder: Path, now_unix_ms: int) -> None:

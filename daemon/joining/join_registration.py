@@ -13,6 +13,7 @@ from daemon.identity.certificates import load_certificate, validity_unix_ms
 from daemon.identity.identity import Identity
 from daemon.identity.key_wrapping import cluster_key_for
 from daemon.identity.keys import PublicKey, node_id_of, requested_key
+from daemon.identity.own_renewal import backdated
 from daemon.identity.renewal_plan import sign_renewal
 from daemon.joining.join_plan import plan_join
 from daemon.rpc.errors import removal
@@ -77,7 +78,7 @@ class Registration:
             return None
         try:
             node_id = node_id_of(requested_key(request.certificate_request_pem))
-            return self._renew(store, request, node_id, clock.unix_ms())[1]
+            return self._renew(store, request, node_id, backdated(clock.unix_ms()))[1]
         except (Refused, ValueError):
             return None
 

@@ -24,7 +24,9 @@ def test_a_rotation_fails_no_request_and_a_host_that_was_off_returns(edge):
 
     def remote(context, *arguments):
         command = [sys.executable, "-m", "cli.main", "--context", context, *arguments]
-        return lab.popen("client", command, env=environment, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        return lab.popen(
+            "client", command, env=environment, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        )
 
     def works(context, *arguments):
         with remote(context, *arguments) as child:

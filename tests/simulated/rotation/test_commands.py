@@ -76,6 +76,8 @@ def test_contexts_and_tokens_outlast_rotations(
             patch.setenv("FAIRWAY_TOKEN", token)
             cluster.fairway("token", "ls")
 
+    copy_context(cluster, "idle", "watching")
+    watching = cluster.start("events", "--follow", "--context", "watching")
     detached = cluster.fairway("auth", "rotate-ca", "--detach", "--context", "mine")
     assert "Phase 1 of 3" in detached.stdout and "rotate-ca --stolen" in detached.stdout
     assert "replaces less" in cluster.fairway("auth", "rotate-key", ok=False).stderr
@@ -94,6 +96,7 @@ def test_contexts_and_tokens_outlast_rotations(
         assert pem_of(cluster, name)["ca"] == cluster_of(cluster.store).ca_certificate_pem
     assert "revoked" in cluster.fairway("ls", "--context", "gone", ok=False).stderr
     assert "does not replace the CA" in cluster.fairway("auth", "rotate-key").stdout
+    assert watching.stdout.count("rotated") == 3 and not watching.done
     assert cluster.json("auth", "rotation")["rotation"]["number"] == 3
 
 
@@ -176,6 +179,7 @@ def test_the_files_of_a_removed_voter_open_nothing_and_get_no_call_accepted(clus
     )
 
 
+@pytest.mark.release
 def test_the_command_outlasts_the_leader_and_names_a_host_that_it_waits_for(cluster: Cluster) -> None:
     cluster.fairway("context", "create", "mine")
     leader, (frozen, other) = cluster.wait_leader(), cluster.followers()

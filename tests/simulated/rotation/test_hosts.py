@@ -28,16 +28,22 @@ def wait_down(cluster: Cluster, *hosts: Host) -> None:
     cluster.wait_stored(lambda: all(cluster.node(each).state == objects.NODE_STATE_DOWN for each in hosts), "down")
 
 
-def test_hosts_return_after_two_rotations_even_with_expired_certificates(make_cluster: Callable[..., Cluster]) -> None:
-    cluster = make_cluster(hosts=3, workers=2)
-    voter, worker, late = cluster.followers()[0], *cluster.hosts[3:]
-    wait_down(cluster, voter, worker, late)
+def test_a_voter_and_a_worker_return_after_two_rotations(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=3, workers=1)
+    voter, worker = cluster.followers()[0], cluster.hosts[3]
+    wait_down(cluster, voter, worker)
     rotate(cluster)
     rotate(cluster)
     voter.power_on()
     worker.power_on()
     assert cluster.wait_steady() < 5
-    wait_down(cluster, voter)
+    assert_all_current(cluster)
+
+
+@pytest.mark.release
+def test_hosts_return_after_a_rotation_when_all_certificates_have_expired(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=3, workers=1)
+    wait_down(cluster, cluster.followers()[0], cluster.hosts[3])
     rotate(cluster)
     for host in cluster.hosts:
         host.jump_clock((NODE_LIFETIME_DAYS + 1) * 86_400)
@@ -60,6 +66,7 @@ def test_a_returning_voter_completes_a_majority(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("phase", PHASES)
+@pytest.mark.release
 def test_all_hosts_lose_power_at_once(cluster: Cluster, phase: str) -> None:
     start(cluster)
     wait_phase(cluster, PHASES[phase])
@@ -70,6 +77,7 @@ def test_all_hosts_lose_power_at_once(cluster: Cluster, phase: str) -> None:
     assert_all_current(cluster)
 
 
+@pytest.mark.release
 def test_an_old_token_admits_voters_in_each_phase_and_they_take_over(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=1)
     founder = cluster.hosts[0]
@@ -96,6 +104,7 @@ def test_a_removed_host_that_returns_learns_that_it_was_removed(cluster: Cluster
     assert identity_of(host) is None
 
 
+@pytest.mark.release
 def test_a_host_that_finds_no_voter_joins_again_with_a_new_token(cluster: Cluster) -> None:
     host = cluster.followers()[0]
     wait_down(cluster, host)
@@ -112,6 +121,7 @@ def test_a_host_that_finds_no_voter_joins_again_with_a_new_token(cluster: Cluste
     assert_all_current(cluster)
 
 
+@pytest.mark.release
 def test_a_host_with_a_full_disk_is_named_and_can_be_skipped(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     host, write = cluster.followers()[0], durable.write
 

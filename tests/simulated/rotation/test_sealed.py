@@ -136,6 +136,7 @@ def test_a_backup_from_any_phase_restores_and_the_rotation_goes_on(
     assert "password" in cluster.fairway("secret", "ls", "--context", "simulated").stdout
 
 
+@pytest.mark.release
 def test_a_voter_with_a_later_key_follows_a_restored_cluster(cluster: Cluster, passphrase: tuple[str, str]) -> None:
     path, (lost, *others) = str(cluster.folder / "backup"), cluster.hosts
     cluster.fairway("backup", "create", path, *passphrase)
@@ -156,6 +157,7 @@ def test_a_voter_with_a_later_key_follows_a_restored_cluster(cluster: Cluster, p
     assert identity_of(others[0]).cluster_key == before
 
 
+@pytest.mark.release
 def test_a_volume_keeps_its_writer_and_its_copy(cluster: Cluster) -> None:
     data = replicated(cluster, cluster.followers()[0])
     rotate(cluster)

@@ -96,20 +96,20 @@ def begin(cluster: Cluster, per_second: int) -> tuple[Load, Calls]:
 
 
 def test_no_request_fails_and_nothing_restarts(cluster: Cluster, image: None) -> None:
-    load, calls = begin(cluster, 100)
+    load, calls = begin(cluster, per_second := scaled(10, 100))
     tasks, term = [task.meta.id for task in cluster.tasks("site/web")], cluster.leader().raft.status().term
     wait_phase(cluster)
     cluster.sleep(1)
     calls.stop()
-    assert calls.sent > 1000
+    assert calls.sent > 10 * per_second
     assert (calls.failures, load.failures) == ([], [])
     assert [task.meta.id for task in cluster.tasks("site/web")] == tasks
     assert cluster.leader().raft.status().term == term
     assert_all_current(cluster)
 
 
-@pytest.mark.parametrize("victim", ["leader", "follower"])
-@pytest.mark.parametrize("phase", PHASES)
+@pytest.mark.parametrize("victim", scaled(["leader"], ["leader", "follower"]))
+@pytest.mark.parametrize("phase", scaled(["renew"], list(PHASES)))
 def test_a_power_cut_costs_only_what_was_on_that_host(cluster: Cluster, image: None, phase: str, victim: str) -> None:
     load, calls = begin(cluster, scaled(5, 100))
     wait_phase(cluster, PHASES[phase])
