@@ -110,7 +110,7 @@ def test_pending_tasks_leave_with_their_app(make_cluster: Callable[..., Cluster]
         cluster.sleep(1)
         assert [task.status.state for task in cluster.store.table(objects.Task)] == [objects.TASK_STATE_PENDING] * 2
         cluster.fairway("rm", "site")
-    assert not list(cluster.store.table(objects.Task))
+    cluster.wait_stored(lambda: not len(cluster.store.table(objects.Task)), "its tasks are deleted", 1)
 
 
 @pytest.mark.parametrize("order", ["start-first", "stop-first", "volume"])
