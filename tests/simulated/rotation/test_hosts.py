@@ -37,6 +37,8 @@ def test_a_voter_and_a_worker_return_after_two_rotations(make_cluster: Callable[
     voter.power_on()
     worker.power_on()
     assert cluster.wait_steady() < 5
+    cluster.wait(lambda: voter.raft.member.store.revision == cluster.store.revision, "the voter has the log", 5)
+    cluster.sleep(0.1)
     assert_all_current(cluster)
 
 
