@@ -18,7 +18,7 @@ from daemon.rpc.errors import refusal
 from daemon.rpc.relay import relay
 from daemon.rpc.service import CONTROL, Method
 from proto.contexts_pb2 import CreateContextReply, CreateContextRequest, RecordAdminRequest
-from proto.formats.authorities import bundle_of
+from proto.formats.authorities import all_fingerprints, bundle_of, ca_fingerprint
 from proto.process import beat, clock
 from raft.cluster_level import level_of
 from raft.features import ACCESS_LEVEL
@@ -36,11 +36,17 @@ async def create_context(voter: VoterContext, request: CreateContextRequest) -> 
         raise Refused(f"cannot create a context: {error}") from error
     identity, cluster, now_unix_ms = voter.identity, cluster_of(voter.store), clock.unix_ms()
     authority = open_newest_authority(cluster, identity.cluster_key)
+    if ca_fingerprint(identity.ca_certificate) not in all_fingerprints(cluster):
+        raise Refused(
+            "this host's copy of the state is older than the cluster's CA; run the command on a host that votes "
+            "(`fairway raft status`)",
+            Kind.NOT_POSSIBLE,
+        )
     name = new_admins.admin_name(request.label or identity.membership.node_name)
     reply = CreateContextReply(
         admin=name,
         certificate_pem=authority.sign_operator(key, cluster.meta.id, name, now_unix_ms),
-        ca_pem=bundle_of(cluster),
+        ca_pem=identity.ca_pem if identity.ca_certificate == authority.certificate else bundle_of(cluster),
         cluster_id=cluster.meta.id,
         cluster_name=cluster.meta.name,
         voter_addresses=voter_addresses(voter.store),

@@ -87,14 +87,19 @@ class HeldSecrets:
 
     def _take(self, reply: ReadProxySecretsReply) -> None:
         for each in reply.secrets:
+            if each.kind == ProxySecret.KIND_IDENTITY and not self._is_from_signer(each):
+                continue  # from a voter that is behind; the one that is held may still work
             self._held[each.kind, each.id] = each
             self._unsaved = True
+
+    def _is_from_signer(self, identity: ProxySecret) -> bool:
+        return not self.signer_pem or _is_from(identity.content, self.signer_pem)
 
     def _is_current(self, name: SecretName) -> bool:
         held = self._held.get(name[:2])
         if held is not None and name.kind == ProxySecret.KIND_IDENTITY:  # its version is the time of issue
             is_young = clock.unix_s() < int(held.version) / 1000 + IDENTITY_RENEWED_AFTER_S
-            return is_young and (not self.signer_pem or _is_from(held.content, self.signer_pem))
+            return is_young and self._is_from_signer(held)
         return held is not None and held.version == name.version
 
 

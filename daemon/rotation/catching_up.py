@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 WAIT_S_MIN, WAIT_S_MAX = 2.0, 16.0  # without a session, between tries
 LOOK_S = 10.0  # with one
 ASK_S_MAX = 5.0
-ASKED_AT_ONCE_MAX = 4
+ASKED_AT_ONCE_MAX = 7  # all that vote, and two more
 
 
 class CatchingUp:
@@ -66,7 +66,9 @@ class CatchingUp:
         viewed = (known_node(node) for node in self._follower.view.nodes if node.role == NODE_ROLE_VOTER)
         found = {node.node_id: node for node in (*self._identity.membership.nodes, *viewed)}
         found.pop(self._identity.node_id, None)
-        return random.sample(list(found.values()), min(len(found), ASKED_AT_ONCE_MAX))
+        shuffled = random.sample(list(found.values()), len(found))
+        voting = {node.meta.id for node in self._follower.view.nodes if node.voter}  # the others may be behind too
+        return sorted(shuffled, key=lambda node: node.node_id not in voting)[:ASKED_AT_ONCE_MAX]
 
     async def _ask(self, node: KnownNode, others: trio.CancelScope) -> None:
         identity = self._identity

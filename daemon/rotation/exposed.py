@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from daemon.identity.authority import cluster_of
 from daemon.rotation.resealing import SEALED_KINDS
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account
 from proto.rotation_pb2 import Exposed
+from proto.route_ca_pb2 import RouteAuthority
 from raft.schema import Owner, kind_of_message
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
@@ -36,7 +38,7 @@ SEALED = {
     ),
     "route_authorities": (
         "CA of routes",
-        "`fairway route rotate-ca`, unless --stolen has replaced it; then update clients",
+        "`fairway route rotate-ca`, then give clients the new certificate",
     ),
 }
 
@@ -56,8 +58,9 @@ def _groups(store: Store, before_unix_ms: int, now_unix_ms: int) -> Iterator[tup
 
     files = sorted(store.table(objects.TaskFile), key=lambda file: file.version)
     newest = list({(file.meta.tenant, file.kind, file.meta.name): file for file in files}.values())
+    replaced = (objects.Cluster, RouteAuthority) if cluster_of(store).rotation.stolen else (objects.Cluster,)
     for kind in SEALED_KINDS:
-        if kind.message is not objects.Cluster:
+        if kind.message not in replaced:
             table: list[Any] = newest if kind.message is objects.TaskFile else list(store.table(kind.message))
             sealed = [each for each in table if old(each) and any(getattr(each, name) for name in kind.secret)]
             yield *SEALED.get(kind.table, (kind.table, "set their secrets again")), sealed

@@ -132,7 +132,7 @@ class Follower:
         if self._has_old_certificate(cluster) or self._is_key_unknown(cluster):
             failure = await self._renewal.renew()
             if self._has_old_certificate(cluster) or (failure is not None and self._is_key_unknown(cluster)):
-                return f"cannot renew its certificate: {failure or 'the leader signed with another CA'}"
+                return f"cannot renew the certificate: {failure or 'the leader signed with another CA'}"
         return ""
 
     def _has_old_certificate(self, cluster: objects.Cluster) -> bool:
@@ -147,16 +147,16 @@ class Follower:
     def _pending(self, asked: CheckRotationRequest) -> str:
         cluster, node = self.view.cluster, self.view.node(self._identity.node_id)
         if cluster is None or node is None or _step(cluster.rotation) != _step(asked):
-            return "has not heard of this phase yet"
+            return "not in this phase yet"
         if self._saved_ca_pem != bundle_of(cluster):
-            return self._problem or "has not saved the CAs yet"
+            return self._problem or "saving the CAs"
         if self._has_old_certificate(cluster):
-            return self._problem or "has not renewed its certificate yet"
+            return self._problem or "renewing the certificate"
         if node.voter and cluster.rotation.key and self._key_step != _step(asked):
-            return self._key_problem or "has not saved the cluster key yet"
+            return self._key_problem or "saving the cluster key"
         if not self._mesh_follows(cluster):
-            return "has not updated the certificates of the mesh yet"
-        return "is letting calls under the old CA finish" if self._drained_s < math.inf else ""
+            return "updating the certificates of the mesh"
+        return "letting calls under the old CA finish" if self._drained_s < math.inf else ""
 
 
 def _step(of: Rotation | CheckRotationRequest) -> tuple[int, int]:

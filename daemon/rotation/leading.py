@@ -18,6 +18,7 @@ from proto import objects_pb2 as objects
 from proto.rotation_pb2 import CheckRotationRequest, Rotation
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from spec.words import names_text
 
 logger = logging.getLogger(__name__)
 
@@ -25,6 +26,7 @@ logger = logging.getLogger(__name__)
 SETTLE_S = 3.0
 ASK_S_MAX = 2.0
 ASKED_AT_ONCE_MAX = 32
+NAMES_MAX = 10  # for each reason to wait
 
 
 def is_absent(node: objects.Node, rotation: Rotation) -> bool:
@@ -49,8 +51,12 @@ class RotationDriver:
         rotation = cluster_of(self._voter.store).rotation
         if not is_running(rotation) or _step_of(rotation) != self._step:
             return []
-        hosts = [(node.meta.name, self._pending.get(node.meta.id)) for node in self._awaited(rotation)]
-        return [*filter(None, [self._problem]), *sorted(f"{name} {pending}" for name, pending in hosts if pending)]
+        hosts: dict[str, list[str]] = {}
+        for node in self._awaited(rotation):
+            if pending := self._pending.get(node.meta.id):
+                hosts.setdefault(pending, []).append(node.meta.name)
+        lines = (f"{names_text(sorted(names), 'hosts', NAMES_MAX)}: {pending}" for pending, names in hosts.items())
+        return [*filter(None, [self._problem]), *sorted(lines)]
 
     async def _work(self) -> float | None:
         rotation = cluster_of(self._voter.store).rotation
@@ -92,7 +98,7 @@ class RotationDriver:
             try:
                 pending = (await relay(channel, host_method("CheckRotation"), self._step, timeout=ASK_S_MAX)).pending
             except (grpc.aio.AioRpcError, Refused):
-                pending = "does not answer"
+                pending = "no answer"
         self._pending[node.meta.id] = pending
 
 

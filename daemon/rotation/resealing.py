@@ -80,7 +80,8 @@ def _resealed(stored: Any, names: list[str], cluster_id: str, cluster_key: bytes
         except SealBroken as error:
             table = kind_of_message(type(stored)).table
             raise Refused(
-                f"{stored.meta.name} in {table} opens with neither key; remove it or set it again", Kind.NOT_POSSIBLE
+                f"{stored.meta.name} in {table}: it opens with neither key; remove it or set it again",
+                Kind.NOT_POSSIBLE,
             ) from error
         setattr(after, name, seal(cluster_key, plain, context))
         if isinstance(after, objects.TaskFile):

@@ -134,7 +134,7 @@ def _summary(reply: GetRotationReply) -> Iterator[str]:
     if rotation.stolen:
         yield "This rotation also ends all join tokens and other operators' contexts, and replaces the CA of routes."
     elif rotation.key and not rotation.ca:
-        yield f"This rotation does not replace the CA, whose key the old cluster key opened. {AFTER_THEFT}"
+        yield f"This rotation does not replace the CA: a thief would still have its key. {AFTER_THEFT}"
     elif rotation.ca:
         kept = "join tokens and operators' contexts" if rotation.key else "the cluster key, join tokens and contexts"
         yield f"This rotation leaves {kept} valid. {AFTER_THEFT}"
@@ -154,7 +154,7 @@ def _phase(rotation: Rotation) -> str:
 
 
 def _waiting(reply: GetRotationReply) -> str:
-    return f"Waiting: {_listed(list(reply.waiting_for), separator='; ')}." if reply.waiting_for else ""
+    return f"Waiting for {_listed(list(reply.waiting_for), separator='; ')}." if reply.waiting_for else ""
 
 
 def _listed(names: list[str], count: int = 0, separator: str = ", ") -> str:

@@ -185,7 +185,7 @@ def test_the_command_outlasts_the_leader_and_names_a_host_that_it_waits_for(clus
     leader, (frozen, other) = cluster.wait_leader(), cluster.followers()
     frozen.freeze_daemon()
     late = cluster.fairway("auth", "rotate-ca", "--timeout", "4s", "--context", "mine", host=other, ok=False)
-    assert late.returncode == 4 and f"Waiting: {frozen.name} does not answer" in late.stderr
+    assert late.returncode == 4 and f"Waiting for {frozen.name}: no answer" in late.stderr
     frozen.thaw_daemon()
     command = cluster.start("auth", "rotate-ca", "--context", "mine", host=other)
     wait_phase(cluster, PHASES["renew"])

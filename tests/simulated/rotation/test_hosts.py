@@ -138,7 +138,7 @@ def test_a_host_with_a_full_disk_is_named_and_can_be_skipped(cluster: Cluster, m
         cluster.sleep(5)
         reply = cluster.call(cluster.control().GetRotation, GetRotationRequest())
         assert reply.rotation.phase == Rotation.PHASE_TRUST
-        assert reply.waiting_for == [f"{host.name} cannot save the cluster's CAs: No space left on device"]
+        assert reply.waiting_for == [f"{host.name}: cannot save the cluster's CAs: No space left on device"]
         assert start(cluster, skip_nodes=[host.name]).was_running
         wait_phase(cluster)
     cluster.sleep(20)
@@ -161,3 +161,17 @@ def test_voters_of_an_older_release_store_their_public_keys(cluster: Cluster) ->
     cluster.wait_stored(lambda: cluster.node(absent).public_key, "its key is stored")
     rotate(cluster)
     assert_all_current(cluster)
+
+
+@pytest.mark.release
+def test_a_spare_voter_gets_the_key_with_its_vote(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=4)
+    (spare,) = (host for host in cluster.hosts if not cluster.node(host).voter)
+    cluster.sleep(5)  # it is sent the log once, and then no more
+    rotate(cluster)
+    assert "run the command on a host that votes" in cluster.fairway("context", "create", host=spare, ok=False).stderr
+    gone = next(host for host in cluster.followers() if host is not spare)
+    wait_down(cluster, gone)
+    cluster.fairway("node", "rm", "--force", gone.name)
+    cluster.wait_stored(lambda: cluster.node(spare).voter, "the spare votes")
+    assert_all_current(cluster, [spare])

@@ -112,7 +112,7 @@ def test_the_old_key_stays_while_something_cannot_be_sealed_again(make_cluster: 
     cluster.sleep(10)
     reply = cluster.call(cluster.control().GetRotation, GetRotationRequest())
     assert reply.rotation.phase == Rotation.PHASE_RENEW
-    assert reply.waiting_for == ["odd in task_files opens with neither key; remove it or set it again"]
+    assert reply.waiting_for == ["odd in task_files: it opens with neither key; remove it or set it again"]
     cluster.fairway("secret", "rm", "odd")
     wait_phase(cluster)
 
