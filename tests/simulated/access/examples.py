@@ -1,0 +1,222 @@
+"""A tenant with one of everything, and a request that works on it for each method that is about a tenant."""
+
+from __future__ import annotations
+
+import enum
+import socket
+from dataclasses import dataclass, field
+from typing import Any
+from unittest.mock import AsyncMock
+
+import grpc
+import pytest
+import trio
+
+from daemon.context import VoterContext
+from daemon.doctor.host_doctor import HostDoctor
+from daemon.errors import Kind, Refused
+from daemon.ids import new_id
+from daemon.rpc.service import CONTROL, Method
+from daemon.state.tasks import ended, serving
+from proto import objects_pb2 as objects
+from proto.control_pb2_grpc import ControlStub
+from proto.doctor_pb2 import PathObservation
+from proto.host_pb2 import ReadPolicyCountsReply
+from proto.rules.metadata import REFUSAL_CODE, TENANT
+from tests.simulated.access.accounts import add_tenant, put
+from tests.simulated.world import simulation
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.containerd.images import IMAGE, write_archive
+from tests.simulated.world.kernel.network import SimulatedNetwork
+
+METHODS = {each.name: Method.of(each) for each in CONTROL.methods}
+STREAM_S_MAX = 0.2
+PASSED = "passed every check"
+
+APP = """
+name: {app}
+services:
+  web:
+    image: static-web:1
+    init: true
+    command: [sh, -c, "echo {mark}; sleep infinity"]
+    environment: {{PASSWORD: {mark}-hunter2, LOG: {mark}-hunter2}}
+    secrets: [key]
+    deploy: {{labels: {{owner: {mark}}}}}
+  db:
+    image: static-web:1
+    init: true
+    volumes: [data:/data]
+    labels: {{owner: {mark}}}
+  nightly:
+    image: static-web:1
+    command: [echo, {mark}]
+    x-fairway: {{schedule: {{cron: "0 0 1 1 *"}}}}
+    deploy: {{mode: replicated-job}}
+volumes: {{data: {{labels: {{owner: {mark}}}}}}}
+secrets: {{key: {{file: key.txt}}}}
+"""
+
+
+class Needs(enum.Enum):
+    """The narrowest grant with which a request works."""
+
+    APP = enum.auto()  # for the app that it names
+    ANY_APP = enum.auto()  # for any app of the tenant; a list then has only what belongs to that app
+    TENANT = enum.auto()
+
+
+def examples(app: str, archive: bytes = b"") -> dict[str, tuple[Needs, dict[str, Any]]]:
+    """By method: its request, or the first of a stream."""
+    web, db, data = f"{app}/web", f"{app}/db", f"{app}/data"
+    spec = {"container": {"image": IMAGE, "init": True}, "replicas": 1}
+    deploy = {"app": {"name": app, "services": {"web": spec}}}
+    path = {"source": web, "target": db, "port": 8000, "protocol": "tcp"}
+    policy = {"meta": {"name": "new"}, "selects": {"app": app}, "ingress": {}}
+    of_an_app = {
+        "PlanApp": deploy,
+        "DeployApp": deploy,
+        "RemoveApp": {"app": app},
+        "ScaleService": {"service": web, "replicas": 2},
+        "RemoveService": {"service": web},
+        "TriggerJob": {"service": f"{app}/nightly"},
+        "RunOnce": {"service": web},
+        "SteerRollout": {"service": web, "action": "ROLL_BACK"},
+        "ListServices": {"service": web},
+        "ListTasks": {"service": web},
+        "WatchTasks": {"service": web},
+        "Why": {"target": web},
+        "Logs": {"target": web, "tail_lines": -1},
+        "Exec": {"start": {"task_id": web, "command": ["true"]}},
+        "RestartTasks": {"target": web},
+        "StopTask": {"target": web},
+        "SignalTasks": {"target": web, "signal": "SIGHUP"},
+        "RunChaos": {"service": web, "fault": {"kind": "KIND_KILL", "duration_ms": 1000}, "task_count": 1},
+        "Inspect": {"kind": "service", "name": web},
+        "ReadUsage": {"targets": [web]},
+        "ListProcesses": {"target": web},
+        "CopyFrom": {"target": web, "path": "/www"},
+        "CopyTo": {"start": {"target": web, "path": "/www"}},
+        "Forward": {"start": {"target": web, "port": 8000}},
+        "ImportVolume": {"start": {"app": app, "volume": "new"}},
+        "ExportVolume": {"volume": data, "live": True},
+        "ExplainVolume": {"volume": data},
+        "TracePath": path,
+        "TestPolicy": path,
+    }
+    of_any_app = {
+        "CheckShipped": {"app": app},
+        "PruneImages": {},
+        "ListAudit": {},
+        "ListEvents": {"app": app},
+        "LoadImage": {"name": "new:1", "data": archive},
+        "PullImage": {"image": IMAGE},
+        "TagImage": {"image": IMAGE, "name": "new:2"},
+        "InspectImage": {"image": IMAGE},
+        "ListFiles": {"kind": "FILE_KIND_SECRET"},
+        **{
+            name: {}
+            for name in ["ListApps", "ListImages", "ListRegistries", "ListPolicies", "ListRoutes", "ReadTraffic"]
+        },
+    }
+    of_the_tenant = {
+        "RemoveImage": {"image": "unused:1"},
+        "ChangeVolume": {"volume": "shared", "remove": True},
+        "UpdateRegistry": {"registry": "registry.example", "logout": True},
+        "RemoveRegistry": {"registry": "registry.example"},
+        "ApplyPolicies": {"policies": [policy]},
+        "RemovePolicy": {"policy": "counted"},
+        "CreateFile": {"kind": "FILE_KIND_CONFIG", "name": "new", "content": b"text"},
+        "RemoveFile": {"kind": "FILE_KIND_CONFIG", "name": "settings"},
+        "CreatePart": {"part": {"name": "new"}},
+        "RemovePart": {"part": {"name": "shared"}},
+        "CreateObject": {"object": {"webhooks": [{"meta": {"name": "new"}, "sealed_url": b"https://hooks.example/"}]}},
+        "RemoveObject": {"kind": "webhook", "name": "chat"},
+    }
+    groups = {Needs.APP: of_an_app, Needs.ANY_APP: of_any_app, Needs.TENANT: of_the_tenant}
+    return {name: (needs, fields) for needs, group in groups.items() for name, fields in group.items()}
+
+
+def stop_at_the_hosts(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+    """Before a cluster is made, for what it does not simulate. No name resolves, a trace sees nothing, and what a
+    voter asks of a task's host ends with a refusal; the result collects these requests."""
+    passed_on: list[Any] = []
+
+    def unknown(*_: object, **__: object) -> None:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    async def pass_on(_self: object, _node: str, _method: str, asked: Any, *_: object, **__: object) -> None:
+        passed_on.append(await asked() if callable(asked) else asked)
+        raise Refused(PASSED, Kind.NOT_POSSIBLE, PASSED)
+
+    monkeypatch.setattr(simulation, "_refuse_network", unknown)
+    monkeypatch.setattr(SimulatedNetwork, "observe_path", AsyncMock(return_value=PathObservation()))
+    monkeypatch.setattr(HostDoctor, "read_policy_counts", AsyncMock(return_value=ReadPolicyCountsReply()))
+    monkeypatch.setattr(VoterContext, "pass_on", pass_on)
+    return passed_on
+
+
+def populate(cluster: Cluster, tenant: str, apps: dict[str, str]) -> None:
+    """`apps`: name -> a mark that it has in every place that takes free text. The first marks the tenant's own."""
+    mark, folder = next(iter(apps.values())), cluster.folder
+    add_tenant(cluster, tenant, description=mark, quota=objects.Quota(calls_per_second=100_000))
+
+    def fairway(*arguments: str, stdin: str = "") -> None:
+        cluster.fairway(*arguments, "--tenant", tenant, stdin=stdin)
+
+    for name in (IMAGE, "unused:1"):
+        fairway("image", "load", str(write_archive(folder / "image.tar", name, f"{name} of {tenant}")))
+    (folder / "policy.yaml").write_text(
+        f"policies: [{{name: counted, selects: {{labels: {{owner: {mark}}}}}, dry_run: true, ingress: []}}]"
+    )
+    fairway("net", "policy", "apply", str(folder / "policy.yaml"))
+    fairway("config", "create", "settings", "-", stdin=f"{mark}-hunter2")
+    fairway("volume", "create", "shared", "--label", f"owner={mark}")
+    fairway("webhook", "create", "chat", "--url", f"https://{mark}.example/", "--event", "cluster")
+    put(cluster, objects.Registry(meta=objects.Meta(id=new_id(), name="registry.example", tenant=tenant), user=mark))
+    for app, mark in apps.items():
+        (folder / "key.txt").write_text(mark)
+        for version in ("first", mark):  # so that there is one to roll back to
+            text = APP.format(app=app, mark=mark).replace("LOG: ", f"LOG: {version}-")
+            cluster.deploy(text, "--detach", "--tenant", tenant)
+    cluster.poll(lambda: _is_settled(cluster, tenant, 2 * len(apps)), f"the apps of {tenant} run")
+
+
+def _is_settled(cluster: Cluster, tenant: str, count: int) -> bool:
+    tasks = [task for task in cluster.store.table(objects.Task) if task.meta.tenant == tenant and not ended(task)]
+    rollouts = {
+        service.rollout.state for service in cluster.store.table(objects.Service) if service.HasField("rollout")
+    }
+    return len(tasks) == sum(map(serving, tasks)) == count and rollouts <= {objects.Rollout.STATE_DONE}
+
+
+@dataclass
+class Answer:
+    status: grpc.StatusCode = grpc.StatusCode.OK
+    code: str = ""
+    details: str = ""
+    replies: list[Any] = field(default_factory=list)
+
+    @property
+    def text(self) -> str:
+        return "\n".join([self.details, *map(str, self.replies)])
+
+
+async def ask(stub: ControlStub, method: Method, request: Any, tenant: str = "") -> Answer:
+    """A stream is read for a moment only."""
+    answer, descriptor = Answer(), method.descriptor
+    call = getattr(stub, descriptor.name)(
+        iter([request]) if descriptor.client_streaming else request, metadata=[(TENANT, tenant)] if tenant else []
+    )
+    try:
+        if descriptor.server_streaming:
+            with trio.move_on_after(STREAM_S_MAX):
+                async for reply in call:
+                    answer.replies.append(reply)
+            await trio.sleep(0.01)  # until the server has heard of the end
+        else:
+            answer.replies.append(await call)
+    except grpc.aio.AioRpcError as error:
+        answer.status, answer.details = error.code(), error.details()
+        answer.code = dict(tuple(error.trailing_metadata())).get(REFUSAL_CODE, "")
+    return answer
