@@ -25,6 +25,7 @@ from bench import (
     rollout,
     schedule,
     start,
+    tenants,
 )
 from bench.ingress import measure as ingress
 from bench.raft import measure as raft
@@ -65,6 +66,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     ),
     "busy": ("CPU and memory for 50 tasks with health checks and logs, beside Docker", busy.measure),
     "volume": ("starts with volumes; fio in a task beside the bare file system", volume.measure),
+    "tenants": ("a deploy while another tenant floods the API, beside the same deploy alone", tenants.measure),
     "idle": ("memory and CPU of fairwayd, idle and with 50 tasks, beside dockerd", idle.measure),
 }
 SIDES = ("fairway", "swarm", "containerd", "runc", "etcd", "dnsmasq", "unbound", "haproxy", "nginx", "caddy", "envoy")

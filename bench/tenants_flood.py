@@ -1,0 +1,71 @@
+"""Floods the API as the holder of FAIRWAY_TOKEN, until its input ends; then prints how many answers it got."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import itertools
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterator
+
+from bench.fairway_side import IMAGE
+from cli.connection import Cluster, connect
+from cli.failure import CommandFailed
+from proto import control_pb2 as control
+
+REPLICAS = 2  # of each app that is deployed over and over
+CHATTY = "chatty"  # the app whose logs are followed
+
+
+def calls(cluster: Cluster, _number: int) -> Iterator[object]:
+    while True:
+        yield cluster.ask("list").ListTasks(control.ListTasksRequest(all=True))
+
+
+def deploys(cluster: Cluster, number: int) -> Iterator[object]:
+    request = control.DeployAppRequest(app=control.AppSpec(name=f"flood-{number}"))
+    request.app.networks["default"].SetInParent()
+    service = request.app.services["web"]
+    service.replicas, service.container.image = REPLICAS, IMAGE
+    service.networks.append("default")
+    service.container.command.values.extend(["sleep", "1000000"])
+    while True:
+        service.container.environment["ROUND"] = os.urandom(4).hex()
+        yield cluster.ask("deploy").DeployApp(request)
+
+
+def logs(cluster: Cluster, _number: int) -> Iterator[object]:
+    request = control.LogsRequest(target=CHATTY, follow=True, tail_lines=100)
+    return cluster.stream("logs", lambda stub: stub.Logs(request))
+
+
+# Each with the number of threads, which call again as soon as they have an answer.
+KINDS: dict[str, tuple[Callable[[Cluster, int], Iterator[object]], int]] = {
+    "calls": (calls, 32),
+    "deploys": (deploys, 4),
+    "logs": (logs, 150),
+}
+
+
+def main(kind: str) -> None:
+    cluster, answers = connect(argparse.Namespace(context=None, socket=None)), itertools.count()
+    cluster.read("connect").ListApps(control.ListAppsRequest())
+    work, threads = KINDS[kind]
+
+    def flood(number: int) -> None:
+        while True:
+            with contextlib.suppress(CommandFailed):
+                for _ in work(cluster, number):
+                    next(answers)
+
+    for number in range(threads):
+        threading.Thread(target=flood, args=(number,), daemon=True).start()
+    sys.stdin.read()
+    print(next(answers), flush=True)
+    os._exit(0)  # its threads are in the middle of calls
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])
