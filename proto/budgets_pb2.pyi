@@ -100,7 +100,7 @@ class Quota(_message.Message):
     image_bytes: _builtins.int
     """images and project files"""
     calls_per_second: _builtins.int
-    """of each limited identity, on each voter; absent: 100"""
+    """of each limited identity, on each voter; absent: 50"""
     streams: _builtins.int
     """open at once, likewise; absent: 128"""
     def __init__(

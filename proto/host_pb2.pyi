@@ -1013,6 +1013,7 @@ class ReadLogRequest(_message.Message):
     SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
     UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     STREAM_FIELD_NUMBER: _builtins.int
+    SHARE_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     follow: _builtins.bool
     tail_lines: _builtins.int
@@ -1022,6 +1023,8 @@ class ReadLogRequest(_message.Message):
     until_unix_ms: _builtins.int
     """0: to the end"""
     stream: Global___LogStream.ValueType
+    share: _builtins.str
+    """of a limited caller: requests with the same one share a rate of reads"""
     def __init__(
         self,
         *,
@@ -1031,10 +1034,11 @@ class ReadLogRequest(_message.Message):
         since_unix_ms: _builtins.int = ...,
         until_unix_ms: _builtins.int = ...,
         stream: Global___LogStream.ValueType = ...,
+        share: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow", b"follow", "since_unix_ms", b"since_unix_ms", "stream", b"stream", "tail_lines", b"tail_lines", "task_id", b"task_id", "until_unix_ms", b"until_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow", b"follow", "share", b"share", "since_unix_ms", b"since_unix_ms", "stream", b"stream", "tail_lines", b"tail_lines", "task_id", b"task_id", "until_unix_ms", b"until_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -170,7 +170,7 @@ QUOTA = Table(
     Field("routes", "routes", _COUNT, "maximum HTTP routes", "N"),
     Field("secrets", "files", _COUNT, "maximum secrets and configs", "N"),
     Field("images", "image_bytes", Size(), "maximum size of images and project files", "SIZE"),
-    Field("calls", "calls_per_second", Integer(1, 1_000_000), "API calls a second per identity (default 100)", "N"),
+    Field("calls", "calls_per_second", Integer(1, 1_000_000), "API calls a second per identity (default 50)", "N"),
     Field("streams", "streams", Integer(1, 1_000_000), "open streams per identity (default 128)", "N"),
 )
 

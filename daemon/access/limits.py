@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -24,16 +24,16 @@ from proto.rules.callers import Runs
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
 
-CALLS_PER_SECOND_DEFAULT = 100
+CALLS_PER_SECOND_DEFAULT = 50
 STREAMS_DEFAULT = 128
 TENANT_FACTOR = 2  # all identities of a tenant together may do this many times what one may
-BURST_S = 5.0  # unused calls are saved up for so long
+BURST_S = 10.0  # unused calls are saved up for so long
 WAIT_S_MAX = 10.0
-REFUSAL_PAUSE_S = 1.0
+REFUSAL_PAUSE_S = 2.0
 BUDGETS_KEPT_MIN = 1_000  # idle ones are dropped from here on
 
 # What things cost, in calls.
-CHANGE_COST = 25  # a change is planned and committed, and then hosts act on it
+CHANGE_COST = 50  # a change is planned and committed, and then hosts act on it
 MESSAGE_COST = 0.1
 BYTES_PER_CALL = 10 << 10
 RAW_BYTES_PER_CALL = 1 << 20  # of files and terminals, which are passed on unread
@@ -46,7 +46,7 @@ class _Budget:
     owner: str  # in words
     calls_per_second: float = 0.0
     streams_max: int = 0
-    streams: int = 0
+    streams: float = 0
     users: int = 0
     paid_until_s: float = -math.inf
 
@@ -55,9 +55,9 @@ class _Budget:
         self.paid_until_s = max(self.paid_until_s, trio.current_time() - BURST_S) + cost / self.calls_per_second
         return self.paid_until_s
 
-    def problem(self, is_stream: bool) -> str:
-        if is_stream and self.streams >= self.streams_max:
-            return f"{self.owner} has {self.streams} streams open, which is its limit; close one"
+    def problem(self, streams: float) -> str:
+        if streams and self.streams + streams > self.streams_max:
+            return f"{self.owner} has reached its limit of {self.streams_max} open streams; close some"
         if self.paid_until_s > trio.current_time() + WAIT_S_MAX:
             return f"{self.owner} is far above its limit of {self.calls_per_second:g} calls a second; try again later"
         return ""
@@ -68,6 +68,24 @@ class Meter:
     """Of one call. An admin's has no budgets, and never waits."""
 
     budgets: Sequence[_Budget] = ()
+
+    @property
+    def share(self) -> str:
+        """The widest group that it counts for."""
+        return self.budgets[-1].owner if self.budgets else ""
+
+    @contextlib.contextmanager
+    def holding(self, streams: float) -> Iterator[None]:
+        """Raises Refused (EXHAUSTED) where a limit is reached."""
+        if problem := next(filter(None, (budget.problem(streams) for budget in self.budgets)), ""):
+            raise Refused(f"{problem}, or ask an admin to raise the quota", Kind.EXHAUSTED, LIMITED)
+        for budget in self.budgets:
+            budget.users, budget.streams = budget.users + 1, budget.streams + streams
+        try:
+            yield
+        finally:
+            for budget in self.budgets:
+                budget.users, budget.streams = budget.users - 1, budget.streams - streams
 
     async def pay(self, cost: float = 1.0) -> None:
         for budget in self.budgets:  # in turn: a caller that waits for itself does not hold up its tenant
@@ -107,19 +125,17 @@ class Limits:
         budgets = [self._budget(rights.actor, rate, streams)]
         if tenant:
             budgets.append(self._budget(f"tenant {tenant}", rate * TENANT_FACTOR, streams * TENANT_FACTOR))
-        is_stream = method.descriptor.client_streaming or method.descriptor.server_streaming
-        if problem := next(filter(None, (budget.problem(is_stream) for budget in budgets)), ""):
-            await trio.sleep(REFUSAL_PAUSE_S)
-            raise Refused(f"{problem}, or ask an admin to raise the quota", Kind.EXHAUSTED, LIMITED)
-        for budget in budgets:
-            budget.users, budget.streams = budget.users + 1, budget.streams + is_stream
-        try:
-            meter = Meter(budgets)
+        meter = Meter(budgets)
+        with contextlib.ExitStack() as stack:
+            try:
+                stack.enter_context(
+                    meter.holding(method.descriptor.client_streaming or method.descriptor.server_streaming)
+                )
+            except Refused:
+                await trio.sleep(REFUSAL_PAUSE_S)
+                raise
             await meter.pay(CHANGE_COST if method.rule.changes and method.rule.runs is Runs.LEADER else 1)
             yield meter
-        finally:
-            for budget in budgets:
-                budget.users, budget.streams = budget.users - 1, budget.streams - is_stream
 
     def _budget(self, owner: str, calls_per_second: float, streams_max: int) -> _Budget:
         budget = self._budgets.setdefault(owner, _Budget(owner))

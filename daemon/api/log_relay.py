@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -14,6 +14,7 @@ import grpc
 import trio
 
 from daemon import lookup
+from daemon.access.limits import Meter
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.rpc.errors import refusal
@@ -30,6 +31,7 @@ from raft.store import Store
 logger = logging.getLogger(__name__)
 
 TASKS_MAX = 200
+STREAMS_PER_TASK = 0.5  # of a limited caller's quota
 FOLLOW_LOOK_S = 1.0
 OUTAGE_SAID_S = 5.0  # a daemon that is only restarted is not worth a word
 ANSWER_S_MAX = 10.0
@@ -40,7 +42,10 @@ PassOn = Callable[[host.LogChunk], Awaitable[None]]
 class LogRelay:
     """One request for logs; runs on any voter."""
 
-    def __init__(self, context: VoterContext, store: Store, request: control.LogsRequest, send: Send) -> None:
+    def __init__(
+        self, context: VoterContext, store: Store, request: control.LogsRequest, send: Send, meter: Meter
+    ) -> None:
+        self._meter = meter
         self._context = context
         self._store = store
         self._request = request
@@ -136,6 +141,7 @@ class LogRelay:
             since_unix_ms=request.since_unix_ms,
             until_unix_ms=request.until_unix_ms,
             stream=request.stream,
+            share=self._meter.share,
         )
         lost_s, said = 0.0, False
         _go_on(ask, place, request.since_unix_ms)
@@ -171,14 +177,16 @@ class LogRelay:
         self, task: objects.Task, ask: host.ReadLogRequest, place: LogPlace, pass_on: PassOn
     ) -> tuple[Refused | None, bool]:
         """Why it ended before its end, and whether there was an answer."""
-        heard, stream = False, None
+        heard, held = False, ExitStack()
         try:
             if task.spec.container.logging.driver == objects.Logging.DRIVER_NONE:
                 message = "nothing is kept of what it writes: its service's logging has the driver none"
                 raise Refused(message, Kind.NOT_FOUND)
             node = self._context.node(task.node_id)
-            stream = self._context.host(node).ReadLog(ask)
-            calling: Any = stream
+            held.enter_context(self._meter.holding(STREAMS_PER_TASK))
+            await self._meter.pay()
+            calling: Any = self._context.host(node).ReadLog(ask)
+            held.callback(calling.cancel)
             while (chunk := await call(calling.read())) is not grpc.aio.EOF:
                 heard = True
                 lines = [line for line in chunk.lines if place.is_new(line)]
@@ -193,8 +201,7 @@ class LogRelay:
         except ConnectionAbortedError as error:
             return Refused(f"the log ends here: {error}", Kind.UNAVAILABLE), heard
         finally:
-            if stream is not None:
-                stream.cancel()
+            held.close()
         return None, heard
 
 

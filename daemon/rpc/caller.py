@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any
 from urllib.parse import unquote
 
@@ -16,6 +17,7 @@ from daemon.rpc.trust import OpenCalls
 
 logger = logging.getLogger(__name__)
 
+CERTIFICATES_CACHED_MAX = 256
 CALLER_KEY = "fairway-caller"  # metadata of a call that a voter passes on to the leader
 ORIGIN_KEY = "fairway-origin"  # the same
 
@@ -65,11 +67,16 @@ def caller_of(context: grpc.aio.ServicerContext[Any, Any], cluster_id: str | Non
             Kind.DENIED,
         )
     try:
-        certificate = x509.load_pem_x509_certificate(chain[0])
-        return Caller(parse_peer(certificate_der(certificate), cluster_id), certificate=certificate)
+        return _holder_of(chain[0], cluster_id)
     except ValueError as error:
         logger.warning("refused a call from %s: %s", context.peer(), error)
         raise Refused(f"the call was refused: {error}", Kind.DENIED) from error
+
+
+@lru_cache(CERTIFICATES_CACHED_MAX)
+def _holder_of(pem: bytes, cluster_id: str) -> Caller:
+    certificate = x509.load_pem_x509_certificate(pem)
+    return Caller(parse_peer(certificate_der(certificate), cluster_id), certificate=certificate)
 
 
 def forwarded_actor(context: grpc.aio.ServicerContext[Any, Any]) -> str:

@@ -19,6 +19,7 @@ class LogChoice:
     since_unix_ms: int = 0
     until_unix_ms: int = 0  # this moment included; 0: no end
     stream: str = ""  # "stdout" or "stderr"; empty: both
+    share: str = ""  # see read_pace.py
 
     @property
     def counts_all(self) -> bool:

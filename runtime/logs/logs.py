@@ -30,6 +30,7 @@ from runtime.logs.choice import ALL, LogChoice
 from runtime.logs.intake import TAKE_BYTES_MAX, path_of
 from runtime.logs.live import STREAMS, LiveLog, Output
 from runtime.logs.policy import LogPolicy, usual
+from runtime.logs.read_pace import ReadPace
 from runtime.logs.reader import LogReader
 from runtime.logs.rounds import Rounds
 from runtime.logs.shipping import LogShipping, Shipment
@@ -60,6 +61,7 @@ class TaskLogs:
         self._left_out_lines = 0  # of logs that have ended
         self._settled = False
         self._shipping = LogShipping(nursery, self.change_of, self._note)
+        self.read_pace = ReadPace()
         self._rounds = Rounds(self._limiter)
         nursery.start_soon(self._rounds.run)
 
@@ -406,6 +408,7 @@ class LogLines:
             self._reader = await trio.to_thread.run_sync(LogReader, self._folder, self._choice, self._follow)
         changed = self._logs.change_of(self._task_id)  # before reading: no change goes unseen
         lines = await trio.to_thread.run_sync(self._reader.read)
+        await self._logs.read_pace.wait(self._choice.share, len(lines or ()))
         if lines is not None:
             self._pending.extend(filter(self._choice.has, lines))
             return True

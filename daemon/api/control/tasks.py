@@ -55,7 +55,7 @@ class ControlTasks:
             await call.meter.pay()
 
     async def logs(self, request: control.LogsRequest, call: Call, send: Send) -> None:
-        await LogRelay(call, call.store, request, send).run()
+        await LogRelay(call, call.store, request, send, call.meter).run()
 
     async def exec(self, receive: Receive, call: Call, send: Send) -> None:
         first: host.ExecInput | None = await receive()

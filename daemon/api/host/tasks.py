@@ -83,4 +83,5 @@ class TasksApi:
 
 
 def _choice(request: host.ReadLogRequest) -> LogChoice:
-    return LogChoice(request.tail_lines, request.since_unix_ms, request.until_unix_ms, _STREAMS[request.stream])
+    stream = _STREAMS[request.stream]
+    return LogChoice(request.tail_lines, request.since_unix_ms, request.until_unix_ms, stream, request.share)

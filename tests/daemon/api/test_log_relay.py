@@ -10,6 +10,7 @@ import pytest
 import trio
 import trio.testing
 
+from daemon.access.limits import Meter
 from daemon.api import log_relay
 from daemon.api.log_relay import LogRelay
 from daemon.errors import Kind, Refused
@@ -98,7 +99,7 @@ def relayed(
             seen.extend(f"{chunk.app}/{chunk.task_name} {each.text.decode()}" for each in chunk.lines)
 
         with trio.move_on_after(60):
-            await LogRelay(context, stored(tasks), request, send).run()  # type: ignore[arg-type]
+            await LogRelay(context, stored(tasks), request, send, Meter()).run()  # type: ignore[arg-type]
         return seen
 
     async def direct(awaitable: Awaitable[Any]) -> Any:

@@ -2,20 +2,32 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 
 import grpc
 import pytest
 import trio
+import trio.testing
 
 from daemon.access.limits import BURST_S, TENANT_FACTOR
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.control_pb2_grpc import ControlStub
+from runtime.logs.read_pace import READS_PER_S_MAX, ReadPace
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.containerd.images import write_archive
 
 RATE, STREAMS, FLOOD_S = 4, 2, 10
+CHATTY = """
+name: shop
+services:
+  web:
+    image: static-web:1
+    command: [sh, -c, "echo tick; sleep infinity"]
+    deploy: {replicas: 3}
+"""
 
 
 @pytest.fixture
@@ -81,7 +93,40 @@ def test_streams_are_bounded_and_count_only_while_they_are_open(cluster: Cluster
     ci = add_account(cluster, "ci", grant("viewer", "red"))
     followers = [cluster.start("events", "--follow", "--context", ci.name) for _ in range(STREAMS)]
     cluster.sleep(1)
-    assert "user/ci has 2 streams open, which is its limit" in ci.fairway("events", ok=False).stderr
+    assert "user/ci has reached its limit of 2 open streams" in ci.fairway("events", ok=False).stderr
     followers[0].interrupt()
     cluster.sleep(1)
     ci.fairway("events")
+
+
+def test_each_followed_task_counts_as_half_a_stream(cluster: Cluster) -> None:
+    cluster.fairway("image", "load", str(write_archive(cluster.folder / "image.tar")), "--tenant", "red")
+    cluster.deploy(CHATTY, "--tenant", "red")
+    follower = cluster.start(
+        "logs", "--follow", "shop", "--context", add_account(cluster, "ci", grant("viewer", "red")).name
+    )
+    cluster.sleep(5)
+    follower.interrupt()
+    shown = follower.result()
+    assert shown.stdout.count("tick") == 3
+    assert (shown.stdout + shown.stderr).count("has reached its limit of 2 open streams") == 1
+
+
+def test_a_host_reads_logs_for_each_tenant_at_a_bounded_rate() -> None:
+    pace, reads = ReadPace(), Counter[str]()
+
+    async def follow(share: str, pause_s: float) -> None:
+        while True:
+            await pace.wait(share)
+            reads[share] += 1
+            await trio.sleep(pause_s)
+
+    async def main() -> None:
+        with trio.move_on_after(9.95):
+            async with trio.open_nursery() as nursery:
+                for share in ["red"] * 300 + ["blue"] + [""] * 20:
+                    nursery.start_soon(follow, share, 0.1)
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert (reads["blue"], reads[""]) == (100, 2000)
+    assert 10 * READS_PER_S_MAX < reads["red"] <= 15 * READS_PER_S_MAX
