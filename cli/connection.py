@@ -17,13 +17,14 @@ from urllib.parse import quote
 
 import grpc
 
-from cli import context_expiry, context_refresh, context_rotation, contexts
+from cli import contexts
+from cli.credentials import ca_rotation, expiry, renewal
 from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.printing.plain_replies import without_colours
-from cli.reaching import ssh
-from cli.reaching.addresses import SOCKET_DEFAULT, host_port, race, why_unreachable
-from cli.reaching.call_errors import explain, is_final, is_refused_by_tls, refusal_code
-from cli.reaching.targets import Target, choose_target, stored_target
+from cli.transport import ssh
+from cli.transport.addresses import SOCKET_DEFAULT, host_port, race, why_unreachable
+from cli.transport.call_errors import explain, is_final, is_refused_by_tls, refusal_code
+from cli.transport.targets import Target, choose_target, stored_target
 from proto import control_pb2_grpc
 from proto.contexts_pb2 import GetContextReply
 from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, TENANT
@@ -295,7 +296,7 @@ class Cluster:
                 reply = _get_context(target, place, channel)
                 if reply.new_ca_due and renews and target.folder is not None:
                     with contextlib.closing(channel):
-                        pem = context_rotation.renewed(target.folder, target.context, target.pem, channel)
+                        pem = ca_rotation.renewed(target.folder, target.context, target.pem, channel)
                     self.target = replace(target, pem=pem)
                     return self._open_best(asked, places, False)
                 if reply.has_leader:
@@ -328,22 +329,19 @@ class Cluster:
 def _get_context(target: Target, place: str, channel: grpc.Channel) -> GetContextReply:
     """Also updates the stored context. Raises RpcError."""
     control = control_pb2_grpc.ControlStub(channel)
-    reply = control.GetContext(context_refresh.question(target.pem), timeout=CONNECT_SECONDS_MAX)
+    reply = control.GetContext(renewal.question(target.pem), timeout=CONNECT_SECONDS_MAX)
     if reply.has_leader and target.folder is not None:
-        context_refresh.refresh(target.folder, target.context, target.pem, place, reply, control)
-        context_rotation.remember_join_port(target.folder, target.context, reply.join_port)
+        renewal.refresh(target.folder, target.context, target.pem, place, reply, control)
+        ca_rotation.remember_join_port(target.folder, target.context, reply.join_port)
     return reply
 
 
 def _blame_context(target: Target, message: str) -> str:
     if target.folder is None:
         return message
-    validity = context_expiry.Validity.of(target.pem["certificate"])
+    validity = expiry.Validity.of(target.pem["certificate"])
     problem = validity.problem(target.context) if validity is not None else ""
-    return (
-        problem
-        or f"{message}. After a rotation of the CA, a context must reach a join port once; {context_expiry.WAY_BACK}"
-    )
+    return problem or f"{message}. After a rotation of the CA, a context must reach a join port once; {expiry.WAY_BACK}"
 
 
 def _check_tenants(stub: control_pb2_grpc.ControlStub, tenant: str) -> None:

@@ -120,7 +120,7 @@ Global___MaintenanceStep: _TypeAlias = MaintenanceStep  # noqa: Y015
 
 @_typing.final
 class MaintenanceSpec(_message.Message):
-    """spec/maintenance.py describes each field"""
+    """spec/maintenance/runs.py describes each field"""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -400,7 +400,7 @@ Global___Maintenance: _TypeAlias = Maintenance  # noqa: Y015
 
 @_typing.final
 class MaintenanceSchedule(_message.Message):
-    """spec/maintenance.py describes 4 to 7"""
+    """spec/maintenance/runs.py describes 4 to 7"""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from spec import container, maintenance, network
+from spec import container, network
 from spec.app import NETWORK, VOLUME
 from spec.balance import BALANCE
 from spec.devices import DEVICES
@@ -16,6 +16,7 @@ from spec.http.routes import ROUTE
 from spec.http.service import HTTP, MESH, TABLE
 from spec.jobs import KIND
 from spec.lifecycle import LIFECYCLE
+from spec.maintenance import runs
 from spec.pages import DOCS
 from spec.placement import PLACEMENT
 from spec.resources import RESOURCES
@@ -49,8 +50,8 @@ def parts() -> dict[str, list[str]]:
     """The generated parts by their names. Each is where a page has its name."""
     return {
         **{f"options of {row.word}": _options(form_of(row.form)) for row in STORED if row.form},
-        "options of a run": _options(maintenance.RUN),
-        "options of a schedule": _options(maintenance.CALENDAR),
+        "options of a run": _options(runs.RUN),
+        "options of a schedule": _options(runs.CALENDAR),
         "options of a tenant": _options(TENANT),
         "options of a quota": _options(QUOTA),
         "keys": _keys(),

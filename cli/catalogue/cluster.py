@@ -232,14 +232,14 @@ CLUSTER: tuple[Command, ...] = (
     ),
     Command(
         "context ls",
-        "cli.commands.contexts:ls",
+        "cli.commands.contexts.manage:ls",
         "List contexts.",
         ("fairway context ls",),
         (QUIET, OUTPUT),
     ),
     Command(
         "context create",
-        "cli.commands.contexts:create",
+        "cli.commands.contexts.manage:create",
         "Create a context for a new admin. Run it as root on a voter; it needs no leader and no working context.",
         (
             "fairway context create",
@@ -264,7 +264,7 @@ CLUSTER: tuple[Command, ...] = (
     ),
     Command(
         "context add",
-        "cli.commands.contexts:add",
+        "cli.commands.contexts.manage:add",
         "Add a context that connects through SSH, as root or as a user with sudo.",
         (
             "fairway context add prod ssh://root@host-1",
@@ -279,7 +279,7 @@ CLUSTER: tuple[Command, ...] = (
     ),
     Command(
         "context update",
-        "cli.commands.contexts:update",
+        "cli.commands.contexts.manage:update",
         "Change the addresses of a context. It learns those of the voters by itself.",
         ("fairway context update prod --add-address fairway.example.com:7443",),
         (
@@ -296,7 +296,7 @@ CLUSTER: tuple[Command, ...] = (
     ),
     Command(
         "context use",
-        "cli.commands.contexts:use",
+        "cli.commands.contexts.manage:use",
         "Set the current context.",
         ("fairway context use prod", "fairway context use --none"),
         (
@@ -306,21 +306,21 @@ CLUSTER: tuple[Command, ...] = (
     ),
     Command(
         "context rm",
-        "cli.commands.contexts:rm",
+        "cli.commands.contexts.manage:rm",
         "Remove a context.",
         ("fairway context rm prod",),
         (option("name", metavar="CONTEXT"),),
     ),
     Command(
         "context export",
-        "cli.commands.contexts:export",
+        "cli.commands.contexts.manage:export",
         "Export a context, including its private key, to standard output.",
         ("fairway context export prod > prod.json",),
         (option("name", metavar="CONTEXT"),),
     ),
     Command(
         "context import",
-        "cli.commands.contexts:load",
+        "cli.commands.contexts.manage:load",
         "Import a context.",
         ("fairway context import prod.json",),
         (
@@ -330,7 +330,7 @@ CLUSTER: tuple[Command, ...] = (
     ),
     Command(
         "context dial-stdio",
-        "cli.commands.dial_stdio:run",
+        "cli.commands.contexts.dial_stdio:run",
         "Connect standard input and output to the daemon of this host. SSH contexts run this command.",
         ("fairway context dial-stdio",),
     ),

@@ -35,7 +35,7 @@ MAINTENANCE: tuple[Command, ...] = (
         flag("--dry-run", help="only show what would happen to each host and its tasks"),
         DETACH,
         OUTPUT,
-        form="spec.maintenance:RUN",
+        form="spec.maintenance.runs:RUN",
     ),
     _command("ls", "List maintenance runs.", ("",), QUIET, OUTPUT),
     _command(
@@ -64,7 +64,7 @@ MAINTENANCE: tuple[Command, ...] = (
         ("monthly --window 'second Tuesday 02:00-05:00' --time-zone Europe/Berlin --reboot-if-needed",),
         option("name", metavar="SCHEDULE", help="name of the schedule"),
         OUTPUT,
-        form="spec.maintenance:SCHEDULE",
+        form="spec.maintenance.runs:SCHEDULE",
     ),
     _command("schedule ls", "List schedules with their next window.", ("",), QUIET, OUTPUT),
     _command(

@@ -24,5 +24,5 @@ UPGRADE = Command(
         DETACH,
         OUTPUT,
     ),
-    form="spec.maintenance:UPGRADE",
+    form="spec.maintenance.runs:UPGRADE",
 )

@@ -6,8 +6,9 @@ import argparse
 import os
 import sys
 
-from cli import context_expiry, contexts
+from cli import contexts
 from cli.connection import Cluster, connect, connect_local
+from cli.credentials import expiry
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, EXIT_WARNINGS, CommandFailed
 from cli.printing import output, words
 from proto import control_pb2, doctor_pb2
@@ -49,7 +50,7 @@ def _expiring_contexts(cluster: Cluster) -> list[str]:
         warnings = [
             (each, warning)
             for each in known.known.values()
-            if (validity := context_expiry.of_context(known, each)) and (warning := validity.warning(each.name))
+            if (validity := expiry.of_context(known, each)) and (warning := validity.warning(each.name))
         ]
         if not warnings:
             return []

@@ -19,11 +19,11 @@ from cli.progress import maintenance as progress
 from cli.shipping.package import add_package
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, SteerMaintenanceRequest
-from spec import maintenance as rules
 from spec.encodings import NotText, read_text
+from spec.maintenance import runs as rules
+from spec.maintenance.windows import Calendar
 from spec.problems import At, Findings
 from spec.table import Table
-from spec.windows import Calendar
 
 
 def run(options: argparse.Namespace) -> int:

@@ -7,7 +7,7 @@ import argparse
 from cli.commands.maintenance import read_options, start
 from cli.connection import connect
 from proto.maintenance_pb2 import StartMaintenanceRequest
-from spec.maintenance import UPGRADE
+from spec.maintenance.runs import UPGRADE
 
 
 def upgrade(options: argparse.Namespace) -> int:

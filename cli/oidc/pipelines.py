@@ -12,10 +12,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
-from cli.exchange import Answer
+from cli.credentials.exchange import Answer
+from cli.credentials.token_session import TokenSession
 from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.oidc.steps import Result, take_step
-from cli.token_target import TokenSession
 from proto.accounts_api_pb2 import Ticket
 from proto.formats import keys, tickets
 from proto.oidc_pb2 import OidcProvider, OidcReply, OidcStep

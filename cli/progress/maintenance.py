@@ -15,7 +15,7 @@ from cli.progress.live import Live
 from proto import control_pb2
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
-from spec.maintenance import DEADLINE_MS, has_ended, hosts_in, step_of
+from spec.maintenance.runs import DEADLINE_MS, has_ended, hosts_in, step_of
 
 LOOK_SECONDS = 0.25
 ANSWER_SECONDS_MAX = 5.0  # the host that is asked may be the one that reboots

@@ -12,7 +12,7 @@ from cli.feature_level import SHIPPING_LEVEL, require_level
 from cli.shipping.packing import CannotPack, pack
 from cli.shipping.sending import send_if_missing
 from proto.maintenance_pb2 import StartMaintenanceRequest
-from spec.maintenance import may_reboot
+from spec.maintenance.runs import may_reboot
 
 ASKED = "upgrade Fairway"
 BESIDE_BYTES_MAX = 4096  # of a digest's or signature's file

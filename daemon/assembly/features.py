@@ -37,6 +37,7 @@ from daemon.api.control.permissions import ControlPermissions
 from daemon.api.control.policies import ControlPolicies
 from daemon.api.control.project_files import ControlShipped
 from daemon.api.control.registries import ControlRegistries
+from daemon.api.control.rotation import ControlRotation
 from daemon.api.control.routes import ControlRoutes
 from daemon.api.control.secrets import ControlFiles
 from daemon.api.control.standalone import ControlStandalone
@@ -79,7 +80,6 @@ from daemon.oidc.exchange import OidcExchange
 from daemon.pulling.blob_sending import BlobSending
 from daemon.pulling.wanted_pulls import WantedPulls
 from daemon.rotation.catching_up import CatchingUp
-from daemon.rotation.control import ControlRotation
 from daemon.rotation.following import Follower
 from daemon.rotation.leading import RotationDriver
 from daemon.rotation.returning_clients import trade_certificate

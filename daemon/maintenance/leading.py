@@ -30,7 +30,7 @@ from proto.process import clock
 from raft.status import RaftStatus
 from raft.store import Store
 from raft.transaction import TransactionBuilder
-from spec.maintenance import step_of
+from spec.maintenance.runs import step_of
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSpec, SteerMaintenanceRequest
 from raft.store import Store
-from spec.maintenance import HOSTS_MAX, action_text, has_ended, hosts_in, step_of, step_text
+from spec.maintenance.runs import HOSTS_MAX, action_text, has_ended, hosts_in, step_of, step_text
 
 OPEN_RUNS_MAX = 10
 ENDED_RUNS_KEPT_MAX = 30

@@ -11,8 +11,8 @@ from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule
 from proto.rules.cron import CHANGE_MAX
 from raft.store import Store
-from spec.maintenance import hosts_in, step_of
-from spec.windows import Calendar
+from spec.maintenance.runs import hosts_in, step_of
+from spec.maintenance.windows import Calendar
 
 SCHEDULES_MAX = 50
 

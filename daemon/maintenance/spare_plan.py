@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import MaintenanceSpec
-from spec.maintenance import may_reboot
+from spec.maintenance.runs import may_reboot
 from spec.words import names_text
 
 

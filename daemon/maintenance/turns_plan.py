@@ -16,7 +16,7 @@ from daemon.state.reasons import ZONE_LABEL
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
 from raft.store import Store
-from spec.maintenance import hosts_in, step_of
+from spec.maintenance.runs import hosts_in, step_of
 from spec.words import duration_text, names_text
 
 Question = tuple[str, str, int]

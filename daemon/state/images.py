@@ -15,7 +15,7 @@ from raft.view import whole
 from runtime.errors import InvalidRequest
 from runtime.images.names import normalise_reference, with_digest
 from spec.app import DEFAULT_TENANT
-from spec.maintenance import has_ended
+from spec.maintenance.runs import has_ended
 
 
 class ImageScope(NamedTuple):

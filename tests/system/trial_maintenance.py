@@ -13,7 +13,7 @@ from cli.failure import EXIT_PAUSED
 from daemon.maintenance import steps_plan as steps
 from lab.cluster import Lab
 from proto.maintenance_pb2 import MaintenanceStep
-from spec.maintenance import step_text
+from spec.maintenance.runs import step_text
 from tests.system.cluster import APP, ROOT, Cluster
 from tests.system.conftest import keep_logs, unique_name
 from tests.system.maintained import COUNTING, cordoned, patch_and_reboot_all, tidy, times_run

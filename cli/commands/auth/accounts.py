@@ -8,7 +8,7 @@ from typing import Any
 
 from cli.commands.auth.grants import account_name, grant_of, grants_table, grants_text
 from cli.connection import connect
-from cli.exchange import parse_address
+from cli.credentials.exchange import parse_address
 from cli.failure import EXIT_OK
 from cli.feature_level import ACCESS_LEVEL, require_level
 from cli.moments import option_duration_ms

@@ -5,14 +5,15 @@ from __future__ import annotations
 import argparse
 import os
 
-from cli import contexts, exchange
+from cli import contexts
 from cli.commands.auth.grants import grants_text
 from cli.commands.auth.own import unused_name
+from cli.credentials import exchange
+from cli.credentials.token_session import with_addresses_of
 from cli.failure import EXIT_USAGE, CommandFailed
 from cli.oidc import device_flow, pipelines, sessions
 from cli.oidc.steps import parse_link, take_step
 from cli.printing import output
-from cli.token_target import with_addresses_of
 from proto.accounts_api_pb2 import Ticket
 from proto.formats import keys
 from proto.oidc_pb2 import OidcProvider, OidcStep

@@ -8,10 +8,11 @@ import re
 import sys
 from pathlib import Path
 
-from cli import contexts, exchange
+from cli import contexts
 from cli.commands.auth.command_rights import action_of
 from cli.commands.auth.grants import grants_table, grants_text
 from cli.connection import connect
+from cli.credentials import exchange
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto.accounts_api_pb2 import CheckAccessRequest, GetCallerRequest

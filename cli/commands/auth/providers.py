@@ -7,9 +7,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from cli import exchange
 from cli.commands.auth.grants import grant_of, grants_text
 from cli.connection import connect
+from cli.credentials import exchange
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import output, words

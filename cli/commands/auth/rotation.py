@@ -9,8 +9,9 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
-from cli import context_rotation, contexts
+from cli import contexts
 from cli.connection import Cluster, connect
+from cli.credentials import ca_rotation
 from cli.failure import EXIT_INTERRUPTED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import output, words
@@ -74,7 +75,7 @@ def _start(cluster: Cluster, asked: str, request: StartRotationRequest) -> int:
         _say("A rotation is running already.")
     if reply.operator_certificate_pem and folder is not None:
         pem = {"certificate": reply.operator_certificate_pem, "key": keys.private_key_pem(key), "ca": reply.ca_pem}
-        context_rotation.store(folder, name, pem)
+        ca_rotation.store(folder, name, pem)
     return reply.rotation.number
 
 

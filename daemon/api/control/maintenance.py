@@ -22,7 +22,7 @@ from proto.process import clock
 from raft.schema import without_secrets
 from raft.store import Store
 from raft.view import whole
-from spec.maintenance import run_problems, schedule_problems
+from spec.maintenance.runs import run_problems, schedule_problems
 
 
 class ControlMaintenance:

@@ -23,9 +23,9 @@ from cryptography.x509.oid import NameOID
 from cli import contexts
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.reaching import addresses
-from cli.reaching.ssh import Destination
-from cli.reaching.targets import Target, choose_target
+from cli.transport import addresses
+from cli.transport.ssh import Destination
+from cli.transport.targets import Target, choose_target
 from proto import control_pb2
 from proto.process import durable
 from tests.cli.conftest import Ended

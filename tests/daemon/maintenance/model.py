@@ -15,7 +15,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceSpec, ProgramStatus, SteerMaintenanceRequest, VerifyHostReply
 from raft.features import FEATURE_LEVEL
-from spec.maintenance import step_of, step_text
+from spec.maintenance.runs import step_of, step_text
 from tests.daemon.cluster_model import ClusterModel
 
 READY, DOWN = objects.NODE_STATE_READY, objects.NODE_STATE_DOWN

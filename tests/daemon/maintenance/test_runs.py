@@ -19,7 +19,7 @@ from daemon.state.tasks import alive, gone
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceSpec, MaintenanceStep
-from spec.maintenance import step_text
+from spec.maintenance.runs import step_text
 from tests.daemon.cluster_model import GIB, app_spec, service_spec, with_volume
 from tests.daemon.maintenance.model import DOWN, READY, Maintained
 from tests.tiers import scaled

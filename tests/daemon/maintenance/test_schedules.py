@@ -10,8 +10,8 @@ import pytest
 from daemon.maintenance import steps_plan as steps
 from daemon.maintenance.schedules_plan import plan_window, remove_schedule, set_schedule
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
-from spec.maintenance import schedule_problems
-from spec.windows import Calendar
+from spec.maintenance.runs import schedule_problems
+from spec.maintenance.windows import Calendar
 from tests.daemon.maintenance.model import Maintained
 
 

@@ -16,8 +16,9 @@ from typing import Any
 import outcome
 
 import cli.main
-from cli import connection, exchange
-from cli.reaching.addresses import probed
+from cli import connection
+from cli.credentials import exchange
+from cli.transport.addresses import probed
 from daemon.identity.places import place_text
 from tests.simulated.world.wires.channel import BlockingChannel
 from tests.simulated.world.wires.http2 import Credentials

@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Mapping
 
-from cli import exchange
+from cli.credentials import exchange
 from cli.failure import EXIT_UNREACHABLE, CommandFailed
 from proto.accounts_api_pb2 import Ticket
 from proto.formats import keys, tickets

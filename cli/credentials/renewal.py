@@ -9,7 +9,8 @@ from pathlib import Path
 
 import grpc
 
-from cli import context_expiry, contexts
+from cli import contexts
+from cli.credentials import expiry
 from cli.failure import CommandFailed
 from cli.printing import output
 from proto.contexts_pb2 import GetContextReply, GetContextRequest, RenewContextRequest
@@ -39,8 +40,8 @@ def refresh(
         ends_unix_ms = reply.certificate_expires_unix_ms
         if reply.ca_pem:
             output.warn(f"the cluster's CA is changing, and context {name} cannot follow: {failure}")
-        elif context_expiry.ends_soon(ends_unix_ms):
-            output.warn(f"context {name} expires on {context_expiry.date(ends_unix_ms)} and was not renewed: {failure}")
+        elif expiry.ends_soon(ends_unix_ms):
+            output.warn(f"context {name} expires on {expiry.date(ends_unix_ms)} and was not renewed: {failure}")
 
 
 def _renewed(name: str, control: ControlStub) -> dict[str, bytes]:
@@ -53,7 +54,7 @@ def _renewed(name: str, control: ControlStub) -> dict[str, bytes]:
         reply = control.RenewContext(request, timeout=RENEW_SECONDS_MAX)
     except grpc.RpcError as error:
         raise CommandFailed("", error.details() or "the leader does not answer") from error
-    validity = context_expiry.Validity.of(reply.certificate_pem)
+    validity = expiry.Validity.of(reply.certificate_pem)
     if validity is None or validity.problem(name):  # it would stop working when the leader's clock is corrected
         raise CommandFailed("", "the new certificate is not valid now; check the clocks of this machine and the hosts")
     return {"certificate": reply.certificate_pem, "key": private_key_pem(key), "ca": reply.ca_pem}

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import grpc
 
-from cli import context_expiry, contexts
+from cli import contexts
+from cli.credentials import expiry
 from cli.failure import EXIT_FAILED, CommandFailed
 from proto.contexts_pb2 import RenewContextRequest
 from proto.control_pb2_grpc import ControlStub
@@ -44,7 +45,7 @@ def traded(folder: Path, name: str, pem: Pem, hosts: Sequence[str]) -> Pem:
     """At the join port of one of these voters, which have refused the context. Unchanged where a rotation is not the
     reason. Raises CommandFailed where the cluster does not take the context back."""
     # Slow to load, and most commands need none.
-    from cli import exchange
+    from cli.credentials import exchange
     from proto.accounts_api_pb2 import ExchangeRequest, Ticket, VoterAddress
     from proto.formats.authorities import fingerprints
 
@@ -56,7 +57,7 @@ def traded(folder: Path, name: str, pem: Pem, hosts: Sequence[str]) -> Pem:
     except exchange.ExchangeRefused as refused:
         if refused.reply.code not in (CA_REPLACED, "revoked", "expired"):
             return pem
-        raise CommandFailed(f"context {name}", f"{refused}; {context_expiry.WAY_BACK}", EXIT_FAILED) from None
+        raise CommandFailed(f"context {name}", f"{refused}; {expiry.WAY_BACK}", EXIT_FAILED) from None
     except (CommandFailed, ValueError):
         return pem
     return _adopted(folder, name, pem, credential.certificate_pem, credential.ca_certificate_pem)

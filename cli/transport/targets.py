@@ -7,11 +7,12 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
-from cli import context_rotation, contexts
+from cli import contexts
+from cli.credentials import ca_rotation
 from cli.failure import CommandFailed
 from cli.oidc import sessions
-from cli.reaching import ssh
-from cli.reaching.addresses import SOCKET_DEFAULT, host_port
+from cli.transport import ssh
+from cli.transport.addresses import SOCKET_DEFAULT, host_port
 
 
 @dataclass(frozen=True)
@@ -59,8 +60,8 @@ def _has_token(environment: Mapping[str, str]) -> bool:
 
 
 def _token_target(environment: Mapping[str, str]) -> Target:
+    from cli.credentials.token_session import TokenSession
     from cli.oidc.pipelines import PipelineSession  # both are slow to load
-    from cli.token_target import TokenSession
 
     if _has_token(environment) and "FAIRWAY_LOGIN" in environment:
         raise CommandFailed("", "FAIRWAY_TOKEN and FAIRWAY_LOGIN are both set; unset one")
@@ -90,4 +91,4 @@ def stored_target(known: contexts.Contexts, name: str) -> Target:
 def _with_traded_certificate(target: Target) -> Target:
     assert target.folder is not None
     hosts = [host_port(address)[0] for address in target.addresses]
-    return replace(target, pem=context_rotation.traded(target.folder, target.context, target.pem, hosts))
+    return replace(target, pem=ca_rotation.traded(target.folder, target.context, target.pem, hosts))

@@ -9,9 +9,9 @@ from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSched
 from proto.rules.cron import parse_zone
 from spec.forms import Form
 from spec.kinds import Choice, Duration, Flag, Integer, Text, Texts, read_by
+from spec.maintenance.windows import parse_blackout, parse_window
 from spec.problems import At, Findings
 from spec.table import Field, Table
-from spec.windows import parse_blackout, parse_window
 from spec.words import bytes_text
 
 HOSTS_MAX = 2_000  # of one run

@@ -11,9 +11,10 @@ import sys
 import tempfile
 from pathlib import Path
 
-from cli import context_expiry, contexts
+from cli import contexts
+from cli.credentials import expiry
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.reaching import ssh
+from cli.transport import ssh
 
 _ADDRESS = re.compile(r"(?:\w[\w.-]{0,252}|\[[0-9A-Fa-f:.]+\])(?::(?P<port>\d{1,5}))?", re.ASCII)
 
@@ -32,13 +33,13 @@ def ls(options: argparse.Namespace) -> int:
         return EXIT_OK
     items, rows = [], []
     for context in ordered:
-        validity = context_expiry.of_context(known, context)
+        validity = expiry.of_context(known, context)
         ends_unix_ms, warning = (validity.ends_unix_ms, validity.warning(context.name)) if validity else (0, "")
         current = context.name == known.current
         items.append(
             {**dataclasses.asdict(context), "current": current, "expires_unix_ms": ends_unix_ms, "warning": warning}
         )
-        expires = context_expiry.date(ends_unix_ms) if validity else "-"
+        expires = expiry.date(ends_unix_ms) if validity else "-"
         rows.append(("*" if current else "", context.name, ",".join(context.addresses), expires))
     if options.output == "json":
         output.print_json(items)
@@ -152,7 +153,7 @@ def rm(options: argparse.Namespace) -> int:
 def export(options: argparse.Namespace) -> int:
     from cli.connection import Cluster
     from cli.printing import output
-    from cli.reaching.targets import stored_target
+    from cli.transport.targets import stored_target
 
     target = stored_target(_known(), options.name)
     if not target.is_ssh:

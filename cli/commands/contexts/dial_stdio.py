@@ -12,8 +12,8 @@ import subprocess
 import threading
 
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_UNREACHABLE, CommandFailed
-from cli.reaching.addresses import SOCKET_DEFAULT, why_unreachable
-from cli.reaching.ssh import CHUNK_BYTES, GREETING, REMOTE_COMMAND
+from cli.transport.addresses import SOCKET_DEFAULT, why_unreachable
+from cli.transport.ssh import CHUNK_BYTES, GREETING, REMOTE_COMMAND
 
 
 def run(options: argparse.Namespace) -> int:

@@ -1,0 +1,1 @@
+"""How the CLI gets its certificate and keeps it valid."""
