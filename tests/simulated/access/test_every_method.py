@@ -13,8 +13,9 @@ from typing import Any
 import grpc
 import pytest
 
+from daemon.access.admission import admit
 from daemon.access.call import Call
-from daemon.access.rights import EXPIRED, MISSING_RIGHT, REVOKED
+from daemon.access.rights import EXPIRED, MISSING_RIGHT, REVOKED, Rights
 from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of, open_authority
 from daemon.identity.certificates import CertificateAuthority
@@ -24,7 +25,9 @@ from daemon.rpc.service import Method
 from proto.accounts_pb2 import Grant
 from proto.control_pb2 import ListAppsRequest
 from proto.rules.callers import Scope
+from proto.rules.metadata import ALL_TENANTS
 from proto.rules.roles import ROLES, Verb, role_name
+from raft.store import Store
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.access.examples import METHODS, PASSED, Answer, Needs, ask, examples, populate, stop_at_the_hosts
 from tests.simulated.world.cluster import Cluster
@@ -154,3 +157,12 @@ def test_every_method_refuses_every_bad_credential(cluster: Cluster) -> None:
         status = DENIED if code else grpc.StatusCode.UNAVAILABLE  # TLS refuses it
         assert cluster.simulation.call(codes, holder.control(), seconds_max=600) == {(status, code, 0)}, name
     assert has_worked(cluster.simulation.call(ask, good.control(), METHODS["ListApps"], ListAppsRequest()))
+
+
+def test_only_lists_cover_all_tenants() -> None:
+    """A plan sees the whole of the tenants that its call reaches, and its errors may name what it sees."""
+    rights = Rights("user/anna", (grant("developer", "red"),))
+    for name in ("PlanApp", "CheckShipped", "DeployApp", "CopyFrom", "ExportVolume"):
+        with pytest.raises(Refused, match="one tenant at a time"):
+            admit(Store(), rights, METHODS[name].rule, ALL_TENANTS)
+    assert admit(Store(), rights, METHODS["ListTasks"].rule, ALL_TENANTS).reaches("red")
