@@ -28,12 +28,16 @@ def apply(store: Store, revision: int) -> None:
     store.apply(TransactionBuilder().put(policy).build(f"r{revision}", "test", 1), revision)
 
 
+def leading(revision: int) -> RaftMember:
+    return RaftMember(role="leader", quorum=True, applied_revision=revision)
+
+
 def answers(
     monkeypatch: pytest.MonkeyPatch,
     *,
     leader: Leader | None = OTHER,
     voters: tuple[str, ...] = ("self", "other"),
-    seen: Callable[[], RaftMember] = lambda: RaftMember(applied_revision=2),
+    seen: Callable[[], RaftMember] = lambda: leading(2),
     catches_up: bool = True,
 ) -> tuple[bool, float]:
     """What a follower at revision 1 says, and after how many seconds; half a second later it stands at revision 2."""
@@ -75,7 +79,7 @@ def answers(
 
 def test_a_follower_answers_once_it_has_what_the_leader_has(monkeypatch: pytest.MonkeyPatch) -> None:
     assert answers(monkeypatch) == (True, pytest.approx(0.5))
-    assert answers(monkeypatch, seen=lambda: RaftMember(applied_revision=1)) == (True, pytest.approx(0))
+    assert answers(monkeypatch, seen=lambda: leading(1)) == (True, pytest.approx(0))
 
 
 def test_the_leader_answers_where_a_follower_may_be_behind(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -83,7 +87,8 @@ def test_the_leader_answers_where_a_follower_may_be_behind(monkeypatch: pytest.M
         raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), grpc.aio.Metadata())
 
     assert answers(monkeypatch, catches_up=False) == (False, pytest.approx(CATCH_UP_S_MAX))
-    for changes in ({"leader": None}, {"leader": SELF}, {"voters": ("other",)}, {"seen": silent}):
+    deposed = [{"seen": lambda: RaftMember(role="follower", quorum=True)}, {"seen": lambda: RaftMember(role="leader")}]
+    for changes in ({"leader": None}, {"leader": SELF}, {"voters": ("other",)}, {"seen": silent}, *deposed):
         assert answers(monkeypatch, **cast(Any, changes)) == (False, pytest.approx(0)), changes
 
 

@@ -30,6 +30,7 @@ class World:
         self.hit: list[str] = []
         self.meanwhile: Callable[[], object] = lambda: None
         self.context = Mock(store=self.model.store, under_experiment=set(), pass_on=self._pass_on, node_name=str)
+        self.context.audit = AsyncMock()
         self.context.current_store = AsyncMock(return_value=self.model.store)
 
     async def _pass_on(self, _node: str, _method: str, asked: Any, send: Any = None, **_: Any) -> None:

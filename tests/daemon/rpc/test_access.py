@@ -71,11 +71,12 @@ def test_every_method_says_who_may_call_it() -> None:
 
 
 def test_a_worker_may_call_no_more_than_it_needs() -> None:
-    """What it may ask is bound to its own tasks, key and volumes, images, or the routes that it serves."""
+    """What it may ask is bound to its own tasks, key and volumes, images, the routes that it serves, or revocations
+    that the cluster has signed."""
     found = {path for path, callers in paths() if Who.WORKER in callers and "grpc.health" not in path}
     asked = ("Session", "FindLeader", "RenewCertificate", "LeaveCluster", "ReadBlob", "FindBlobs", "ReadTaskFiles")
     claims = ("RenewClaims", "Promise", "ListPoints", "WriteCopy")
-    assert found == {f"/fairway.v1.Host/{name}" for name in (*asked, "ReadProxySecrets", *claims)}
+    assert found == {f"/fairway.v1.Host/{name}" for name in (*asked, "ReadProxySecrets", "ReturnRevocations", *claims)}
 
 
 class Answers:
@@ -110,6 +111,7 @@ class Served:
             SimpleNamespace(
                 identity=identity,
                 trust=Trust(identity),
+                revocations=SimpleNamespace(check=lambda _peer: None),
                 voter=SimpleNamespace(
                     store=store,
                     leadership=self.leadership,
