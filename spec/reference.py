@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from proto.rules.callers import METHODS, Scope
+from proto.rules.roles import Verb, least_role
 from spec import container, network
 from spec.app import NETWORK, VOLUME
 from spec.balance import BALANCE
@@ -54,12 +57,24 @@ def parts() -> dict[str, list[str]]:
         "options of a schedule": _options(runs.CALENDAR),
         "options of a tenant": _options(TENANT),
         "options of a quota": _options(QUOTA),
+        "methods": _methods(),
         "keys": _keys(),
         "keys of http": _described((field.key, field) for field in TABLE.fields),
         "keys of a route": _described(ROUTE.rows()),
         "keys of mesh": _described(row for row in MESH.rows() if row[0].startswith("allow")),
         "missing keys": _table([(f"`{key}`", f"{why[0].upper()}{why[1:]}") for key, why in sorted(HINTS.items())]),
     }
+
+
+def _methods() -> list[str]:
+    """One row for each right and scope."""
+    where = {Scope.OWN: "any grant", Scope.TENANT: "the tenant or app", Scope.CLUSTER: "the cluster"}
+    rules = sorted(METHODS["fairway.v1.Control"].items())
+    rows = ["| right | least role | needed for | gRPC methods |", "| --- | --- | --- | --- |"]
+    for verb, scope in itertools.product(Verb, where):
+        if names := [name for name, rule in rules if (rule.verb, rule.scope) == (verb, scope)]:
+            rows.append(f"| `{verb.value}` | `{least_role(verb)}` | {where[scope]} | {', '.join(names)} |")
+    return rows
 
 
 def _options(form: Table) -> list[str]:
