@@ -90,6 +90,8 @@ from daemon.volumes.serving import VolumeServing
 from daemon.webhooks import AuditSender, WebhookSender
 from net.addresses import tunnel_mac
 from proto import objects_pb2 as objects
+from raft.cluster_level import level_of
+from raft.features import ACCESS_LEVEL
 
 
 def audit(parts: Parts) -> Iterator[Feature]:
@@ -174,7 +176,9 @@ def joining(parts: Parts) -> Iterator[Feature]:
     def place() -> LeaderPlace | None:
         leader = voter.leader()
         node = voter.store.get(objects.Node, leader.node_id) if leader is not None else None
-        return None if node is None else LeaderPlace(node.meta.id, node.address, node.join_port)
+        if node is None:
+            return None
+        return LeaderPlace(node.meta.id, node.address, node.join_port, level_of(voter.store) >= ACCESS_LEVEL)
 
     registration = Registration(parts.identity, lambda: voter.leading().writer, tunnel_mac)
     server = JoinServer(

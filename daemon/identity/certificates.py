@@ -216,7 +216,10 @@ def load_certificate(pem: bytes) -> x509.Certificate:
     """Raises ValueError: too large, or no certificate in PEM."""
     if len(pem) > CERTIFICATE_BYTES_MAX:
         raise ValueError(f"the certificate is larger than {CERTIFICATE_BYTES_MAX} bytes")
-    return x509.load_pem_x509_certificate(pem)
+    try:
+        return x509.load_pem_x509_certificate(pem)
+    except x509.InvalidVersion as error:
+        raise ValueError(str(error)) from error
 
 
 def certificate_pem(certificate: x509.Certificate) -> bytes:

@@ -1,7 +1,8 @@
 """The join port: lets hosts in, and gives clients their certificates. The leader answers; other voters relay to it.
 
 One exchange a connection, TLS 1.3 with this node's certificate: greeting, request, reply (proto/host.proto).
-A relayed exchange is encrypted from the host to the leader; the relaying voter sees none of it.
+A relayed exchange is encrypted from the host to the leader; the relaying voter sees none of it, and only
+adds the client's address.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from daemon.identity.identity import Identity
 from daemon.identity.tls import NodeTls
 from daemon.joining.join_frames import REQUEST_BYTES_MAX, FrameError, receive_frame, send_frame
 from daemon.joining.join_limits import Connection, Connections, JoinLimits, Tally
-from daemon.joining.join_relay import relay
+from daemon.joining.join_relay import Incoming, relay
 from daemon.rpc.errors import is_removal
 from proto import host_pb2
 from proto.accounts_api_pb2 import ExchangeReply, ExchangeRequest
@@ -45,6 +46,7 @@ class LeaderPlace:
     node_id: str
     address: str
     join_port: int
+    reads_origins: bool = False  # an older build would take a JoinOrigin for broken TLS
 
 
 class JoinServer:
@@ -53,7 +55,8 @@ class JoinServer:
     `leader` says at each connection who leads, None where nobody is known to; `register(request, address of
     the peer)` is called only while this node leads. `authorities`: as in Cluster. `renew_alone` answers a request
     without a token while no leader can. `is_genuine` tells whether a request has a valid proof, and `is_voter` whether
-    an address is a voter's: strangers who share an address with those do not use up their limits.
+    an address is a voter's, which may speak for other addresses. Strangers who share an address with those do not use
+    up their limits.
     """
 
     def __init__(
@@ -110,18 +113,37 @@ class JoinServer:
                 return  # gone before it was looked at
             scope = trio.CancelScope()
             connection = Connection(address, scope.cancel)
-            if not self._open.admit(connection, self._is_voter(address)):
-                self._log(address, "too many connections to the join port: one from %s was closed", address)
-                return
             try:
                 with scope:
-                    await self._answer_or_relay(stream, address)
-            except (FrameError, trio.BrokenResourceError, trio.ClosedResourceError) as error:
+                    await self._serve(Incoming(stream), connection)
+            except (FrameError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError) as error:
+                address = connection.address
                 self._log(address, "the connection of %s to the join port failed: %s", address, _cause(error))
             except Exception:
-                logger.exception("answering %s on the join port failed", address)
+                logger.exception("answering %s on the join port failed", connection.address)
             finally:
                 self._open.remove(connection)
+
+    async def _serve(self, stream: Incoming, connection: Connection) -> None:
+        from_voter = self._is_voter(connection.address)
+        if not self._admit(connection, from_voter):
+            return
+        with trio.fail_after(self._limits.exchange_ms_max / 1000):
+            origin = await stream.receive_origin()
+        if origin and from_voter:
+            self._open.remove(connection)
+            connection.address = origin
+            if not self._admit(connection, False):
+                return
+        await self._answer_or_relay(stream, connection.address, was_relayed=bool(origin))
+
+    def _admit(self, connection: Connection, from_voter: bool) -> bool:
+        if self._open.admit(connection, from_voter):
+            return True
+        self._log(
+            connection.address, "too many connections to the join port: one from %s was closed", connection.address
+        )
+        return False
 
     def _log(self, address: str, text: str, *values: object) -> None:
         """What strangers can cause must not flood the log."""
@@ -130,13 +152,13 @@ class JoinServer:
             self._logged.note(address, now_ms)
             logger.info(text, *values)
 
-    async def _answer_or_relay(self, stream: trio.SocketStream, address: str) -> None:
+    async def _answer_or_relay(self, stream: Incoming, address: str, was_relayed: bool) -> None:
         place = self._leader()
         if place is None:
             await self._answer(stream, address, "the cluster has no leader at the moment; try again in some seconds")
         elif place.node_id == self._identity.node_id:
             await self._answer(stream, address, "")
-        elif place.address == address and self._open.count(address) > RELAYED_TO_SENDER_MAX:
+        elif was_relayed or (place.address == address and self._open.count(address) > RELAYED_TO_SENDER_MAX):
             # A client may run on the leader's host. But so many mean that two voters take each other for the leader.
             await self._answer(stream, address, "the cluster is just choosing its leader; try again in some seconds")
         else:
@@ -144,21 +166,24 @@ class JoinServer:
                 with trio.fail_after(self._limits.relay_connect_ms_max / 1000):
                     upstream = await self._sockets.connect(place.address, place.join_port)
             except (OSError, trio.TooSlowError) as error:
-                logger.warning("cannot relay a join to the leader at %s: %s", place.address, error)
+                self._log(address, "cannot relay a join to the leader at %s: %s", place.address, error)
                 where = f"{place.address} port {place.join_port}"
                 problem = f"the leader at {where} cannot be reached from here; try again"
                 await self._answer(stream, address, problem)
                 return
-            await relay(stream, upstream, self._limits.relay_bytes_max, self._limits.relay_ms_max)
+            async with upstream:
+                if place.reads_origins:
+                    await send_frame(upstream, host_pb2.JoinOrigin(address=address))
+                await relay(stream, upstream, self._limits.relay_bytes_max, self._limits.relay_ms_max)
 
-    async def _answer(self, stream: trio.SocketStream, address: str, problem: str) -> None:
+    async def _answer(self, stream: Incoming, address: str, problem: str) -> None:
         """The whole exchange; with a `problem` that is the reply, whatever the host asks."""
         secure = trio.SSLStream(stream, self._tls.join_server_context(), server_side=True)
         with trio.move_on_after(self._limits.exchange_ms_max / 1000) as scope:
             await send_frame(secure, self._greeting())
             request = await receive_frame(secure, host_pb2.JoinRequest, REQUEST_BYTES_MAX)
         if scope.cancelled_caught:
-            logger.info("%s was too slow on the join port", address)
+            self._log(address, "%s was too slow on the join port", address)
             return
         if request.HasField("exchange"):
             reply = host_pb2.JoinReply(exchange=await self._exchange(request.exchange, address, problem))
@@ -200,7 +225,7 @@ class JoinServer:
         except Refused as refused:
             if refused.kind is Kind.DENIED:
                 self._wrong_tokens.note(address, trio.current_time() * 1000)
-            logger.info("%s (%r) was not let in: %s", address, request.name[:64], refused.message)
+            self._log(address, "%s (%r) was not let in: %s", address, request.name[:64], refused.message)
             return host_pb2.JoinReply(error=refused.message, removed=is_removal(refused))
         except trio.TooSlowError:
             return host_pb2.JoinReply(error="the cluster did not commit the new host in time; try again")

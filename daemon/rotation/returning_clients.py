@@ -18,6 +18,8 @@ from proto.formats.authorities import bundle_of, issuer_among
 from proto.process import clock
 from proto.rules.metadata import CA_REPLACED
 
+CERTIFICATE_BYTES_MAX = 2 << 10  # twice ours; `issuer_among` keeps thousands, and here strangers send them
+
 
 async def trade_certificate(
     voter: VoterContext, memory: RevocationMemory, request: ExchangeRequest, _address: str
@@ -47,6 +49,8 @@ def _holder(cluster: objects.Cluster, pem: bytes, key: object, now_unix_ms: int)
     """A certificate that has expired stays so."""
     earlier = [x509.load_pem_x509_certificate(each.certificate_pem) for each in cluster.authorities[:-1]]
     try:
+        if len(pem) > CERTIFICATE_BYTES_MAX:
+            raise ValueError(f"it is larger than {CERTIFICATE_BYTES_MAX} bytes")
         certificate = certificates.load_certificate(pem)
         if (issuer := issuer_among(certificate, earlier)) is None or certificate.public_key() != key:
             raise ValueError("it is not from an earlier CA of this cluster, or for another key")

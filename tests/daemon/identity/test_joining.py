@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import base64
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
@@ -16,7 +18,7 @@ from daemon.errors import Refused
 from daemon.identity import tokens
 from daemon.identity.certificates import certificate_der, parse_peer
 from daemon.identity.identity import Identity
-from daemon.identity.keys import certificate_request_pem, new_private_key
+from daemon.identity.keys import certificate_request_pem, new_private_key, requested_key
 from daemon.joining.join_client import join_cluster
 from daemon.joining.join_frames import REPLY_BYTES_MAX, receive_frame, send_frame
 from daemon.joining.join_limits import JoinLimits, Tally
@@ -40,10 +42,10 @@ def within_deadline(main: Callable[[], Awaitable[None]]) -> None:
 
 
 @asynccontextmanager
-async def join_port(cluster: SmallCluster, limits: JoinLimits | None = None) -> AsyncIterator[int]:
+async def join_port(cluster: SmallCluster, limits: JoinLimits | None = None, **options: Any) -> AsyncIterator[int]:
     """A leader's join port."""
     place = LeaderPlace(cluster.identity.node_id, ADDRESS, 1)
-    server = JoinServer(cluster.identity, cluster.register, lambda: place, Sockets(), limits)
+    server = JoinServer(cluster.identity, cluster.register, lambda: place, Sockets(), limits, **options)
     async with trio.open_nursery() as nursery:
         yield await nursery.start(server.run, ADDRESS, 0)
         nursery.cancel_scope.cancel()
@@ -223,11 +225,14 @@ def test_without_a_leader_in_reach_the_host_is_told(tmp_path: Path, place: Leade
     within_deadline(main)
 
 
-async def secure_stream(port: int) -> trio.SSLStream[trio.SocketStream]:
+async def secure_stream(port: int, origin: str = "") -> trio.SSLStream[trio.SocketStream]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    stream = trio.SSLStream(await trio.open_tcp_stream(ADDRESS, port), context)
+    plain = await trio.open_tcp_stream(ADDRESS, port)
+    if origin:
+        await send_frame(plain, host_pb2.JoinOrigin(address=origin))
+    stream = trio.SSLStream(plain, context)
     await stream.do_handshake()
     await receive_frame(stream, host_pb2.JoinGreeting, REPLY_BYTES_MAX)
     return stream
@@ -267,6 +272,31 @@ def test_garbage_oversize_frames_and_silent_clients_are_cut_off(tmp_path: Path) 
         assert cluster.registered_from == [ADDRESS]
 
     within_deadline(main)
+
+
+def test_only_a_voter_may_name_another_origin(tmp_path: Path) -> None:
+    cluster = SmallCluster(tmp_path)
+
+    async def main() -> None:
+        for from_voter, expected in ((False, ADDRESS), (True, JOINER)):
+            async with join_port(cluster, is_voter=lambda _, answer=from_voter: answer) as port:
+                stream = await secure_stream(port, origin=JOINER)
+                await send_frame(stream, host_pb2.JoinRequest(token_id="x", certificate_request_pem=_some_request()))
+                await receive_frame(stream, host_pb2.JoinReply, REPLY_BYTES_MAX)
+                await trio.aclose_forcefully(stream)
+                assert cluster.registered_from[-1] == expected
+                async with await trio.open_tcp_stream(ADDRESS, port) as plain:
+                    await send_frame(plain, host_pb2.JoinOrigin(address="no address"))
+                    assert await is_closed(plain)
+
+    within_deadline(main)
+
+
+def test_a_request_of_an_unknown_version_is_refused() -> None:
+    first, *body, last = _some_request().splitlines(keepends=True)
+    changed = base64.b64decode(b"".join(body)).replace(b"\2\1\0", b"\2\1\5", 1)
+    with pytest.raises(ValueError, match="cannot be used"):
+        requested_key(first + base64.encodebytes(changed) + last)
 
 
 def test_a_client_that_stalls_after_the_handshake_is_cut_off(tmp_path: Path) -> None:
