@@ -449,7 +449,7 @@ class AccountProof(_message.Message):
     MASKED_SECRET_FIELD_NUMBER: _builtins.int
     account_id: _builtins.str
     masked_secret: _builtins.bytes
-    """see proto/formats/tickets.py; a user who has accepted the invitation needs none"""
+    """see proto/formats/tickets.py"""
     def __init__(
         self,
         *,

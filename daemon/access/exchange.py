@@ -66,7 +66,7 @@ def credential(store: Store, identity: Identity, account: Account, key: keys.Pub
 
 
 class AccountExchange:
-    """For tokens, invitations, and the keys of users."""
+    """For tokens and invitations."""
 
     def __init__(self, voter: VoterContext, memory: RevocationMemory) -> None:
         self._voter = voter
@@ -95,17 +95,16 @@ class AccountExchange:
 
 
 def _proven(store: Store, request: ExchangeRequest, key: keys.PublicKey, now_unix_ms: int) -> Account:
-    """Raises Refused (DENIED). Only a caller who has the secret or the key learns anything about the account."""
+    """Raises Refused (DENIED). Only a caller who has the secret learns anything about the account."""
     account = store.get(Account, request.account.account_id) or Account()
     secret = tickets.mask(request.account.masked_secret, account.secret_sha256, request.certificate_request_pem)
-    has_key = account.public_key_sha256 == keys.public_key_sha256(key)
-    if not has_key and not hmac.compare_digest(tickets.digest(secret), account.secret_sha256):
+    if not hmac.compare_digest(tickets.digest(secret), account.secret_sha256):
         problem = "the cluster does not know this credential: it was replaced or removed; ask an admin for a new one"
         raise Refused(problem, Kind.DENIED, REVOKED)
     rights_of(store, PeerIdentity(PeerKind.ACCOUNT, account.meta.id), now_unix_ms)
     if 0 < account.invitation_expires_unix_ms <= now_unix_ms:
         raise Refused("the invitation has expired; ask an admin for a new one", Kind.DENIED, EXPIRED)
-    if account.public_key_sha256 and not has_key:
+    if account.public_key_sha256 not in (b"", keys.public_key_sha256(key)):
         raise Refused(
             "the invitation was already used. If that was not you, ask an admin to run "
             f"`fairway auth revoke {account.meta.name}` and to invite you again",

@@ -62,19 +62,24 @@ def knows_key(account: Account, key: PublicKey) -> bool:
 
 
 def is_unrecorded(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
-    """An operator that a renewal would record: the first one, one whose voter was lost too early, or one that is newer
-    than a restored backup."""
-    if peer.kind is not PeerKind.OPERATOR or level_of(store) < ACCESS_LEVEL:
+    """Whether a renewal would put a key on record, as a rotation of the CA needs: that of the first operator, of one
+    whose voter was lost too early, or any that is newer than a restored backup."""
+    if level_of(store) < ACCESS_LEVEL:
         return False
-    account = store.table(Account).unique("name", peer.name)
-    return account is None or (account.kind == Account.KIND_OPERATOR and not knows_key(account, key))
+    if (account := account_of(store, peer)) is not None:
+        return not knows_key(account, key)
+    return peer.kind is PeerKind.OPERATOR and store.table(Account).unique("name", peer.name) is None
 
 
 def plan_new_key(store: Store, peer: PeerIdentity, key: PublicKey, new_id: Callable[[], str]) -> TransactionBuilder:
     if peer.kind is PeerKind.OPERATOR and level_of(store) >= ACCESS_LEVEL:
         return plan_admin(store, RecordAdminRequest(name=peer.name, public_key_sha256=public_key_sha256(key)), new_id)
-    account = account_of(store, peer)
-    return TransactionBuilder().put(_with_key(account, public_key_sha256(key))) if account else TransactionBuilder()
+    if (account := account_of(store, peer)) is None:
+        return TransactionBuilder()
+    account = _with_key(account, public_key_sha256(key))
+    if account.invitation_expires_unix_ms:  # it was accepted after the backup that this state comes from
+        account.public_key_sha256, account.invitation_expires_unix_ms = public_key_sha256(key), 0
+    return TransactionBuilder().put(account)
 
 
 def plan_admin(store: Store, admin: RecordAdminRequest, new_id: Callable[[], str]) -> TransactionBuilder:

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 
 from cli import connection, contexts
 from daemon.identity.authority import cluster_of, open_authority
-from daemon.identity.keys import new_private_key, private_key_pem
+from daemon.identity.keys import new_private_key, private_key_pem, public_key_sha256
 from daemon.ids import new_id
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Grant, Role
@@ -68,8 +68,9 @@ class Holder:
 
 def add_account(cluster: Cluster, name: str, *grants: Grant, **fields: Any) -> Holder:
     account = Account(meta=objects.Meta(id=new_id(), name=name), kind=Account.KIND_USER, grants=grants, **fields)
-    put(cluster, account)
     leader, key = cluster.wait_leader(), new_private_key()
+    account.public_key_sha256 = public_key_sha256(key.public_key())
+    put(cluster, account)
     identity = leader.daemon.parts.identity
     authority = open_authority(cluster_of(cluster.store), identity.cluster_key)
     now_unix_ms = leader.clock.unix_ns() // 1_000_000

@@ -6,6 +6,7 @@ import json
 import shlex
 import textwrap
 from collections.abc import Callable
+from copy import deepcopy
 from typing import Any
 
 import pytest
@@ -20,14 +21,15 @@ from daemon.access.rights import rights_of
 from daemon.errors import Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind
 from daemon.joining.join_limits import JoinLimits
+from proto.accounts_api_pb2 import AccountProof, ExchangeRequest
 from proto.accounts_pb2 import Account, Revocation
 from proto.contexts_pb2 import GetContextRequest
 from proto.control_pb2 import RaftStatusRequest
-from proto.formats import tickets
+from proto.formats import keys, tickets
 from proto.rules.callers import METHODS
 from proto.rules.roles import ROLES, Verb
 from raft.features import ACCESS_LEVEL
-from tests.simulated.access.accounts import add_account, add_tenant, create_token, grant, with_token
+from tests.simulated.access.accounts import add_account, add_tenant, create_token, grant, put, with_token
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.wires.sockets import SimulatedSockets
 
@@ -93,6 +95,40 @@ def test_a_lost_reply_does_not_use_up_an_invitation(single: Cluster, monkeypatch
     single.hosts[0].jump_clock(7200)
     mailed = "\r\n".join(textwrap.wrap(f"fairway {' '.join(line)}", 72, break_on_hyphens=False))
     assert "You are user/anna" in single.fairway("auth", "accept", "-", stdin=mailed).stdout
+
+
+def test_an_invitation_that_a_restore_reopens_is_closed_by_its_user(single: Cluster) -> None:
+    """Compare openbao/openbao#522."""
+    line = invite(single, "anna")
+    backed_up = deepcopy(single.store.table(Account).unique("name", "anna"))
+    context = single.json(*line)["context"]
+    put(single, backed_up)
+    single.fairway("ls", "--context", context)
+    assert states(single)["anna"] == "active"
+    assert "already used" in refusal(single, *line)
+    single.fairway("auth", "rotate-ca")
+    single.fairway("ls", "--context", context)
+
+
+def test_the_key_of_an_expired_context_gets_no_certificate(single: Cluster) -> None:
+    """Compare smallstep/certificates#177."""
+    line = invite(single, "anna")
+    name, ticket = single.json(*line)["context"], tickets.decode(tickets.INVITATION, line[-1])
+    pem = contexts.read_pem(known := contexts.read(single.folder / "config"), known.find(name))
+    request_pem = keys.certificate_request_pem(keys.load_private_key(pem["key"]))
+    request = ExchangeRequest(certificate_request_pem=request_pem, account=AccountProof(account_id=ticket.account_id))
+    with pytest.raises(Refused, match="does not know this credential"):
+        single.simulation.call(single.hosts[0].daemon.parts.exchanges["account"], request, "")
+
+
+def test_a_relayed_exchange_is_audited_with_the_address_of_the_client(cluster: Cluster) -> None:
+    """Compare gravitational/teleport#15521."""
+    (relay, client), token = cluster.followers(), create_token(cluster, "ci", "--role", "viewer")
+    with with_token(token, address=relay.address):
+        cluster.fairway("ls", host=client)
+    cluster.sleep(2)
+    records = map(json.loads, cluster.fairway("audit", "-o", "json").stdout.splitlines())
+    assert [each["origin"] for each in records if each["action"] == "exchange"] == [client.address]
 
 
 def test_a_name_can_be_used_again_without_reviving_its_old_credential(single: Cluster) -> None:
@@ -268,7 +304,7 @@ def test_strangers_at_the_join_port_keep_nobody_out(make_cluster: Callable[..., 
     cluster.sleep(1)
     for _ in range(limits.wrong_tokens_max + 1):
         said = cluster.fairway("join", relay.address, "--token", wrong, host=newcomer, ok=False).stderr
-    assert "too many wrong tokens" in said
+    assert f"too many wrong tokens came from {newcomer.address}" in said  # compare learnhouse/learnhouse#961
     idle = [
         cluster.simulation.call(SimulatedSockets(host.wires.owner(None)).connect, relay.address, relay.config.join.port)
         for host in cluster.hosts
