@@ -29,7 +29,7 @@ def follow(
     """The replies of `invoke`. With `again`, a connection that is lost after it was good is made anew and
     `invoke` called again: it starts where the caller got to. Raises CommandFailed."""
     heard: float | None = None
-    backoff = _BACKOFF_SECONDS_MIN
+    backoff, first = _BACKOFF_SECONDS_MIN, True
     while True:
         opened = math.inf
         try:
@@ -42,10 +42,13 @@ def follow(
         except CommandFailed as failure:
             if time.monotonic() - opened > QUIET_SECONDS_MIN:
                 heard, backoff = time.monotonic(), _BACKOFF_SECONDS_MIN
-            if not again or heard is None or failure.exit_code != EXIT_UNREACHABLE:
+            if not again or failure.exit_code != EXIT_UNREACHABLE:
                 raise
-            if time.monotonic() - heard > OUTAGE_SECONDS_MAX:
+            # A young, quiet stream that a rotation or a restart ends looks like one that was refused.
+            may_have_run = first and opened < math.inf
+            if not may_have_run and (heard is None or time.monotonic() - heard > OUTAGE_SECONDS_MAX):
                 raise
+        first = False
         cluster.reconnect()
         time.sleep(backoff)
         backoff = min(backoff * 2, _BACKOFF_SECONDS_MAX)

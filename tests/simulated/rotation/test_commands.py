@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable
+from typing import Any
 
 import grpc
 import pytest
@@ -23,6 +24,7 @@ from proto.control_pb2_grpc import LocalStub
 from proto.host_pb2 import FindLeaderRequest
 from proto.host_pb2_grpc import HostStub
 from proto.rotation_pb2 import StartRotationRequest
+from tests.simulated.access.accounts import create_token, with_token
 from tests.simulated.rotation.rotating import (
     PHASES,
     api,
@@ -35,6 +37,19 @@ from tests.simulated.rotation.rotating import (
 )
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.wires.http2 import Credentials
+
+LATE_TALKER = """
+name: talker
+services:
+  web: {image: "static-web:1", init: true, command: [sh, -c, "sleep 30; echo late; sleep infinity"]}
+"""
+SLOW_STARTER = """
+services:
+  web:
+    image: static-web:1
+    command: [sh, -c, "sleep 20; touch /tmp/up; sleep infinity"]
+    healthcheck: {test: "test -e /tmp/up", interval: 5s, retries: 20}
+"""
 
 
 def refusal(cluster: Cluster, method: Callable[..., object], request: object) -> str:
@@ -98,6 +113,34 @@ def test_contexts_and_tokens_outlast_rotations(
     assert "does not replace the CA" in cluster.fairway("auth", "rotate-key").stdout
     assert watching.stdout.count("rotated") == 3 and not watching.done
     assert cluster.json("auth", "rotation")["rotation"]["number"] == 3
+
+
+def test_logs_events_and_a_waiting_deploy_carry_on(cluster: Cluster, image: None) -> None:
+    """Each begins shortly before the old CA is dropped, and has nothing to say until afterwards."""
+    cluster.deploy(LATE_TALKER)
+    cluster.fairway("context", "create", "mine")
+    token, follower = create_token(cluster, "ci", "--role", "deployer"), cluster.followers()[0]
+    (cluster.folder / "slow.yaml").write_text(SLOW_STARTER)
+    start(cluster)
+
+    def watch(app: str, *options: str) -> list[Any]:
+        commands = (
+            ("logs", "-f", "talker/web"),
+            ("events", "--follow", "--since", "0s", "--app", "talker"),
+            ("deploy", str(cluster.folder / "slow.yaml"), "--name", app),
+        )
+        return [cluster.start(*each, *options, host=follower) for each in commands]
+
+    watching = [watch("by-root"), watch("by-context", "--context", "mine")]
+    with with_token(token, address=follower.address):
+        watching.append(watch("by-token"))
+    wait_phase(cluster)
+    assert not [each.result().stderr for commands in watching for each in commands if each.done]
+    cluster.poll(lambda: all(logs.stdout and deploy.done for logs, _, deploy in watching), "all go on", 40, every_s=1)
+    cluster.fairway("scale", "talker/web=0")
+    cluster.poll(lambda: all(events.stdout for _, events, _ in watching), "the event is shown", every_s=1)
+    for logs, _, deploy in watching:
+        assert logs.stdout.count("late") == 1 and deploy.result().returncode == 0
 
 
 def test_a_context_remembers_another_join_port(make_cluster: Callable[..., Cluster]) -> None:
