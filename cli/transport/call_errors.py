@@ -53,5 +53,6 @@ def explain(asked: str, error: grpc.RpcError) -> CommandFailed:
     if code == grpc.StatusCode.DEADLINE_EXCEEDED:
         return CommandFailed(asked, "no answer in time; see 'fairway status'", EXIT_TIMED_OUT)
     if code == grpc.StatusCode.UNIMPLEMENTED:
-        return CommandFailed(asked, "this host's fairwayd does not know the request; is it of another version?")
+        problem = "this host or the leader runs a version of Fairway that does not know the request"
+        return CommandFailed(asked, f"{problem}; upgrade all hosts (`fairway status` shows their versions)")
     return CommandFailed(asked, details or code.name.lower().replace("_", " "), EXIT_FAILED)

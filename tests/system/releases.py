@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -46,6 +47,27 @@ class Released(Site):
 
     def old_json(self, *arguments: str) -> list[dict]:
         return json.loads(self.old_client(*arguments, "-o", "json"))
+
+    def on_laptop(self, *arguments: str, old: bool = False, **options: Any) -> subprocess.CompletedProcess[str]:
+        """Runs this version's command line, or the release's, on another machine. Both share its contexts."""
+        tree = self._build if old else ROOT
+        own = {"FAIRWAY_CONFIG": str(self.folder / "laptop"), "PYTHONPATH": str(tree), "NO_COLOR": "1"}
+        environment = {name: value for name, value in os.environ.items() if name != "FAIRWAY_SOCKET"} | own
+        command = [sys.executable, "-P", "-m", "cli.main", *arguments]
+        return self.lab.run_in("client", command, env=environment, cwd=tree, **options)
+
+    def give_laptop_the_first_context(self) -> None:
+        """As the release stores it."""
+        formed = self.formed
+        assert formed is not None
+        pem = {
+            "certificate": formed.operator_certificate_pem.decode(),
+            "key": formed.operator_private_key_pem.decode(),
+            "ca": formed.ca_certificate_pem.decode(),
+        }
+        addresses = [f"{self.lab.address('host-1')}:7443"]
+        exported = {"name": "first", "addresses": addresses, "cluster_id": formed.cluster_id, "pem": pem}
+        self.on_laptop("context", "import", "-", old=True, input=json.dumps(exported))
 
     def upgrade(self, host: str) -> None:
         """Returns when the host runs this version, and the cluster is steady."""

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
 from collections.abc import Iterator
 
 import pytest
 
+from raft.features import FEATURE_LEVEL
+from tests.system.backups import PASSPHRASE, join
 from tests.system.cluster import run_in_task, steady_load
 from tests.system.releases import COPIED, Released, released
 from tests.system.versions import let_lead, rows
@@ -60,6 +64,16 @@ TABLES = ("apps", "services", "volumes", "networks", "task_files", "tenants", "l
 TABLES_SINCE_0_3 = ("certificates", "maintenances", "schedules", "webhooks")
 FIRST_VERSIONS = ["0.1.0", pytest.param("0.2.0", marks=pytest.mark.release)]
 VERSIONS_SINCE_0_3 = ["0.3.0", pytest.param("0.4.0", marks=pytest.mark.release)]
+LAST_WITHOUT_ACCOUNTS = "0.4.0"
+NEED_LEVEL_6 = (
+    "auth token create ci --role viewer",
+    "auth invite anna --role viewer",
+    "auth revoke admin",
+    "auth rotate-ca",
+    "auth rotate-key",
+    "tenant create shop",
+    "rm site --tenant shop",
+)
 
 
 @pytest.fixture
@@ -121,13 +135,59 @@ def check_upgrade_keeps_state(cluster: Released, tables: tuple[str, ...]) -> Non
     cluster.wait(lambda: "its data are missing" in cluster.fairway("ps", "web").stdout, "no empty volume replaces it")
 
 
+@contextlib.contextmanager
+def checking_access(cluster: Released) -> Iterator[None]:
+    """Around an upgrade of one host: its admin's context with either client, what it holds, and its backup."""
+
+    def listed() -> list[object]:
+        lists = [cluster.old_json(kind, "ls") for kind in ("image", "quota", "webhook")]
+        return [cluster.fairway("route", "ca").stdout, *([without_usage(each) for each in rows] for rows in lists)]
+
+    def without_usage(row: dict[str, object]) -> object:
+        return row.get("tenant", row)
+
+    cluster.give_laptop_the_first_context()
+    cluster.old_client("quota", "set", "default", "--tasks", "50")
+    cluster.old_client("quota", "set", "team-a", "--cpu", "2")
+    (passphrase := cluster.folder / "passphrase").write_text(PASSPHRASE)
+    backup = (str(cluster.folder / "old.backup"), "--passphrase-file", str(passphrase))
+    cluster.old_client("backup", "create", *backup)
+    for command in ("status", "ls", "logs shop", "events", "quota ls", "image ls", "context ls", "token create"):
+        assert not cluster.on_laptop(*command.split()).stderr.count("warning")
+    before = listed()
+
+    yield
+
+    assert listed() == before
+    assert json.loads(cluster.on_laptop("auth", "whoami", "-o", "json").stdout)["actor"] == "operator/admin"
+    assert "shop" in cluster.on_laptop("ls", "--tenant", "default").stdout
+    invitation = cluster.on_laptop("auth", "invite", "anna", "--role", "viewer", "-q").stdout.strip()
+    cluster.on_laptop("auth", "accept", invitation, "--name", "anna")
+    cluster.on_laptop("context", "add", "shell", "ssh://root@host-1")
+    assert "shell" in cluster.on_laptop("context", "ls", old=True).stdout
+    cluster.on_laptop("token", "create", old=True)
+    assert "shop" in cluster.on_laptop("ls", "--context", "anna", old=True).stdout
+    assert "lacks the right" in cluster.on_laptop("rm", "shop", "--context", "anna", old=True, check=False).stderr
+
+    cluster.lab.kill("host-1")
+    fresh = cluster.lab.add_host()
+    cluster.wait(lambda: bool(cluster.fairway("status", host=fresh)), "the fresh host's daemon answers")
+    cluster.fairway("restore", *backup, "--yes", "--name", "host-1", host=fresh)
+    cluster.wait(lambda: cluster.json("status", host=fresh)["cluster"]["feature_level"] == FEATURE_LEVEL, "it rises")
+    cluster.on_laptop("context", "update", "first", "--add-address", f"{cluster.lab.address(fresh)}:7443")
+    assert cluster.on_laptop("route", "ca").stdout == before[0]
+    assert "shop" in cluster.on_laptop("ls", "--tenant", "default").stdout
+
+
 @pytest.mark.parametrize("version", FIRST_VERSIONS)
 def test_state_and_client_of_a_release_work_after_an_upgrade(one_host: Released) -> None:
     check_upgrade_keeps_state(one_host, TABLES)
 
 
 @pytest.mark.parametrize("version", VERSIONS_SINCE_0_3)
-def test_volume_drivers_routes_and_maintenance_of_a_release_work_after_an_upgrade(one_host: Released) -> None:
+def test_volume_drivers_routes_and_maintenance_of_a_release_work_after_an_upgrade(
+    one_host: Released, version: str
+) -> None:
     cluster = one_host
     file = deploy_by_old_client(cluster, ROUTED)
     run_in_task(cluster, "shop/front", "sh", "-c", "echo first | tee /files/a > /cache/a; sync")
@@ -144,8 +204,13 @@ def test_volume_drivers_routes_and_maintenance_of_a_release_work_after_an_upgrad
     client = cluster.lab.client()
     cluster.wait(lambda: bool(cluster.lab.run_in(client, request)), "the route is served")
 
-    check_upgrade_keeps_state(cluster, TABLES + TABLES_SINCE_0_3)
-    cluster.lab.run_in(client, request)
+    with checking_access(cluster) if version == LAST_WITHOUT_ACCOUNTS else contextlib.nullcontext():
+        check_upgrade_keeps_state(cluster, TABLES + TABLES_SINCE_0_3)
+        cluster.lab.run_in(client, request)
+        check_routed_app(cluster, file)
+
+
+def check_routed_app(cluster: Released, file: str) -> None:
     assert "services: 1 unchanged" in cluster.fairway("plan", file).stdout
     assert run_in_task(cluster, "shop/front", "cat", "/files/a", "/cache/a").split() == ["second", "first"]
     assert "shop.test" in cluster.old_client("route", "ls")
@@ -179,13 +244,38 @@ def check_mixed_hosts(cluster: Released) -> None:
     assert result["failed"] == 0, result["reasons"]
 
 
+def check_one_old_host(cluster: Released) -> None:
+    """Whoever leads and whoever is asked, what needs all hosts is refused with the reason, and the rest works."""
+    old, new = "host-1", "host-2"
+    cluster.upgrade("host-3")
+    cluster.give_laptop_the_first_context()
+    unclear = []
+    for leader in (old, new):
+        cluster.wait(lambda leader=leader: cluster.leader() == leader or let_lead(cluster, leader), "it leads")
+        for asked in (old, new):
+            for command in NEED_LEVEL_6:
+                said = cluster.refused(*command.split(), host=asked)
+                if "upgrade" not in said.lower():
+                    unclear.append(f"{leader} leads, {asked} is asked, {command}: {said}")
+        assert "works now" in cluster.fairway("context", "create", host=new).stderr
+        for old_client in (False, True):
+            cluster.on_laptop("token", "create", old=old_client)
+        if leader == old:  # which must understand what a new voter relays
+            token = cluster.fairway("token", "create", "--role", "worker", "-q").stdout.strip()
+            join(cluster, cluster.lab.add_host(), cluster.lab.address(new), token)
+            cluster.wait_steady()
+    assert not unclear, "".join(unclear)
+
+
 @pytest.mark.parametrize("version", FIRST_VERSIONS)
 def test_hosts_of_a_release_and_of_this_version_work_together_whoever_leads(three_hosts: Released) -> None:
     check_mixed_hosts(three_hosts)
 
 
 @pytest.mark.parametrize("version", VERSIONS_SINCE_0_3)
-def test_a_volume_with_a_copy_keeps_its_task_and_data_through_a_rolling_upgrade(three_hosts: Released) -> None:
+def test_a_volume_with_a_copy_keeps_its_task_and_data_through_a_rolling_upgrade(
+    three_hosts: Released, version: str
+) -> None:
     cluster = three_hosts
     cluster.app("db", {"data": COPIED}, image="static-web:1")
     cluster.sh("db", "echo old > /data/file; sync")
@@ -193,7 +283,12 @@ def test_a_volume_with_a_copy_keeps_its_task_and_data_through_a_rolling_upgrade(
     task = cluster.running("db/s")
 
     check_mixed_hosts(cluster)
+    if version == LAST_WITHOUT_ACCOUNTS:
+        check_one_old_host(cluster)
     cluster.upgrade_all()
+    if version == LAST_WITHOUT_ACCOUNTS:
+        cluster.wait(lambda: bool(cluster.on_laptop("auth", "rotate-ca", "--stolen")), "the CA and key are replaced")
+        cluster.on_laptop("token", "create", old=True)
     assert cluster.running("db/s") == task
     cluster.sh("db", "echo new >> /data/file")
     copy = cluster.node_names()[cluster.volumes()["db/data"]["copies"][0]["node_id"]]
