@@ -123,7 +123,6 @@ class Account(_message.Message):
     SECRET_SHA256_FIELD_NUMBER: _builtins.int
     INVITATION_EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
     PUBLIC_KEY_SHA256_FIELD_NUMBER: _builtins.int
-    REVOCATION_PROOF_FIELD_NUMBER: _builtins.int
     OIDC_FIELD_NUMBER: _builtins.int
     ISSUED_ON_FIELD_NUMBER: _builtins.int
     ISSUED_UNIX_MS_FIELD_NUMBER: _builtins.int
@@ -140,9 +139,7 @@ class Account(_message.Message):
     invitation_expires_unix_ms: _builtins.int
     """0 once it is accepted"""
     public_key_sha256: _builtins.bytes
-    """of a user who has accepted; the key alone gets a new certificate"""
-    revocation_proof: _builtins.bytes
-    """secret until the account is revoked"""
+    """of a user who has accepted"""
     issued_on: _builtins.str
     """of an operator: the node whose root created it, where that is known"""
     issued_unix_ms: _builtins.int
@@ -170,7 +167,6 @@ class Account(_message.Message):
         secret_sha256: _builtins.bytes = ...,
         invitation_expires_unix_ms: _builtins.int = ...,
         public_key_sha256: _builtins.bytes = ...,
-        revocation_proof: _builtins.bytes = ...,
         oidc: Global___OidcIdentity | None = ...,
         issued_on: _builtins.str = ...,
         issued_unix_ms: _builtins.int = ...,
@@ -178,7 +174,7 @@ class Account(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "oidc", b"oidc"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_by", b"created_by", "expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "invitation_expires_unix_ms", b"invitation_expires_unix_ms", "issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "public_key_sha256", b"public_key_sha256", "renewed_keys_sha256", b"renewed_keys_sha256", "revocation_proof", b"revocation_proof", "revoked_unix_ms", b"revoked_unix_ms", "secret_sha256", b"secret_sha256"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_by", b"created_by", "expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "invitation_expires_unix_ms", b"invitation_expires_unix_ms", "issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "public_key_sha256", b"public_key_sha256", "renewed_keys_sha256", b"renewed_keys_sha256", "revoked_unix_ms", b"revoked_unix_ms", "secret_sha256", b"secret_sha256"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -194,12 +190,10 @@ class Revocation(_message.Message):
     PROOF_FIELD_NUMBER: _builtins.int
     EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
     BANNED_FIELD_NUMBER: _builtins.int
-    BAN_PROOF_FIELD_NUMBER: _builtins.int
     proof: _builtins.bytes
     """that the cluster made it"""
     expires_unix_ms: _builtins.int
     """when the account would have ended anyway; 0: never"""
-    ban_proof: _builtins.bytes
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """id: see `revocation_id` in daemon/access/rights.py; name: the actor"""
@@ -215,11 +209,10 @@ class Revocation(_message.Message):
         proof: _builtins.bytes = ...,
         expires_unix_ms: _builtins.int = ...,
         banned: Global___OidcIdentity | None = ...,
-        ban_proof: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["banned", b"banned", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ban_proof", b"ban_proof", "banned", b"banned", "expires_unix_ms", b"expires_unix_ms", "meta", b"meta", "proof", b"proof"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["banned", b"banned", "expires_unix_ms", b"expires_unix_ms", "meta", b"meta", "proof", b"proof"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -225,6 +225,7 @@ class Cluster(_message.Message):
     AUTHORITIES_FIELD_NUMBER: _builtins.int
     NEXT_CA_PRIVATE_KEY_SEALED_FIELD_NUMBER: _builtins.int
     ROTATION_FIELD_NUMBER: _builtins.int
+    REVOCATION_KEY_SEALED_FIELD_NUMBER: _builtins.int
     AUDIT_AGE_MS_MAX_FIELD_NUMBER: _builtins.int
     AUDIT_BYTES_MAX_FIELD_NUMBER: _builtins.int
     ca_certificate_pem: _builtins.bytes
@@ -241,6 +242,8 @@ class Cluster(_message.Message):
     """counts the times that a host with the keys of routes stopped serving them"""
     next_ca_private_key_sealed: _builtins.bytes
     """of the newest of them, until it signs"""
+    revocation_key_sealed: _builtins.bytes
+    """empty until the cluster key is first replaced; see daemon/access/revocations.py"""
     audit_age_ms_max: _builtins.int
     """0: the default of spec/audit.py"""
     audit_bytes_max: _builtins.int
@@ -283,12 +286,13 @@ class Cluster(_message.Message):
         authorities: _abc.Iterable[_rotation_pb2.Authority] | None = ...,
         next_ca_private_key_sealed: _builtins.bytes = ...,
         rotation: _rotation_pb2.Rotation | None = ...,
+        revocation_key_sealed: _builtins.bytes = ...,
         audit_age_ms_max: _builtins.int = ...,
         audit_bytes_max: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "meta", b"meta", "network", b"network", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "rotation", b"rotation"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_age_ms_max", b"audit_age_ms_max", "audit_bytes_max", b"audit_bytes_max", "authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "strict", b"strict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_age_ms_max", b"audit_age_ms_max", "audit_bytes_max", b"audit_bytes_max", "authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "revocation_key_sealed", b"revocation_key_sealed", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "strict", b"strict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -127,7 +127,7 @@ KINDS: tuple[Kind, ...] = (
         objects.Cluster,
         "clusters",
         Owner.SHARED,
-        secret=("ca_private_key_sealed", "next_ca_private_key_sealed"),
+        secret=("ca_private_key_sealed", "next_ca_private_key_sealed", "revocation_key_sealed"),
         for_hosts="cluster",
     ),
     Kind(objects.Tenant, "tenants", Owner.TENANT, unique={"name": _name}),

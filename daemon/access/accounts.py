@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from copy import deepcopy
 
 from daemon.access.host_powers import strictness_warnings
-from daemon.access.revocations import add_revocation, new_proof, revocation_id_of
+from daemon.access.revocations import add_revocation, revocation_id_of
 from daemon.access.rights import actor_of
 from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of
@@ -59,7 +59,6 @@ def require_level(store: Store) -> None:
 def public(account: Account) -> Account:
     shown = deepcopy(account)
     shown.ClearField("secret_sha256")
-    shown.ClearField("revocation_proof")
     return shown
 
 
@@ -95,7 +94,7 @@ def _unrecorded_operator(store: Store, name: str) -> Account:
 
 def new_account(name: str, kind: Account.Kind.ValueType, grants: Iterable[Grant], expires_unix_ms: int) -> Account:
     meta = objects.Meta(id=new_id(), name=name, format=1)
-    return Account(meta=meta, kind=kind, grants=grants, expires_unix_ms=expires_unix_ms, revocation_proof=new_proof())
+    return Account(meta=meta, kind=kind, grants=grants, expires_unix_ms=expires_unix_ms)
 
 
 def check_room(store: Store, kind: Account.Kind.ValueType) -> None:
@@ -135,7 +134,7 @@ def grant_warnings(store: Store, grant: Grant) -> list[str]:
 
 
 def plan_create(
-    store: Store, request: api.CreateAccountRequest, actor: str, cluster_key: bytes, now_unix_ms: int
+    store: Store, request: api.CreateAccountRequest, actor: str, revocation_key: bytes, now_unix_ms: int
 ) -> tuple[api.CreateAccountReply, TransactionBuilder]:
     """A user with an invitation, or a token. It takes over the name of an account that nobody is using."""
     require_level(store)
@@ -150,7 +149,7 @@ def plan_create(
         raise Refused("an account or invitation can be valid for ten years at most")
     grant = _manual(request.grant)
     check_grant(store, grant)
-    builder = _plan_free_name(store, request, cluster_key, now_unix_ms)
+    builder = _plan_free_name(store, request, revocation_key, now_unix_ms)
     if not len(builder):
         check_room(store, request.kind)
     account = new_account(request.name, request.kind, [grant], request.valid_ms and now_unix_ms + request.valid_ms)
@@ -166,7 +165,7 @@ def plan_create(
 
 
 def _plan_free_name(
-    store: Store, request: api.CreateAccountRequest, cluster_key: bytes, now_unix_ms: int
+    store: Store, request: api.CreateAccountRequest, revocation_key: bytes, now_unix_ms: int
 ) -> TransactionBuilder:
     builder, name = TransactionBuilder(), request.name
     if name != FIRST_OPERATOR and store.table(Account).unique("name", name) is None:
@@ -179,7 +178,7 @@ def _plan_free_name(
             Kind.CONFLICT,
         )
     if state is State.INVITED:
-        add_revocation(builder, store, holder, cluster_key)
+        add_revocation(builder, store, holder, revocation_key)
     return builder.delete(holder) if holder.meta.id else builder
 
 
@@ -264,13 +263,13 @@ def _scope(grant: Grant) -> tuple[str, str, str]:
 
 
 def plan_revoke(
-    store: Store, request: api.RevokeAccountRequest, actor: str, cluster_key: bytes, now_unix_ms: int
+    store: Store, request: api.RevokeAccountRequest, actor: str, revocation_key: bytes, now_unix_ms: int
 ) -> tuple[api.AccountReply, TransactionBuilder]:
     require_level(store)
     before = find_account(store, request.name, any_operator=True)
     account, builder = deepcopy(before), TransactionBuilder()
     account.revoked_unix_ms = account.revoked_unix_ms or now_unix_ms
-    add_revocation(builder, store, account, cluster_key, bans=not request.remove)
+    add_revocation(builder, store, account, revocation_key, bans=not request.remove)
     if request.remove:
         if account.meta.id:
             builder.delete(before)

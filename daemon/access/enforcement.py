@@ -1,4 +1,4 @@
-"""Makes a loss of rights take effect within seconds: ends open streams, and refuses limited callers on a voter that
+"""Makes a loss of rights take effect within seconds: ends open streams, and refuses accounts on a voter that
 cannot tell whether they were revoked."""
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from daemon.access.revocation_memory import RevocationMemory
 from daemon.access.rights import Rights, rights_of
 from daemon.context import VoterContext
 from daemon.errors import Kind, NotLeading, Refused
-from daemon.identity.certificates import PeerIdentity, PeerKind
+from daemon.identity.certificates import PeerIdentity
 from proto.accounts_pb2 import Account
 from proto.process import clock
 from proto.rules.callers import Runs
 
-STALE_S_MAX = 4.5  # of the store, while streams of limited callers stay open; outlasts an election
+STALE_S_MAX = 4.5  # of the store, while streams of accounts stay open; outlasts an election
 ADMITTING_STALE_S_MAX = 1.0  # of the store, when a limited caller's call begins
 CONFIRM_S_MAX = 1.0
 LOOK_S = 0.25
@@ -54,13 +54,14 @@ class Enforcement:
             yield
             return
         self._memory.check(peer)
-        if self._must_confirm(peer):
+        is_stream = call.method.descriptor.server_streaming or call.method.descriptor.client_streaming
+        if call.caller.has_account and (is_stream or not self._is_admin(peer)):
             with trio.move_on_after(2 * CONFIRM_S_MAX):
                 await self._confirm(0 if _may_be_too_new(call) else ADMITTING_STALE_S_MAX)
             if trio.current_time() > self._confirmed_s + ADMITTING_STALE_S_MAX + CONFIRM_S_MAX:
                 may_pass_on = call.method.rule.runs is not Runs.ANY_VOTER
                 raise NotLeading(OUT_OF_TOUCH) if may_pass_on else Refused(OUT_OF_TOUCH, Kind.UNAVAILABLE)
-        if not (call.method.descriptor.server_streaming or call.method.descriptor.client_streaming):
+        if not is_stream:
             yield  # the writer checks the rights again for each change
             return
         stream = _Stream(call, call.access.rights)
@@ -81,7 +82,7 @@ class Enforcement:
                 self._opened = trio.Event()
                 await self._opened.wait()
             await trio.sleep(LOOK_S)
-            if any(not stream.rights.is_admin for stream in self._streams):
+            if any(stream.call.caller.has_account for stream in self._streams):
                 await self._confirm(LOOK_S)
             for stream in self._streams:
                 try:
@@ -91,12 +92,10 @@ class Enforcement:
                     stream.scope.cancel()
                 self._set_deadline(stream)
 
-    def _must_confirm(self, peer: PeerIdentity) -> bool:
+    def _is_admin(self, peer: PeerIdentity) -> bool:
         """Admins must be able to examine a cluster that has no majority."""
-        if peer.kind is not PeerKind.ACCOUNT:
-            return False
         account = self._voter.store.get(Account, peer.name)
-        return account is None or not Rights("", tuple(account.grants)).is_admin
+        return account is not None and Rights("", tuple(account.grants)).is_admin
 
     async def _confirm(self, stale_s_max: float) -> None:
         asked_s = trio.current_time()
@@ -109,7 +108,8 @@ class Enforcement:
                     self._confirmed_s = began_s
 
     def _set_deadline(self, stream: _Stream) -> None:
-        stream.scope.deadline = math.inf if stream.rights.is_admin else self._confirmed_s + STALE_S_MAX
+        """Operators' streams outlast the leader, as they did before there were accounts."""
+        stream.scope.deadline = self._confirmed_s + STALE_S_MAX if stream.call.caller.has_account else math.inf
 
     def _check(self, stream: _Stream) -> None:
         call, before = stream.call, stream.call.access

@@ -15,14 +15,17 @@ from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.backup_pb2 import BackupHeader
 from proto.storage_pb2 import VolumeSearch
-from raft.cluster_level import level_of
-from raft.features import ACCESS_LEVEL
 from raft.recovery import StoredMember
 from raft.store import Store
 from spec.volumes.storage import IMAGE, LOCAL, driver_of
 from spec.words import names_text
 
 NAMES_MAX = 10
+_ACCESS_STEPS = (
+    "Check `fairway auth ls`: accounts that were revoked later work again until a host that remembers it connects.",
+    "Grants, OIDC providers and rules, and join tokens that were removed later are valid again: check "
+    "`fairway auth ls`, `fairway auth rule ls` and `fairway token ls`.",
+)
 
 
 def restore_plan(
@@ -39,8 +42,7 @@ def restore_plan(
     plan.kept.append("Its certificate authority: certificates of its hosts and operators stay valid.")
     plan.kept.append(f"{node.meta.name} ({node.address}) is its only voter.")
     plan.lost.append(f"Everything that was changed after {made}.")
-    if level_of(store) >= ACCESS_LEVEL:
-        plan.next.append("Check `fairway auth ls`: later revocations return only when a host that knew them joins.")
+    plan.next.extend(_ACCESS_STEPS)
     if replaced_names:
         plan.lost.append(f"{_names(replaced_names)}: this host takes its name or address and stands in its place.")
     _add_volumes(plan, store, others)
@@ -108,6 +110,7 @@ def recover_plan(
         "three voters again."
     )
     plan.next.append("Remove hosts that are gone for good with `fairway node rm --force NAME`.")
+    plan.next.extend(_ACCESS_STEPS)
     return plan
 
 

@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import deepcopy
 
+from daemon.access.revocations import revocation_key
 from daemon.errors import Kind, Refused
-from daemon.identity.authority import cluster_of, open_authority, open_newest_authority, sealed_ca_key
+from daemon.identity.authority import ca_context, cluster_of, open_authority, open_newest_authority, sealed_ca_key
 from daemon.identity.certificates import CertificateAuthority
 from daemon.identity.client_renewal_plan import plan_admin
 from daemon.identity.identity import Identity
 from daemon.identity.key_wrapping import cluster_key_for, wrap
 from daemon.identity.keys import PublicKey, public_key_sha256, requested_key
-from daemon.identity.sealing import keys_in, new_key
+from daemon.identity.sealing import keys_in, new_key, seal
 from daemon.ingress.route_ca import replace_route_ca
 from daemon.lookup import find_node
 from daemon.rotation.resealing import plan_resealing
@@ -70,6 +71,8 @@ def plan_start(
             _check_absent(store, skipped)
             _revoke_join_tokens(store, builder, now_unix_ms)
         if request.key:
+            kept = revocation_key(store, identity)
+            cluster.revocation_key_sealed = seal(cluster_key, kept, ca_context(cluster.meta.id))
             cluster_key += new_key()
             _give_voters(store, builder, cluster_key)
         if request.ca:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from daemon.access import accounts
 from daemon.access.call import Call
 from daemon.access.questions import check_access
+from daemon.access.revocations import revocation_key
 from daemon.identity.authority import cluster_of
-from daemon.identity.file_sealing import required_key
 from proto import accounts_api_pb2 as api
 from proto.process import clock
 from raft.view import whole
@@ -16,7 +16,7 @@ class ControlAccounts:
     """Runs on the leader."""
 
     async def create_account(self, request: api.CreateAccountRequest, call: Call) -> api.CreateAccountReply:
-        key = required_key(call.identity.cluster_key)
+        key = revocation_key(whole(call.store), call.identity)
         return await call.apply(lambda store, now, _id: accounts.plan_create(store, request, call.actor, key, now))
 
     async def list_accounts(self, request: api.ListAccountsRequest, call: Call) -> api.ListAccountsReply:
@@ -30,7 +30,7 @@ class ControlAccounts:
         return await call.apply(lambda store, now, _id: accounts.plan_change_grant(store, request, now))
 
     async def revoke_account(self, request: api.RevokeAccountRequest, call: Call) -> api.AccountReply:
-        key = required_key(call.identity.cluster_key)
+        key = revocation_key(whole(call.store), call.identity)
         return await call.apply(lambda store, now, _id: accounts.plan_revoke(store, request, call.actor, key, now))
 
     async def get_caller(self, _request: api.GetCallerRequest, call: Call) -> api.GetCallerReply:

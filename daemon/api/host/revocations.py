@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import logging
 
-from daemon.access.revocations import RETURNED_AT_ONCE_MAX, plan_return
+from daemon.access.revocations import RETURNED_AT_ONCE_MAX, plan_return, revocation_key
 from daemon.context import VoterContext, require_voter
 from daemon.errors import Refused
-from daemon.identity.file_sealing import required_key
 from daemon.rpc.caller import Caller, require_node
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import ReturnRevocationsReply, ReturnRevocationsRequest
@@ -23,7 +22,7 @@ class RevocationsApi:
         if len(request.revocations) > RETURNED_AT_ONCE_MAX:
             raise Refused(f"return at most {RETURNED_AT_ONCE_MAX} revocations at a time")
         voter = require_voter(self._voter)
-        writer, key = voter.leading().writer, required_key(voter.identity.cluster_key)
+        writer, key = voter.leading().writer, revocation_key(voter.store, voter.identity)
         node = voter.store.get(objects.Node, require_node(caller))
         trusted = node is not None and node.role == objects.NODE_ROLE_VOTER
         actors, _ = await writer.commit(

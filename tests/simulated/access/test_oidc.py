@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE
-from daemon.access.revocations import plan_return
+from daemon.access.revocations import plan_return, revocation_key
 from proto.accounts_pb2 import Account, Revocation
 from proto.audit_pb2 import AuditRecord
 from proto.formats import passphrase, tickets
@@ -177,9 +177,13 @@ def test_a_person_who_was_revoked_after_a_backup_stays_out_after_the_restore(
     old, worker = cluster.hosts[0], cluster.add_host(worker=True)
     cluster.fairway("backup", "create", *backup)
     site.log_in()
+    site.admin("rotate-key")
     site.admin("revoke anna@corp")
     cluster.sleep(1)
-    (changed,), key = map(deepcopy, cluster.store.table(Revocation)), old.daemon.parts.identity.cluster_key
+    (changed,), key = (
+        map(deepcopy, cluster.store.table(Revocation)),
+        revocation_key(cluster.store, old.daemon.parts.identity),
+    )
     changed.banned.subject = "somebody else"
     assert plan_return(Store(), [changed], False, key, 1)[1] == []
     old.cut_power()

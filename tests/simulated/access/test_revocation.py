@@ -87,9 +87,9 @@ def test_a_voter_that_is_cut_off_serves_only_admins(cluster: Cluster, image: Non
     cluster.deploy(APP)
     lonely = cluster.wait_leader() if leads else cluster.followers()[0]
     viewer, admin = add_account(cluster, "vera", grant("viewer")), add_account(cluster, "ada", grant("admin"))
-    ends = open_streams(cluster, viewer, [lonely])
+    ends = [open_streams(cluster, each, [lonely]) for each in (viewer, admin)]
     cluster.links.partition([lonely])
-    cluster.wait(lambda: all(ends), "the viewer's streams end", 5)
+    cluster.wait(lambda: all(map(all, ends)), "the streams end, since either account may have been revoked", 5)
     with pytest.raises(grpc.aio.AioRpcError, match="lost touch"):
         cluster.call(viewer.control(lonely).RaftStatus, control.RaftStatusRequest())
     assert not cluster.call(admin.control(lonely).RaftStatus, control.RaftStatusRequest()).quorum
@@ -139,6 +139,7 @@ def test_a_worker_returns_revocations_after_a_restore_and_can_invent_none(
     stolen, honest = (create_token(cluster, name, "--role", "viewer") for name in ("stolen", "honest"))
     cluster.fairway("backup", "create", *backup)
     cluster.fairway("auth", "rm", "stolen")
+    cluster.fairway("auth", "rotate-key")
     cluster.fairway("auth", "revoke", "admin")
     cluster.sleep(1)
     old.cut_power()
@@ -146,7 +147,8 @@ def test_a_worker_returns_revocations_after_a_restore_and_can_invent_none(
     worker.start_daemon()
     fresh = cluster.new_host()
     cluster.sleep(1)
-    cluster.fairway("restore", *backup, "--yes", "--address", fresh.address, host=fresh)
+    said = cluster.fairway("restore", *backup, "--yes", "--address", fresh.address, host=fresh)
+    assert "Grants, OIDC providers and rules, and join tokens" in said.stdout + said.stderr
     cluster.wait_leader()
     assert not revocations(cluster)
     join_token = cluster.fairway("token", "create", "--role", "worker", "-q", host=fresh).stdout.strip()

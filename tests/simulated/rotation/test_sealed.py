@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from daemon.access.revocations import revocation_key
 from daemon.errors import Refused
 from daemon.identity.authority import cluster_of
 from daemon.identity.file_sealing import prepared
@@ -76,7 +77,7 @@ def test_everything_is_sealed_again_and_no_deploy_restarts_a_task(
     registry.sealed_password = sealed_password(old, "registry.example", b"pass")
     put(cluster, registry)
     before = {key: unseal(old.cluster_key, *value) for key, value in sealed_fields(cluster).items()}
-    tasks = cluster.tasks("site/web")
+    tasks, revocations = cluster.tasks("site/web"), revocation_key(cluster.store, old)
     start(cluster, ca=False)
     for phase in (*PHASES.values(), Rotation.PHASE_DONE):
         wait_phase(cluster, phase)
@@ -86,7 +87,8 @@ def test_everything_is_sealed_again_and_no_deploy_restarts_a_task(
     events = cluster.fairway("events").stdout
     assert "rotating" in events and "rotated" in events and "removed" not in events
     new = identity_of(cluster.hosts[0])
-    assert {key: unseal(new.cluster_key, *value) for key, value in sealed_fields(cluster).items()} == before
+    after = {key: unseal(new.cluster_key, *value) for key, value in sealed_fields(cluster).items()}
+    assert after == before | {("clusters", new.cluster_id, "revocation_key_sealed"): revocations}
     for value in sealed_fields(cluster).values():
         with pytest.raises(SealBroken):
             unseal(old.cluster_key, *value)
