@@ -22,7 +22,7 @@ from cli.credentials import ca_rotation, expiry, renewal
 from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.printing.plain_replies import without_colours
 from cli.transport import ssh
-from cli.transport.addresses import SOCKET_DEFAULT, host_port, race, why_unreachable
+from cli.transport.addresses import SOCKET_DEFAULT, host_port, place_text, race, why_unreachable
 from cli.transport.call_errors import explain, is_final, is_refused_by_tls, refusal_code
 from cli.transport.targets import Target, choose_target, stored_target
 from proto import control_pb2_grpc
@@ -375,6 +375,5 @@ def _open(target: Target, place: str) -> grpc.Channel:
         private_key=target.pem["key"],
         certificate_chain=target.pem["certificate"],
     )
-    host, port = host_port(place)
-    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    address = place_text(*host_port(place))
     return grpc.secure_channel(address, credentials, [*OPTIONS, ("grpc.ssl_target_name_override", API_NAME)])

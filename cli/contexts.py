@@ -254,6 +254,17 @@ def replace_pem(contexts: Contexts, context: Context, pem: Mapping[str, bytes]) 
         _finish_replacing(contexts, context, pem)
 
 
+def renew_pem(folder: Path, name: str, new: Mapping[str, bytes], used: Mapping[str, bytes] | None = None) -> None:
+    """Replaces some of a context's PEM files. With `used`, only if no other command has renewed them since."""
+    require_renewable(folder, name)
+    with locked(folder):
+        known = read(folder)
+        context = known.find(name)
+        stored = read_pem(known, context)
+        if used is None or stored["certificate"] == used["certificate"]:
+            replace_pem(known, context, {**stored, **new})
+
+
 def _next_pem(contexts: Contexts, context: Context) -> dict[str, bytes]:
     try:
         texts = json.loads((contexts.folder / context.name / _NEXT_PEM).read_bytes())

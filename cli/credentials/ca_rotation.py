@@ -10,6 +10,7 @@ import grpc
 
 from cli import contexts
 from cli.credentials import expiry
+from cli.credentials.renewal import RENEW_SECONDS_MAX
 from cli.failure import EXIT_FAILED, CommandFailed
 from proto.contexts_pb2 import RenewContextRequest
 from proto.control_pb2_grpc import ControlStub
@@ -17,7 +18,6 @@ from proto.process import durable
 from proto.rules.metadata import CA_REPLACED
 
 JOIN_PORT_DEFAULT = 7445
-RENEW_SECONDS_MAX = 5.0
 _JOIN_PORT = "join-port"  # a file of the context, where the cluster uses another port
 
 Pem = dict[str, bytes]
@@ -63,20 +63,10 @@ def traded(folder: Path, name: str, pem: Pem, hosts: Sequence[str]) -> Pem:
     return _adopted(folder, name, pem, credential.certificate_pem, credential.ca_certificate_pem)
 
 
-def store(folder: Path, name: str, pem: Pem, instead_of: Pem | None = None) -> None:
-    """With `instead_of`, only if no other command has renewed the context meanwhile. Raises CommandFailed."""
-    contexts.require_renewable(folder, name)
-    with contexts.locked(folder):
-        known = contexts.read(folder)
-        context = known.find(name)
-        if instead_of is None or contexts.read_pem(known, context)["certificate"] == instead_of["certificate"]:
-            contexts.replace_pem(known, context, pem)
-
-
 def _adopted(folder: Path, name: str, pem: Pem, certificate_pem: bytes, ca_pem: bytes) -> Pem:
     new = {**pem, "certificate": certificate_pem, "ca": ca_pem}
     with contextlib.suppress(CommandFailed):  # a read-only context uses it for this command only
-        store(folder, name, new, instead_of=pem)
+        contexts.renew_pem(folder, name, new, pem)
     return new
 
 

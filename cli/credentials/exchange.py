@@ -16,6 +16,7 @@ from cryptography import x509
 from google.protobuf.message import DecodeError, Message
 
 from cli.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from cli.transport.addresses import place_text
 from proto.accounts_api_pb2 import AccountProof, ExchangeReply, ExchangeRequest, Ticket, VoterAddress
 from proto.formats import keys, tickets
 from proto.formats.authorities import issuer_among, verified
@@ -80,7 +81,7 @@ def exchange(asked: str, ticket: Ticket, request: ExchangeRequest, *, patient: b
     failures: dict[str, _Unusable] = {}
     while True:
         for address in ticket.addresses:
-            place = _place(address.host, address.join_port)
+            place = place_text(address.host, address.join_port)
             if place in failures and not failures[place].passing:
                 continue
             try:
@@ -128,11 +129,7 @@ def _api_addresses(answered: VoterAddress, ticket: Ticket, voters: Iterable[Vote
 
 
 def api_place(address: VoterAddress) -> str:
-    return _place(address.host, address.api_port)
-
-
-def _place(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return place_text(address.host, address.api_port)
 
 
 def _ask(address: VoterAddress, ca_sha256: bytes, request: ExchangeRequest) -> ExchangeReply:

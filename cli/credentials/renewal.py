@@ -30,12 +30,11 @@ def refresh(
     try:
         with contextlib.suppress(CommandFailed):
             contexts.learn_addresses(folder, name, used, address, reply.voter_addresses)
-        if reply.ca_pem or reply.renewal_due:
-            contexts.require_renewable(folder, name)
         if reply.ca_pem:
-            _store(folder, name, used, {"ca": reply.ca_pem})
+            contexts.renew_pem(folder, name, {"ca": reply.ca_pem}, used)
         if reply.renewal_due:
-            _store(folder, name, used, _renewed(name, control))
+            contexts.require_renewable(folder, name)  # before the cluster records a new key
+            contexts.renew_pem(folder, name, _renewed(name, control), used)
     except CommandFailed as failure:
         ends_unix_ms = reply.certificate_expires_unix_ms
         if reply.ca_pem:
@@ -58,12 +57,3 @@ def _renewed(name: str, control: ControlStub) -> dict[str, bytes]:
     if validity is None or validity.problem(name):  # it would stop working when the leader's clock is corrected
         raise CommandFailed("", "the new certificate is not valid now; check the clocks of this machine and the hosts")
     return {"certificate": reply.certificate_pem, "key": private_key_pem(key), "ca": reply.ca_pem}
-
-
-def _store(folder: Path, name: str, used: Mapping[str, bytes], new: Mapping[str, bytes]) -> None:
-    with contexts.locked(folder):
-        known = contexts.read(folder)
-        context = known.find(name)
-        stored = contexts.read_pem(known, context)
-        if stored["certificate"] == used["certificate"]:  # else another command has renewed or replaced it
-            contexts.replace_pem(known, context, {**stored, **new})

@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 from cli import contexts
 from cli.failure import EXIT_UNREACHABLE, CommandFailed
 from cli.printing import output
+from cli.transport.addresses import place_text
 from proto.accounts_api_pb2 import Ticket
 from proto.oidc_api_pb2 import StoredLogin
 from proto.oidc_pb2 import OidcReply, OidcStep
@@ -95,8 +96,8 @@ def _note_certificate(login: StoredLogin, result: Result) -> None:
     """Also follows the voters and the CA, so that the link does not go stale."""
     credential, now_ms = result.answer.reply.credential, _now_ms()
     login.refresh_unix_ms, login.expires_unix_ms = now_ms + credential.valid_ms // 2, now_ms + credential.valid_ms
-    known = {f"{each.host}:{each.api_port}": each for each in (*credential.voters, *login.link.addresses)}
-    addresses = [known[place.replace("[", "").replace("]", "")] for place in result.answer.addresses]
+    known = {place_text(each.host, each.api_port): each for each in (*credential.voters, *login.link.addresses)}
+    addresses = [known[place] for place in result.answer.addresses]
     login.link.CopyFrom(Ticket(addresses=addresses, ca_sha256=login.link.ca_sha256, oidc=login.link.oidc))
     if len(cas := _CERTIFICATE.findall(credential.ca_certificate_pem)) == 1:  # no rotation is under way
         login.link.ca_sha256 = hashlib.sha256(base64.b64decode(cas[0])).digest()

@@ -11,7 +11,6 @@ from typing import TypeVar
 
 from cli import contexts
 from cli.connection import Cluster, connect
-from cli.credentials import ca_rotation
 from cli.failure import EXIT_INTERRUPTED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.moments import option_duration_ms
 from cli.printing import output, words
@@ -75,7 +74,7 @@ def _start(cluster: Cluster, asked: str, request: StartRotationRequest) -> int:
         _say("A rotation is running already.")
     if reply.operator_certificate_pem and folder is not None:
         pem = {"certificate": reply.operator_certificate_pem, "key": keys.private_key_pem(key), "ca": reply.ca_pem}
-        ca_rotation.store(folder, name, pem)
+        contexts.renew_pem(folder, name, pem)
     return reply.rotation.number
 
 
