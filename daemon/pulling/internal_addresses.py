@@ -4,22 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from daemon.state.cluster_networks import cluster_networks
+from daemon.state.cluster_networks import ClusterNetworks
 from daemon.state.tenants import isolated_tenant
 from proto import objects_pb2 as objects
-from proto.rules.addresses import METADATA_SERVICES, address_in, is_loopback, is_metadata
+from proto.rules.addresses import METADATA_SERVICES, address_in
 from raft.store import Store
 from spec.registries import admin_settings
 
 
 class InternalAddresses:
-    """Loopback, link-local, and the addresses of hosts, tasks and services. Other private networks are where a
-    company's own registries are."""
+    """The cluster's networks, except for the registries that an admin has named."""
 
     def __init__(self, store: Store, tenant: str) -> None:
         """`store`: the whole one."""
         self._listed = {name.partition("/")[0].lower() for name in _listed(store, tenant)}
-        self._networks = cluster_networks(store)
+        self._networks = ClusterNetworks(store)
 
     def may_connect(self, host: str, port: int, address: str) -> bool:
         """`host` is what a URL names, and `address` what that resolves to."""
@@ -29,7 +28,7 @@ class InternalAddresses:
         name = f"[{host}]".lower() if ":" in host else host.lower()
         if f"{name}:{port}" in self._listed or (port in (80, 443) and name in self._listed):
             return True
-        return not (is_loopback(address) or is_metadata(address) or any(found in each for each in self._networks))
+        return address not in self._networks
 
 
 def _listed(store: Store, tenant: str) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""The addresses of hosts, tasks and services, which the leader must not connect to for a tenant. Pure."""
+"""The addresses that the leader must not connect to for a tenant, since it reaches more than the tenant may. Pure."""
 
 from __future__ import annotations
 
@@ -8,21 +8,31 @@ from ipaddress import IPv4Network, IPv6Network, ip_network
 
 from daemon.state.leases import FLOATING_PREFIX
 from proto import objects_pb2 as objects
+from proto.rules.addresses import address_in, is_loopback, is_metadata, pools_of
 from raft.store import Store
 from raft.view import whole
 
 
-def cluster_networks(store: Store) -> list[IPv4Network | IPv6Network]:
-    networks = []
-    for text in _cluster_addresses(whole(store)):
-        with contextlib.suppress(ValueError):  # not set
-            networks.append(ip_network(text, strict=False))
-    return networks
+class ClusterNetworks:
+    """Loopback, link-local, and the addresses of hosts, tasks and services. Other private networks are not included:
+    a company's own servers are there."""
+
+    def __init__(self, store: Store) -> None:
+        self._networks: list[IPv4Network | IPv6Network] = []
+        for text in _cluster_addresses(whole(store)):
+            with contextlib.suppress(ValueError):  # not set
+                self._networks.append(ip_network(text, strict=False))
+
+    def __contains__(self, host: str) -> bool:
+        """`host`: as in a URL. Names are not resolved."""
+        address = address_in(host)
+        inside = address is not None and any(address in each for each in self._networks)
+        return inside or is_loopback(host) or is_metadata(host)
 
 
 def _cluster_addresses(store: Store) -> Iterator[str]:
     for cluster in store.table(objects.Cluster):
-        yield from (cluster.network.host_pool, cluster.network.vip_pool, cluster.network.ipv6_prefix)
+        yield from pools_of(cluster.network)
     for node in store.table(objects.Node):
         yield from (node.address, *node.description.addresses)
     for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS):

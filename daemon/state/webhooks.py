@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from daemon.errors import Kind, Refused
-from daemon.state.cluster_networks import cluster_networks
+from daemon.state.cluster_networks import ClusterNetworks
 from daemon.state.tenants import tenant_of
-from proto.rules.addresses import address_in, is_loopback
 from proto.webhooks_pb2 import Webhook
 from raft.features import ACCESS_LEVEL
 from raft.store import Store
@@ -32,8 +31,4 @@ def plan_webhook(store: Store, webhook: Webhook) -> TransactionBuilder:
 def confined_problem(store: Store, host: str) -> str:
     """Why a tenant's webhook gets nothing at an address; a name is checked when it is resolved. The leader sends the
     requests, and it reaches every host and the tasks of every tenant."""
-    if problem := address_problem(host):
-        return problem
-    address = address_in(host)
-    inside = address is not None and any(address in each for each in cluster_networks(store))
-    return INSIDE.format(host) if inside or is_loopback(host) else ""
+    return address_problem(host) or (INSIDE.format(host) if host in ClusterNetworks(store) else "")
