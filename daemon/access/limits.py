@@ -7,9 +7,8 @@ refused at once only calls again sooner.
 from __future__ import annotations
 
 import contextlib
-import math
 from collections.abc import AsyncIterator, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import trio
@@ -20,6 +19,7 @@ from daemon.rpc.caller import Caller
 from daemon.rpc.service import Method
 from daemon.state.quota import quota_of
 from proto.process import clock
+from proto.process.leaky_bucket import LeakyBucket
 from proto.rules.callers import Runs
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
@@ -48,17 +48,16 @@ class _Budget:
     streams_max: int = 0
     streams: float = 0
     users: int = 0
-    paid_until_s: float = -math.inf
+    bucket: LeakyBucket = field(default_factory=lambda: LeakyBucket(BURST_S))
 
     def charge(self, cost: float) -> float:
         """When it is paid for."""
-        self.paid_until_s = max(self.paid_until_s, trio.current_time() - BURST_S) + cost / self.calls_per_second
-        return self.paid_until_s
+        return self.bucket.charge(cost / self.calls_per_second)
 
     def problem(self, streams: float) -> str:
         if streams and self.streams + streams > self.streams_max:
             return f"{self.owner} has reached its limit of {self.streams_max} open streams; close some"
-        if self.paid_until_s > trio.current_time() + WAIT_S_MAX:
+        if self.bucket.paid_until_s > trio.current_time() + WAIT_S_MAX:
             return f"{self.owner} is far above its limit of {self.calls_per_second:g} calls a second; try again later"
         return ""
 
@@ -144,10 +143,7 @@ class Limits:
 
     def _sweep(self) -> None:
         if len(self._budgets) >= self._sweep_at:
-            full_s = trio.current_time() - BURST_S
-            self._budgets = {
-                key: each for key, each in self._budgets.items() if each.users or each.paid_until_s > full_s
-            }
+            self._budgets = {key: each for key, each in self._budgets.items() if each.users or not each.bucket.is_idle}
             self._sweep_at = max(2 * len(self._budgets), BUDGETS_KEPT_MIN)
 
 

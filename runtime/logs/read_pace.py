@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import trio
 
+from proto.process.leaky_bucket import LeakyBucket
+
 READS_PER_S_MAX = 50
 LINES_PER_READ = 80  # cost as much as one read
 BURST_S = 5.0
@@ -17,15 +19,13 @@ class ReadPace:
     """Readers that wait get more lines with each read, and lose none."""
 
     def __init__(self) -> None:
-        self._busy_until_s: dict[str, float] = {}
+        self._buckets: dict[str, LeakyBucket] = {}
 
     async def wait(self, share: str, lines: int = 0) -> None:
         """After a read. `share`: whose reads count together; empty: no limit."""
         if not share:
             return
-        idle_s = trio.current_time() - BURST_S
-        if share not in self._busy_until_s:
-            self._busy_until_s = {name: until_s for name, until_s in self._busy_until_s.items() if until_s > idle_s}
-        cost_s = (1 + lines / LINES_PER_READ) / READS_PER_S_MAX
-        self._busy_until_s[share] = max(self._busy_until_s.get(share, idle_s), idle_s) + cost_s
-        await trio.sleep_until(self._busy_until_s[share])
+        if share not in self._buckets:
+            self._buckets = {name: bucket for name, bucket in self._buckets.items() if not bucket.is_idle}
+            self._buckets[share] = LeakyBucket(BURST_S)
+        await trio.sleep_until(self._buckets[share].charge((1 + lines / LINES_PER_READ) / READS_PER_S_MAX))
