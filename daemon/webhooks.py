@@ -91,9 +91,8 @@ def content(
     """JSON. `text` is what chat services show. The time is in the body so that the signature covers it."""
     lines = []
     for event in events:
-        line = f"{event.kind} {event.subject or event.subject_id} {event.action}" + f" by {event.actor}" * bool(
-            event.actor
-        )
+        line = f"{event.kind} {event.subject or event.subject_id} {event.action}"
+        line += f" by {event.actor}" if event.actor else ""
         lines.append(_plain(f"{line}: {event.message}" if event.message else line))
     lines += [_plain(record_line(record)) for record in records]
     names = [field.name for field in objects.Event.DESCRIPTOR.fields]

@@ -1,4 +1,4 @@
-"""Amounts as people read them: 512 MiB, 0.5 CPU, 4 s."""
+"""Amounts and names as people read them: 512 MiB, 0.5 CPU, 4 s, web (tenant shop)."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def plural(count: int, noun: str) -> str:
 
 
 def in_tenant(name: str, tenant: str) -> str:
-    """For those who look at all tenants; the default one goes without saying."""
+    """For lists that span tenants. The default tenant is left out."""
     return name if tenant in ("", "default") else f"{name} (tenant {tenant})"
 
 

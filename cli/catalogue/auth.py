@@ -110,7 +110,7 @@ AUTH: tuple[Command, ...] = (
     Command(
         "auth rm",
         f"{_ACCOUNTS}remove",
-        "Revoke an account and remove it from the list. Who used OIDC can then log in again.",
+        "Revoke an account and remove it from the list. An OIDC user can then log in again.",
         ("fairway auth rm anna",),
         (_NAME, OUTPUT),
     ),

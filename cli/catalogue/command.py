@@ -62,7 +62,7 @@ WIDE = option(
     also=("--format",),
 )
 QUIET = flag("-q", "--quiet", help="print only names or IDs")
-ALL_TENANTS = flag("-A", "--all-tenants", help="list those of all tenants that you can see")
+ALL_TENANTS = flag("-A", "--all-tenants", help="include all tenants that you can see")
 DETACH = flag("-d", "--detach", help="return immediately instead of waiting for the result")
 TIMEOUT = option("--timeout", metavar="DURATION", default="10m", help="stop waiting after this long (default 10m)")
 LABEL = repeated("--label", metavar="NAME=VALUE", help="set a label on this host; may be repeated")

@@ -126,7 +126,7 @@ OIDC: tuple[Command, ...] = (
     Command(
         "auth rule rm",
         f"{_PROVIDERS}remove_rule",
-        "Remove a rule. All who had its grant lose it at once.",
+        "Remove a rule. Everybody who had its grant loses it at once.",
         ("fairway auth rule rm devs",),
         (_RULE, OUTPUT),
     ),

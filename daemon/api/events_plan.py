@@ -15,6 +15,7 @@ from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSched
 from proto.rotation_pb2 import Rotation
 from raft.schema import CREATED, REMOVED, kind_of_table
 from raft.store import Change, ChangeBatch
+from spec.words import plural
 
 RECOVERED = "recovered"  # the action that ends a warning
 _THE_CLUSTER = ("leader", "node")  # actors that events do not name
@@ -181,7 +182,7 @@ def _runs(before: objects.Service, after: objects.Service) -> list[Words]:
 def _extent(spec: objects.ServiceSpec) -> str:
     if follows_hosts(spec):
         return "one task on each host"
-    return f"{spec.replicas} {'completion' if is_job(spec) else 'replica'}{'s' * (spec.replicas != 1)}"
+    return plural(spec.replicas, "completion" if is_job(spec) else "replica")
 
 
 def _rollout(service: objects.Service) -> list[Words]:

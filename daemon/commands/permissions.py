@@ -29,6 +29,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Permission, PermissionView
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
+from proto.rules.roles import scope_text
 from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
@@ -65,7 +66,7 @@ def plan_allow(
 def delegation_warnings(permission: Permission) -> list[str]:
     if not permission.delegated:
         return []
-    where = f"app {permission.app} of tenant {permission.tenant}" if permission.app else f"tenant {permission.tenant}"
+    where = scope_text(permission.tenant, permission.app)
     root = ", and so is root on the host" if permission.kind == PRIVILEGED else ""
     return [f"everybody who may deploy or exec in {where} gets this too{root}; --admins-only keeps it from them"]
 

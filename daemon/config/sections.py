@@ -42,8 +42,8 @@ class HostConfig:
 
 @dataclass(frozen=True)
 class ApiConfig:
-    listen_address: str = _setting("::", check.address, "address for the gRPC API for operators and hosts")
-    port: int = _setting(7443, check.port, "port for the gRPC API for operators and hosts")
+    listen_address: str = _setting("::", check.address, "address for the gRPC API for clients and hosts")
+    port: int = _setting(7443, check.port, "port for the gRPC API for clients and hosts")
 
 
 @dataclass(frozen=True)
@@ -55,7 +55,9 @@ class RaftConfig:
 @dataclass(frozen=True)
 class JoinConfig:
     listen_address: str = _setting("::", check.address, "address for hosts that join")
-    port: int = _setting(7445, check.port, "port for hosts that join")
+    port: int = _setting(
+        7445, check.port, "port for joining hosts, and for clients with a token, an invitation or a login"
+    )
 
 
 @dataclass(frozen=True)

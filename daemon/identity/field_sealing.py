@@ -17,22 +17,16 @@ def seal_fields(identity: Identity, stored: Message) -> None:
     """Seals in place what is in the clear. Raises Refused on a host without the cluster key."""
     for name in kind_of_message(type(stored)).secret:
         if plain := getattr(stored, name):
-            setattr(
-                stored,
-                name,
-                seal(required_key(identity.cluster_key), plain, field_context(identity.cluster_id, stored, name)),
-            )
+            context = field_context(identity.cluster_id, stored, name)
+            setattr(stored, name, seal(required_key(identity.cluster_key), plain, context))
 
 
 def opened_field(identity: Identity, stored: Any, name: str) -> bytes:
     """What is in a sealed field; empty where nothing is. Raises Refused where this host cannot open it."""
     sealed = getattr(stored, name)
+    context = field_context(identity.cluster_id, stored, name)
     try:
-        return (
-            unseal(required_key(identity.cluster_key), sealed, field_context(identity.cluster_id, stored, name))
-            if sealed
-            else b""
-        )
+        return unseal(required_key(identity.cluster_key), sealed, context) if sealed else b""
     except SealBroken as error:
         raise Refused(f"{name} of {stored.meta.name} cannot be opened: {error}", Kind.NOT_POSSIBLE) from error
 

@@ -13,7 +13,7 @@ HOUR_MS = 3_600_000
 
 
 class OrderShares:
-    """A new leader begins to count anew."""
+    """The counts are in memory, so they start at zero on a new leader."""
 
     def __init__(self) -> None:
         self._ordered_unix_ms: dict[tuple[str, str], list[int]] = {}  # by tenant and issuer, within the last hour

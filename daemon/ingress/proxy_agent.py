@@ -65,11 +65,11 @@ class ProxyAgent:
         """Whether the mesh, if used here, trusts the cluster's CAs and has certificates from the one that signs."""
         if self._applied is None:
             return self._desired.desired() is None
-        current = (bundle_of(cluster).decode(), cluster.ca_certificate_pem)
         return (
-            self._applied.ca_pem,
-            self._secrets.signer_pem,
-        ) == current and not self._secrets.has_outdated_identities()
+            self._applied.ca_pem == bundle_of(cluster).decode()
+            and self._secrets.signer_pem == cluster.ca_certificate_pem
+            and not self._secrets.has_outdated_identities()
+        )
 
     async def run(self) -> None:
         """Until cancelled; the proxy goes on after that."""

@@ -1,4 +1,4 @@
-"""Helpers for the streams of bytes that blobs arrive in."""
+"""The streams of bytes in which blobs arrive."""
 
 from __future__ import annotations
 

@@ -21,9 +21,8 @@ class ControlBackup:
     async def create_backup(self, request: control.CreateBackupRequest, call: Call, send: Send) -> None:
         await call.current_store()
         await call.audit()
-        context = call
         seal, key = request.seal, request.sealing_key
-        made = backup_pieces(context.member, context.identity, self._archives, seal, key, clock.unix_ms())
+        made = backup_pieces(call.member, call.identity, self._archives, seal, key, clock.unix_ms())
         async with contextlib.aclosing(made) as pieces:
             async for piece in pieces:
                 await send(control.BackupChunk(data=piece))

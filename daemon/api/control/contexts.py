@@ -43,8 +43,8 @@ class ControlContexts:
             has_leader=True, voter_addresses=voter_addresses(store), join_port=call.config.join.port
         )
         # A voter that is behind could hand out the bundle from before a rotation.
-        if request.ca_sha256 != hashlib.sha256(_bundle(call)).digest() and await _catches_up(call):
-            reply.ca_pem = _bundle(call)
+        if request.ca_sha256 != hashlib.sha256(call.identity.ca_pem).digest() and await _catches_up(call):
+            reply.ca_pem = call.identity.ca_pem
         if peer is None or not request.certificate_pem:
             return reply
         try:
@@ -82,7 +82,7 @@ class ControlContexts:
         await call.change_own_account(lambda newest, new_id: plan_new_key(newest, peer, key, new_id))
         sign = authority.sign_operator if peer.kind is PeerKind.OPERATOR else authority.sign_account
         certificate_pem = sign(key, cluster.meta.id, peer.name, now_unix_ms, (end_unix_ms - now_unix_ms) / DAY_MS)
-        return contexts.RenewContextReply(certificate_pem=certificate_pem, ca_pem=_bundle(call))
+        return contexts.RenewContextReply(certificate_pem=certificate_pem, ca_pem=call.identity.ca_pem)
 
     async def record_admin(self, request: contexts.RecordAdminRequest, call: Call) -> contexts.RecordAdminReply:
         if not is_operator_name(request.name):
@@ -95,11 +95,6 @@ class ControlContexts:
 
 def _is_known(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
     return (account := account_of(store, peer)) is not None and knows_key(account, key)
-
-
-def _bundle(call: Call) -> bytes:
-    """The CAs that clients must trust."""
-    return call.identity.ca_pem
 
 
 async def _catches_up(call: Call) -> bool:

@@ -18,5 +18,5 @@ class ControlStandalone:
         return control.CreatePartReply(existed=existed)
 
     async def remove_part(self, request: control.RemovePartRequest, call: Call) -> control.RemovePartReply:
-        await call.commit(lambda store, _now, _id: (plan_remove_part(store, request.part), None))
+        await call.change(lambda store: plan_remove_part(store, request.part))
         return control.RemovePartReply()

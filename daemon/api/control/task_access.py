@@ -28,7 +28,7 @@ USAGE_S_MAX = 10.0
 
 
 class ControlTaskAccess:
-    """Runs on any voter whose store is up to date, but for `restart_tasks` and `inspect`."""
+    """Runs on any voter whose store is up to date, except for `restart_tasks` and `inspect`."""
 
     async def restart_tasks(self, request: control.RestartRequest, call: Call) -> control.RestartReply:
         reply, revision = await call.commit(

@@ -17,10 +17,10 @@ from raft.features import ACCESS_LEVEL
 
 
 class ControlTenants:
-    """Runs on the leader, but for `check_tenants`."""
+    """Runs on the leader, except for `check_tenants`."""
 
     async def create_tenant(self, request: api.SetTenantRequest, call: Call) -> api.SetTenantReply:
-        if call.has_committed(request.request_id):  # to refuse it because it exists would be untrue
+        if call.has_committed(request.request_id):  # a retry: the tenant exists because of the first try
             return api.SetTenantReply(tenant=tenant_views(await call.current_store(), request.name)[0])
         return await _set(
             call, request, lambda store, now, ids: plan_create_tenant(store, request, call.actor, now, ids)
