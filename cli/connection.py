@@ -22,11 +22,12 @@ from cli.credentials import ca_rotation, expiry, renewal
 from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.printing.plain_replies import without_colours
 from cli.transport import ssh
-from cli.transport.addresses import SOCKET_DEFAULT, host_port, place_text, race, why_unreachable
+from cli.transport.addresses import SOCKET_DEFAULT, host_port, race, why_unreachable
 from cli.transport.call_errors import explain, is_final, is_refused_by_tls, refusal_code
 from cli.transport.targets import Target, choose_target, stored_target
 from proto import control_pb2_grpc
 from proto.contexts_pb2 import GetContextReply
+from proto.rules.addresses import place_text
 from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, TENANT
 from proto.tenants_api_pb2 import CheckTenantsRequest
 

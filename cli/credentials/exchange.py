@@ -16,11 +16,11 @@ from cryptography import x509
 from google.protobuf.message import DecodeError, Message
 
 from cli.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
-from cli.transport.addresses import place_text
 from proto.accounts_api_pb2 import AccountProof, ExchangeReply, ExchangeRequest, Ticket, VoterAddress
 from proto.formats import keys, tickets
 from proto.formats.authorities import issuer_among, verified
 from proto.host_pb2 import JoinGreeting, JoinReply, JoinRequest
+from proto.rules.addresses import place_text
 
 M = TypeVar("M", bound=Message)
 

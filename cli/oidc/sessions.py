@@ -14,11 +14,11 @@ from google.protobuf.message import DecodeError
 from cli import contexts
 from cli.failure import EXIT_UNREACHABLE, CommandFailed
 from cli.printing import output
-from cli.transport.addresses import place_text
 from proto.accounts_api_pb2 import Ticket
 from proto.oidc_api_pb2 import StoredLogin
 from proto.oidc_pb2 import OidcReply, OidcStep
 from proto.process import durable
+from proto.rules.addresses import place_text
 
 if TYPE_CHECKING:
     from cli.oidc.steps import Result

@@ -26,10 +26,6 @@ def host_port(address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-def place_text(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 def probed(place: str, probe: Callable[[str], None]) -> Probed:
     try:
         probe(place)

@@ -23,7 +23,6 @@ from daemon.identity.certificates import (
 from daemon.identity.identity import Identity, Membership, load_or_create_key
 from daemon.identity.key_wrapping import wrap
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
-from daemon.identity.places import place_text
 from daemon.ids import new_id
 from daemon.joining.initialise import first_address, first_node, first_operator
 from daemon.joining.join_plan import host_network
@@ -34,6 +33,7 @@ from proto.formats.authorities import bundle_of
 from proto.formats.backup_file import BackupBroken, check_author
 from proto.formats.passphrase import WrongPassphrase, unsealed
 from proto.process.sockets import Sockets
+from proto.rules.addresses import place_text
 from proto.store_pb2 import TransactionResult
 from raft.backup import read_backup
 from raft.recovery import begin_anew

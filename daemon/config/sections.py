@@ -55,9 +55,7 @@ class RaftConfig:
 @dataclass(frozen=True)
 class JoinConfig:
     listen_address: str = _setting("::", check.address, "address for hosts that join")
-    port: int = _setting(
-        7445, check.port, "port for joining hosts, and for clients with a token, an invitation or a login"
-    )
+    port: int = _setting(7445, check.port, "port for hosts that join, and for tokens, invitations and logins")
 
 
 @dataclass(frozen=True)

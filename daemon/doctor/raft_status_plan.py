@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
-from daemon.identity.places import place_text
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
+from proto.rules.addresses import place_text
 
 ZONE_LABEL = "zone"
 UP_ROLES = ("leader", "follower", "candidate")

@@ -6,6 +6,7 @@ import re
 
 from daemon.errors import Refused
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node
+from proto.rules.addresses import place_text
 from raft.store import Store
 
 _HOST_NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9.-]{0,252})")
@@ -27,11 +28,6 @@ def parse_place(text: str, default_port: int) -> tuple[str, int]:
     if not well_formed or (port is not None and (number is None or not 0 < number < 65_536)):
         raise Refused(f"{text!r} is not an address: write HOST, HOST:PORT or [IPV6]:PORT")
     return host, number if number is not None else default_port
-
-
-def place_text(host: str, port: int) -> str:
-    """host:port, an IPv6 address in brackets."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def voter_addresses(store: Store) -> list[str]:

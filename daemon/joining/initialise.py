@@ -22,7 +22,6 @@ from daemon.identity.key_wrapping import public_key_der
 from daemon.identity.network_settings import complete
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
 from daemon.identity.own_address import own_address
-from daemon.identity.places import place_text
 from daemon.identity.sealing import new_key
 from daemon.ids import new_id
 from daemon.ingress.route_ca import first_route_ca
@@ -34,6 +33,7 @@ from proto import control_pb2
 from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
 from proto.process.sockets import Sockets
+from proto.rules.addresses import place_text
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.features import FEATURE_LEVEL
 from raft.store import Store

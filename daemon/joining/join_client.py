@@ -15,13 +15,14 @@ from daemon.identity import certificates, tokens
 from daemon.identity.identity import Identity, KnownNode, Membership, load_or_create_key
 from daemon.identity.keys import certificate_request_pem
 from daemon.identity.node_names import labels_error, node_name_error, node_name_from_hostname
-from daemon.identity.places import parse_place, place_text
+from daemon.identity.places import parse_place
 from daemon.joining.join_frames import REPLY_BYTES_MAX, FrameError, receive_frame, send_frame
 from daemon.rpc.errors import removal
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
 from proto.formats.authorities import all_fingerprints, bundle_of, fingerprints, issuer_among, verified
 from proto.process.sockets import Sockets
+from proto.rules.addresses import place_text
 
 CONNECT_MS_MAX = 10_000
 EXCHANGE_MS_MAX = 45_000  # above all that relay and leader allow themselves

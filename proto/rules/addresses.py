@@ -40,6 +40,11 @@ def is_metadata(host: str) -> bool:
     return address is not None and (address.is_link_local or str(address) in METADATA_SERVICES)
 
 
+def place_text(host: str, port: int) -> str:
+    """host:port, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 def pools_of(settings: Any) -> tuple[str, ...]:
     """The CIDRs of tasks and services, of a cluster's NetworkSettings."""
     return tuple(filter(None, (settings.host_pool, settings.vip_pool, settings.ipv6_prefix)))

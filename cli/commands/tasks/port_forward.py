@@ -15,6 +15,7 @@ from cli.commands.tasks.exec import find_task
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_USAGE, CommandFailed
 from proto import hands_pb2
+from proto.rules.addresses import place_text
 
 CONNECTIONS_MAX = 128  # at once; further ones wait to be accepted
 CHUNK_BYTES = 64 << 10
@@ -49,7 +50,7 @@ def port_forward(options: argparse.Namespace) -> int:
             listener = stack.enter_context(_listen(options.address, port))
             selector.register(listener, selectors.EVENT_READ, port)
             host, number = listener.getsockname()[:2]
-            shown = f"[{host}]:{number}" if ":" in host else f"{host}:{number}"
+            shown = place_text(host, number)
             print(f"Forwarding {shown} -> {options.target} port {port.remote}", flush=True)
         connections = stack.enter_context(contextlib.closing(_Connections(cluster, options.target)))
         while True:

@@ -19,7 +19,7 @@ import cli.main
 from cli import connection
 from cli.credentials import exchange
 from cli.transport.addresses import probed
-from daemon.identity.places import place_text
+from proto.rules.addresses import place_text
 from tests.simulated.world.wires.channel import BlockingChannel
 from tests.simulated.world.wires.http2 import Credentials
 from tests.simulated.world.wires.join_port import BlockingSocket
