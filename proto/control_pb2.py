@@ -22,7 +22,40 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from proto import budgets_api_pb2 as proto_dot_budgets__api__pb2
+from proto import consensus_api_pb2 as proto_dot_consensus__api__pb2
+from proto import containers_pb2 as proto_dot_containers__pb2
+from proto import encryption_pb2 as proto_dot_encryption__pb2
+from proto import files_pb2 as proto_dot_files__pb2
+from proto import garbage_pb2 as proto_dot_garbage__pb2
+from proto import hands_pb2 as proto_dot_hands__pb2
+from proto import membership_api_pb2 as proto_dot_membership__api__pb2
+from proto import permissions_pb2 as proto_dot_permissions__pb2
+from proto import policy_api_pb2 as proto_dot_policy__api__pb2
+from proto import registries_pb2 as proto_dot_registries__pb2
+from proto import standalone_pb2 as proto_dot_standalone__pb2
+from proto import volume_data_pb2 as proto_dot_volume__data__pb2
+from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
+from proto import audit_pb2 as proto_dot_audit__pb2
+from proto import chaos_pb2 as proto_dot_chaos__pb2
+from proto import contexts_pb2 as proto_dot_contexts__pb2
+from proto import doctor_pb2 as proto_dot_doctor__pb2
+from proto import host_pb2 as proto_dot_host__pb2
+try:
+  proto_dot_hands__pb2 = proto_dot_host__pb2.proto_dot_hands__pb2
+except AttributeError:
+  proto_dot_hands__pb2 = proto_dot_host__pb2.proto.hands_pb2
+try:
+  proto_dot_garbage__pb2 = proto_dot_host__pb2.proto_dot_garbage__pb2
+except AttributeError:
+  proto_dot_garbage__pb2 = proto_dot_host__pb2.proto.garbage_pb2
+try:
+  proto_dot_volume__data__pb2 = proto_dot_host__pb2.proto_dot_volume__data__pb2
+except AttributeError:
+  proto_dot_volume__data__pb2 = proto_dot_host__pb2.proto.volume_data_pb2
 from proto import http_pb2 as proto_dot_http__pb2
+from proto import leaving_pb2 as proto_dot_leaving__pb2
+from proto import maintenance_pb2 as proto_dot_maintenance__pb2
 from proto import objects_pb2 as proto_dot_objects__pb2
 try:
   proto_dot_nodes__pb2 = proto_dot_objects__pb2.proto_dot_nodes__pb2
@@ -88,68 +121,34 @@ try:
   proto_dot_shipped__pb2 = proto_dot_objects__pb2.proto_dot_shipped__pb2
 except AttributeError:
   proto_dot_shipped__pb2 = proto_dot_objects__pb2.proto.shipped_pb2
-from proto import files_pb2 as proto_dot_files__pb2
-from proto import registries_pb2 as proto_dot_registries__pb2
-from proto import containers_pb2 as proto_dot_containers__pb2
-from proto import policy_api_pb2 as proto_dot_policy__api__pb2
-from proto import budgets_api_pb2 as proto_dot_budgets__api__pb2
-from proto import permissions_pb2 as proto_dot_permissions__pb2
-from proto import standalone_pb2 as proto_dot_standalone__pb2
-from proto import encryption_pb2 as proto_dot_encryption__pb2
-from proto import hands_pb2 as proto_dot_hands__pb2
-from proto import garbage_pb2 as proto_dot_garbage__pb2
-from proto import volume_data_pb2 as proto_dot_volume__data__pb2
-from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
-from proto import host_pb2 as proto_dot_host__pb2
-try:
-  proto_dot_hands__pb2 = proto_dot_host__pb2.proto_dot_hands__pb2
-except AttributeError:
-  proto_dot_hands__pb2 = proto_dot_host__pb2.proto.hands_pb2
-try:
-  proto_dot_garbage__pb2 = proto_dot_host__pb2.proto_dot_garbage__pb2
-except AttributeError:
-  proto_dot_garbage__pb2 = proto_dot_host__pb2.proto.garbage_pb2
-try:
-  proto_dot_volume__data__pb2 = proto_dot_host__pb2.proto_dot_volume__data__pb2
-except AttributeError:
-  proto_dot_volume__data__pb2 = proto_dot_host__pb2.proto.volume_data_pb2
-from proto import audit_pb2 as proto_dot_audit__pb2
-from proto import backup_pb2 as proto_dot_backup__pb2
-from proto import chaos_pb2 as proto_dot_chaos__pb2
-from proto import contexts_pb2 as proto_dot_contexts__pb2
+from proto import oidc_api_pb2 as proto_dot_oidc__api__pb2
 from proto import rotation_pb2 as proto_dot_rotation__pb2
+from proto import route_ca_pb2 as proto_dot_route__ca__pb2
 from proto import storage_pb2 as proto_dot_storage__pb2
-from proto import doctor_pb2 as proto_dot_doctor__pb2
-from proto import leaving_pb2 as proto_dot_leaving__pb2
-from proto import maintenance_pb2 as proto_dot_maintenance__pb2
 from proto import tenants_api_pb2 as proto_dot_tenants__api__pb2
 from proto import why_pb2 as proto_dot_why__pb2
-from proto import route_ca_pb2 as proto_dot_route__ca__pb2
-from proto import oidc_api_pb2 as proto_dot_oidc__api__pb2
 
-from proto.files_pb2 import *
-from proto.registries_pb2 import *
-from proto.containers_pb2 import *
-from proto.policy_api_pb2 import *
 from proto.budgets_api_pb2 import *
-from proto.permissions_pb2 import *
-from proto.standalone_pb2 import *
+from proto.consensus_api_pb2 import *
+from proto.containers_pb2 import *
 from proto.encryption_pb2 import *
-from proto.hands_pb2 import *
+from proto.files_pb2 import *
 from proto.garbage_pb2 import *
+from proto.hands_pb2 import *
+from proto.membership_api_pb2 import *
+from proto.permissions_pb2 import *
+from proto.policy_api_pb2 import *
+from proto.registries_pb2 import *
+from proto.standalone_pb2 import *
 from proto.volume_data_pb2 import *
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13proto/control.proto\x12\nfairway.v1\x1a\x10proto/http.proto\x1a\x13proto/objects.proto\x1a\x11proto/files.proto\x1a\x16proto/registries.proto\x1a\x16proto/containers.proto\x1a\x16proto/policy_api.proto\x1a\x17proto/budgets_api.proto\x1a\x17proto/permissions.proto\x1a\x16proto/standalone.proto\x1a\x16proto/encryption.proto\x1a\x11proto/hands.proto\x1a\x13proto/garbage.proto\x1a\x17proto/volume_data.proto\x1a\x18proto/accounts_api.proto\x1a\x10proto/host.proto\x1a\x11proto/audit.proto\x1a\x12proto/backup.proto\x1a\x11proto/chaos.proto\x1a\x14proto/contexts.proto\x1a\x14proto/rotation.proto\x1a\x13proto/storage.proto\x1a\x12proto/doctor.proto\x1a\x13proto/leaving.proto\x1a\x17proto/maintenance.proto\x1a\x17proto/tenants_api.proto\x1a\x0fproto/why.proto\x1a\x14proto/route_ca.proto\x1a\x14proto/oidc_api.proto\"\xf5\x01\n\x11InitialiseRequest\x12\x14\n\x0c\x63luster_name\x18\x01 \x01(\t\x12\x11\n\tnode_name\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12,\n\x07network\x18\x04 \x01(\x0b\x32\x1b.fairway.v1.NetworkSettings\x12\x39\n\x06labels\x18\x05 \x03(\x0b\x32).fairway.v1.InitialiseRequest.LabelsEntry\x12\x0e\n\x06strict\x18< \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xd2\x01\n\x0fInitialiseReply\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12 \n\x18operator_certificate_pem\x18\x03 \x01(\x0c\x12 \n\x18operator_private_key_pem\x18\x04 \x01(\x0c\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x05 \x01(\x0c\x12\x0f\n\x07\x61\x64\x64ress\x18\x06 \x01(\t\x12\x13\n\x0bvoter_token\x18\x07 \x01(\t\x12\x14\n\x0cworker_token\x18\x08 \x01(\t\"\xcd\x01\n\x12JoinClusterRequest\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\r\n\x05token\x18\x02 \x01(\t\x12\x11\n\tnode_name\x18\x03 \x01(\t\x12\x19\n\x11\x61\x64vertise_address\x18\x04 \x01(\t\x12:\n\x06labels\x18\x05 \x03(\x0b\x32*.fairway.v1.JoinClusterRequest.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"n\n\x10JoinClusterReply\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x14\n\x0c\x63luster_name\x18\x02 \x01(\t\x12\x0f\n\x07node_id\x18\x03 \x01(\t\x12\r\n\x05voter\x18\x04 \x01(\x08\x12\x10\n\x08warnings\x18\x14 \x03(\t\"\x14\n\x12LocalStatusRequest\"\xe9\x03\n\x10LocalStatusReply\x12\r\n\x05phase\x18\x01 \x01(\t\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x0f\n\x07node_id\x18\x03 \x01(\t\x12\x11\n\tnode_name\x18\x04 \x01(\t\x12\x11\n\traft_role\x18\x05 \x01(\t\x12\x11\n\tleader_id\x18\x06 \x01(\t\x12\x10\n\x08revision\x18\x07 \x01(\x04\x12\x0e\n\x06quorum\x18\x08 \x01(\x08\x12\x0f\n\x07message\x18\t \x01(\t\x12\x17\n\x0f\x66\x61irway_version\x18\n \x01(\t\x12\x12\n\ntask_count\x18\x0b \x01(\r\x12\x11\n\tuptime_ms\x18\x0c \x01(\x03\x12\x15\n\rfeature_level\x18\r \x01(\r\x12\x1d\n\x15\x63luster_feature_level\x18\x0e \x01(\r\x12\x37\n\x0bnot_working\x18\x96\x01 \x03(\x0e\x32!.fairway.v1.LocalStatusReply.Part\"\x85\x01\n\x04Part\x12\x14\n\x10PART_UNSPECIFIED\x10\x00\x12\x17\n\x13PART_LEADER_SESSION\x10\x01\x12\x12\n\x0ePART_CONSENSUS\x10\x02\x12\x13\n\x0fPART_CONTAINERS\x10\x03\x12\x10\n\x0cPART_NETWORK\x10\x04\x12\x13\n\x0fPART_SIDE_LOOPS\x10\x05\"\x13\n\x11GetClusterRequest\"\xfc\x01\n\x0fGetClusterReply\x12$\n\x07\x63luster\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Cluster\x12\x11\n\tleader_id\x18\x02 \x01(\t\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x10\n\x08revision\x18\x04 \x01(\x04\x12\x1f\n\x05nodes\x18\x05 \x03(\x0b\x32\x10.fairway.v1.Node\x12\x0e\n\x06voters\x18\x06 \x03(\t\x12\x11\n\tapp_count\x18\x07 \x01(\r\x12\x15\n\rservice_count\x18\x08 \x01(\r\x12\x1a\n\x12task_running_count\x18\t \x01(\r\x12\x19\n\x11task_wanted_count\x18\n \x01(\r\" \n\x10ListNodesRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\"5\n\x0eListNodesReply\x12#\n\x05nodes\x18\x01 \x03(\x0b\x32\x14.fairway.v1.NodeView\"\xa1\x01\n\x08NodeView\x12\x1e\n\x04node\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Node\x12\x0e\n\x06leader\x18\x02 \x01(\x08\x12\x12\n\ntask_count\x18\x03 \x01(\r\x12\x1b\n\x13\x63pu_reserved_millis\x18\x04 \x01(\x03\x12\x1d\n\x15memory_reserved_bytes\x18\x05 \x01(\x03\x12\x15\n\rlast_heard_ms\x18\x06 \x01(\x03\"\xec\x01\n\x11UpdateNodeRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\x12.\n\x0c\x61vailability\x18\x02 \x01(\x0e\x32\x18.fairway.v1.Availability\x12@\n\nset_labels\x18\x03 \x03(\x0b\x32,.fairway.v1.UpdateNodeRequest.SetLabelsEntry\x12\x15\n\rremove_labels\x18\x04 \x03(\t\x12\x0e\n\x06reason\x18\x05 \x01(\t\x1a\x30\n\x0eSetLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"1\n\x0fUpdateNodeReply\x12\x1e\n\x04node\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Node\"0\n\x11RemoveNodeRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\r\n\x05\x66orce\x18\x02 \x01(\x08\"\"\n\x0fRemoveNodeReply\x12\x0f\n\x07message\x18\x01 \x01(\t\"\xe5\x01\n\x12\x43reateTokenRequest\x12\"\n\x04role\x18\x01 \x01(\x0e\x32\x14.fairway.v1.NodeRole\x12\x10\n\x08valid_ms\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0e\n\x06strict\x18< \x01(\x08\x12\x10\n\x08uses_max\x18n \x01(\r\x12:\n\x06labels\x18o \x03(\x0b\x32*.fairway.v1.CreateTokenRequest.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"X\n\x10\x43reateTokenReply\x12$\n\x05token\x18\x01 \x01(\x0b\x32\x15.fairway.v1.JoinToken\x12\x0c\n\x04text\x18\x02 \x01(\t\x12\x10\n\x08valid_ms\x18< \x01(\x03\"\x13\n\x11ListTokensRequest\"8\n\x0fListTokensReply\x12%\n\x06tokens\x18\x01 \x03(\x0b\x32\x15.fairway.v1.JoinToken\"#\n\x12RevokeTokenRequest\x12\r\n\x05token\x18\x01 \x01(\t\"\x12\n\x10RevokeTokenReply\"\xd1\x04\n\x07\x41ppSpec\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06tenant\x18\x02 \x01(\t\x12\x33\n\x08services\x18\x03 \x03(\x0b\x32!.fairway.v1.AppSpec.ServicesEntry\x12\x33\n\x08networks\x18\x04 \x03(\x0b\x32!.fairway.v1.AppSpec.NetworksEntry\x12\x31\n\x07volumes\x18\x05 \x03(\x0b\x32 .fairway.v1.AppSpec.VolumesEntry\x12>\n\x0eservice_labels\x18\x06 \x03(\x0b\x32&.fairway.v1.AppSpec.ServiceLabelsEntry\x12\"\n\x05\x66iles\x18\x14 \x03(\x0b\x32\x13.fairway.v1.AppFile\x1aH\n\rServicesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12&\n\x05value\x18\x02 \x01(\x0b\x32\x17.fairway.v1.ServiceSpec:\x02\x38\x01\x1aH\n\rNetworksEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12&\n\x05value\x18\x02 \x01(\x0b\x32\x17.fairway.v1.NetworkSpec:\x02\x38\x01\x1a\x46\n\x0cVolumesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12%\n\x05value\x18\x02 \x01(\x0b\x32\x16.fairway.v1.VolumeSpec:\x02\x38\x01\x1aK\n\x12ServiceLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12$\n\x05value\x18\x02 \x01(\x0b\x32\x15.fairway.v1.StringMap:\x02\x38\x01\"m\n\tStringMap\x12\x31\n\x06values\x18\x01 \x03(\x0b\x32!.fairway.v1.StringMap.ValuesEntry\x1a-\n\x0bValuesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x98\x01\n\x10\x44\x65ployAppRequest\x12 \n\x03\x61pp\x18\x01 \x01(\x0b\x32\x13.fairway.v1.AppSpec\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\"\n\x06origin\x18\n \x01(\x0b\x32\x12.fairway.v1.Origin\x12\x11\n\ttake_over\x18\x0b \x01(\x08\x12\x17\n\x0fimages_to_build\x18\x14 \x03(\t\"\xf4\x01\n\rServiceChange\x12\x30\n\x06\x61\x63tion\x18\x01 \x01(\x0e\x32 .fairway.v1.ServiceChange.Action\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x17\n\x0freplicas_before\x18\x03 \x01(\r\x12\x16\n\x0ereplicas_after\x18\x04 \x01(\r\x12\x16\n\x0etasks_replaced\x18\x05 \x01(\r\x12\x0f\n\x07reasons\x18\x06 \x03(\t\"F\n\x06\x41\x63tion\x12\r\n\tUNCHANGED\x10\x00\x12\n\n\x06\x43REATE\x10\x01\x12\n\n\x06UPDATE\x10\x02\x12\t\n\x05SCALE\x10\x03\x12\n\n\x06REMOVE\x10\x04\"\xfa\x01\n\x0cPlanAppReply\x12*\n\x07\x63hanges\x18\x01 \x03(\x0b\x32\x19.fairway.v1.ServiceChange\x12\x18\n\x10networks_created\x18\x02 \x03(\t\x12\x18\n\x10networks_removed\x18\x03 \x03(\t\x12\x17\n\x0fvolumes_created\x18\x04 \x03(\t\x12\x17\n\x0fvolumes_changed\x18\x1e \x03(\t\x12\x17\n\x0fimages_to_build\x18\x32 \x03(\t\x12\x16\n\x0eimages_to_pull\x18\x33 \x03(\t\x12\x10\n\x08warnings\x18\x05 \x03(\t\x12\x15\n\rother_project\x18\x14 \x01(\x08\"h\n\x0e\x44\x65ployAppReply\x12&\n\x04plan\x18\x01 \x01(\x0b\x32\x18.fairway.v1.PlanAppReply\x12\x1c\n\x03\x61pp\x18\x02 \x01(\x0b\x32\x0f.fairway.v1.App\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\x11\n\x0fListAppsRequest\"\xa0\x01\n\x07\x41ppView\x12\x1c\n\x03\x61pp\x18\x01 \x01(\x0b\x32\x0f.fairway.v1.App\x12\x15\n\rservice_count\x18\x02 \x01(\r\x12\x1a\n\x12task_running_count\x18\x03 \x01(\r\x12\x19\n\x11task_wanted_count\x18\x04 \x01(\r\x12\x11\n\tjob_count\x18\x05 \x01(\r\x12\x16\n\x0ejob_done_count\x18\x06 \x01(\r\"2\n\rListAppsReply\x12!\n\x04\x61pps\x18\x01 \x03(\x0b\x32\x13.fairway.v1.AppView\"0\n\x10RemoveAppRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0f\n\x07volumes\x18\x02 \x01(\x08\"\"\n\x0eRemoveAppReply\x12\x10\n\x08services\x18\x01 \x03(\t\"3\n\x13ListServicesRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\"\x94\x03\n\x0bServiceView\x12$\n\x07service\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Service\x12\x0f\n\x07running\x18\x02 \x01(\r\x12\r\n\x05ready\x18\x03 \x01(\r\x12\'\n\tendpoints\x18\x04 \x03(\x0b\x32\x14.fairway.v1.Endpoint\x12\x17\n\x0fpending_reasons\x18\x05 \x03(\t\x12\x0f\n\x07updated\x18\x06 \x01(\r\x12>\n\x0cvolume_hosts\x18\x07 \x03(\x0b\x32(.fairway.v1.ServiceView.VolumeHostsEntry\x12\x42\n\x0eipv6_addresses\x18\x08 \x03(\x0b\x32*.fairway.v1.ServiceView.Ipv6AddressesEntry\x1a\x32\n\x10VolumeHostsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x34\n\x12Ipv6AddressesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\">\n\x11ListServicesReply\x12)\n\x08services\x18\x01 \x03(\x0b\x32\x17.fairway.v1.ServiceView\"8\n\x13ScaleServiceRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x10\n\x08replicas\x18\x02 \x01(\r\"K\n\x11ScaleServiceReply\x12$\n\x07service\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Service\x12\x10\n\x08warnings\x18\x14 \x03(\t\"\'\n\x14RemoveServiceRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\"\x14\n\x12RemoveServiceReply\"\xe6\x01\n\x13SteerRolloutRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x36\n\x06\x61\x63tion\x18\x02 \x01(\x0e\x32&.fairway.v1.SteerRolloutRequest.Action\x12\x13\n\x0bto_revision\x18\x03 \x01(\x04\x12\x11\n\tall_steps\x18\x04 \x01(\x08\"^\n\x06\x41\x63tion\x12\x16\n\x12\x41\x43TION_UNSPECIFIED\x10\x00\x12\t\n\x05PAUSE\x10\x01\x12\n\n\x06RESUME\x10\x02\x12\x0b\n\x07PROMOTE\x10\x03\x12\r\n\tROLL_BACK\x10\x04\x12\t\n\x05\x41\x42ORT\x10\x05\"n\n\x11SteerRolloutReply\x12$\n\x07service\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Service\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x10\n\x08warnings\x18\x14 \x03(\t\"8\n\x11TriggerJobRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"V\n\x0fTriggerJobReply\x12$\n\x07service\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Service\x12\x0b\n\x03run\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\xa5\x02\n\x0eRunOnceRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\'\n\x07\x63ommand\x18\x02 \x01(\x0b\x32\x16.fairway.v1.StringList\x12@\n\x0b\x65nvironment\x18\x03 \x03(\x0b\x32+.fairway.v1.RunOnceRequest.EnvironmentEntry\x12\x0c\n\x04user\x18\x04 \x01(\t\x12\x13\n\x0bworking_dir\x18\x05 \x01(\t\x12\x12\n\nrequest_id\x18\x06 \x01(\t\x12\x10\n\x08\x61ttached\x18\x14 \x01(\x08\x12\x0b\n\x03tty\x18\x15 \x01(\x08\x12\r\n\x05stdin\x18\x16 \x01(\x08\x1a\x32\n\x10\x45nvironmentEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"F\n\x0cRunOnceReply\x12$\n\x07service\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Service\x12\x10\n\x08revision\x18\x02 \x01(\x04\"K\n\x10ListTasksRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x0b\n\x03\x61ll\x18\x04 \x01(\x08\"\x8b\x01\n\x0eListTasksReply\x12\x1f\n\x05tasks\x18\x01 \x03(\x0b\x32\x10.fairway.v1.Task\x12%\n\x08services\x18\x02 \x03(\x0b\x32\x13.fairway.v1.Service\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x1f\n\x05nodes\x18\x04 \x03(\x0b\x32\x10.fairway.v1.Node\"\xa7\x01\n\x0bLogsRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0e\n\x06\x66ollow\x18\x02 \x01(\x08\x12\x12\n\ntail_lines\x18\x03 \x01(\x03\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x03\x12\x15\n\runtil_unix_ms\x18\x05 \x01(\x03\x12%\n\x06stream\x18\x06 \x01(\x0e\x32\x15.fairway.v1.LogStream\x12\x0f\n\x07targets\x18\x07 \x03(\t\".\n\x10LoadImageRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0c\n\x04name\x18\x02 \x01(\t\"E\n\x0eLoadImageReply\x12!\n\x06images\x18\x01 \x03(\x0b\x32\x11.fairway.v1.Image\x12\x10\n\x08warnings\x18\x02 \x03(\t\" \n\x11ListImagesRequest\x12\x0b\n\x03\x61ll\x18< \x01(\x08\"H\n\x0fListImagesReply\x12!\n\x06images\x18\x01 \x03(\x0b\x32\x11.fairway.v1.Image\x12\x12\n\nnode_count\x18\x02 \x01(\r\"2\n\x12RemoveImageRequest\x12\r\n\x05image\x18\x01 \x01(\t\x12\r\n\x05\x66orce\x18\x02 \x01(\x08\"#\n\x10RemoveImageReply\x12\x0f\n\x07removed\x18\x01 \x03(\t\"i\n\x11InspectImageReply\x12 \n\x05image\x18\x01 \x01(\x0b\x32\x11.fairway.v1.Image\x12\x10\n\x08services\x18\x02 \x03(\t\x12\x10\n\x08manifest\x18\x03 \x01(\x0c\x12\x0e\n\x06\x63onfig\x18\x04 \x01(\x0c\"1\n\rTagImageReply\x12 \n\x05image\x18\x01 \x01(\x0b\x32\x11.fairway.v1.Image\"G\n\x11ListEventsRequest\x12\x0e\n\x06\x66ollow\x18\x01 \x01(\x08\x12\x0b\n\x03\x61pp\x18\x02 \x01(\t\x12\x15\n\rsince_unix_ms\x18\x03 \x01(\x03\")\n\x19TransferLeadershipRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\"C\n\x17TransferLeadershipReply\x12\x13\n\x0bleader_name\x18\x01 \x01(\t\x12\x13\n\x0b\x66ormer_name\x18\x02 \x01(\t\"\x13\n\x11RaftStatusRequest\"\xba\x01\n\x0fRaftStatusReply\x12+\n\x07members\x18\x01 \x03(\x0b\x32\x1a.fairway.v1.RaftMemberView\x12\x11\n\tleader_id\x18\x02 \x01(\t\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x13\n\x0bvoter_count\x18\x04 \x01(\r\x12\x11\n\tvoters_up\x18\x05 \x01(\r\x12\x0e\n\x06quorum\x18\x06 \x01(\x08\x12\x0f\n\x07summary\x18\x07 \x01(\t\x12\x10\n\x08\x61sked_id\x18\x08 \x01(\t\"\xf4\x01\n\x0eRaftMemberView\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04zone\x18\x03 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x0c\n\x04role\x18\x05 \x01(\t\x12\r\n\x05voter\x18\x06 \x01(\x08\x12\x0c\n\x04term\x18\x07 \x01(\x04\x12\x15\n\rlast_heard_ms\x18\x08 \x01(\x03\x12\x13\n\x0blag_entries\x18\t \x01(\x03\x12\x18\n\x10\x61pplied_revision\x18\n \x01(\x04\x12\x0f\n\x07if_lost\x18\x0b \x01(\t\x12\x0f\n\x07problem\x18\x0c \x01(\t\x12\x11\n\tdisk_full\x18\r \x01(\x08\"P\n\x13\x43reateBackupRequest\x12$\n\x04seal\x18\x01 \x01(\x0b\x32\x16.fairway.v1.BackupSeal\x12\x13\n\x0bsealing_key\x18\x02 \x01(\x0c\"\x1b\n\x0b\x42\x61\x63kupChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"\xd1\x01\n\x0eRestoreRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x13\n\x0bsealing_key\x18\x02 \x01(\x0c\x12\x11\n\tnode_name\x18\x03 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x36\n\x06labels\x18\x05 \x03(\x0b\x32&.fairway.v1.RestoreRequest.LabelsEntry\x12\x11\n\tplan_only\x18\x06 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xe2\x01\n\x0cRestoreReply\x12&\n\x04plan\x18\x01 \x01(\x0b\x32\x18.fairway.v1.DisasterPlan\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12 \n\x18operator_certificate_pem\x18\x03 \x01(\x0c\x12 \n\x18operator_private_key_pem\x18\x04 \x01(\x0c\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x05 \x01(\x0c\x12\x0f\n\x07\x61\x64\x64ress\x18\x06 \x01(\t\x12\x14\n\x0c\x63luster_name\x18\x07 \x01(\t\x12\x12\n\ncluster_id\x18\x08 \x01(\t\"7\n\x0eRecoverRequest\x12\x11\n\tplan_only\x18\x01 \x01(\x08\x12\x12\n\nlast_index\x18\x02 \x01(\x04\"G\n\x0cRecoverReply\x12&\n\x04plan\x18\x01 \x01(\x0b\x32\x18.fairway.v1.DisasterPlan\x12\x0f\n\x07message\x18\x02 \x01(\t\"\x92\x01\n\x0c\x44isasterPlan\x12\x10\n\x08revision\x18\x01 \x01(\x04\x12\x12\n\nlast_index\x18\x02 \x01(\x04\x12\x1b\n\x13unconfirmed_entries\x18\x03 \x01(\x04\x12\x0c\n\x04kept\x18\x04 \x03(\t\x12\x0c\n\x04lost\x18\x05 \x03(\t\x12\x0c\n\x04next\x18\x06 \x03(\t\x12\x15\n\rdropped_nodes\x18\x07 \x03(\t2\xdd\x06\n\x05Local\x12H\n\nInitialise\x12\x1d.fairway.v1.InitialiseRequest\x1a\x1b.fairway.v1.InitialiseReply\x12\x44\n\x04Join\x12\x1e.fairway.v1.JoinClusterRequest\x1a\x1c.fairway.v1.JoinClusterReply\x12\x46\n\x06Status\x12\x1e.fairway.v1.LocalStatusRequest\x1a\x1c.fairway.v1.LocalStatusReply\x12\x41\n\x07Restore\x12\x1a.fairway.v1.RestoreRequest\x1a\x18.fairway.v1.RestoreReply(\x01\x12?\n\x07Recover\x12\x1a.fairway.v1.RecoverRequest\x1a\x18.fairway.v1.RecoverReply\x12\x41\n\x0b\x45xamineHost\x12\x19.fairway.v1.DoctorRequest\x1a\x17.fairway.v1.DoctorReply\x12?\n\tCheckHost\x12\x19.fairway.v1.DoctorRequest\x1a\x17.fairway.v1.DoctorReply\x12\x39\n\x05Leave\x12\x18.fairway.v1.LeaveRequest\x1a\x16.fairway.v1.LeaveReply\x12K\n\rListOwnImages\x12\x1d.fairway.v1.ListImagesRequest\x1a\x1b.fairway.v1.ListImagesReply\x12\x43\n\x0cReadOwnSpace\x12\x1c.fairway.v1.ReadSpaceRequest\x1a\x15.fairway.v1.HostSpace\x12T\n\x11\x43ollectOwnGarbage\x12!.fairway.v1.CollectGarbageRequest\x1a\x1c.fairway.v1.CollectedGarbage\x12Q\n\rCreateContext\x12 .fairway.v1.CreateContextRequest\x1a\x1e.fairway.v1.CreateContextReply2\xd4@\n\x07\x43ontrol\x12H\n\nGetCluster\x12\x1d.fairway.v1.GetClusterRequest\x1a\x1b.fairway.v1.GetClusterReply\x12H\n\nGetContext\x12\x1d.fairway.v1.GetContextRequest\x1a\x1b.fairway.v1.GetContextReply\x12N\n\x0cRenewContext\x12\x1f.fairway.v1.RenewContextRequest\x1a\x1d.fairway.v1.RenewContextReply\x12K\n\x0bRecordAdmin\x12\x1e.fairway.v1.RecordAdminRequest\x1a\x1c.fairway.v1.RecordAdminReply\x12\x45\n\tListNodes\x12\x1c.fairway.v1.ListNodesRequest\x1a\x1a.fairway.v1.ListNodesReply\x12H\n\nUpdateNode\x12\x1d.fairway.v1.UpdateNodeRequest\x1a\x1b.fairway.v1.UpdateNodeReply\x12H\n\nRemoveNode\x12\x1d.fairway.v1.RemoveNodeRequest\x1a\x1b.fairway.v1.RemoveNodeReply\x12K\n\x0b\x43reateToken\x12\x1e.fairway.v1.CreateTokenRequest\x1a\x1c.fairway.v1.CreateTokenReply\x12H\n\nListTokens\x12\x1d.fairway.v1.ListTokensRequest\x1a\x1b.fairway.v1.ListTokensReply\x12K\n\x0bRevokeToken\x12\x1e.fairway.v1.RevokeTokenRequest\x1a\x1c.fairway.v1.RevokeTokenReply\x12Q\n\rCreateAccount\x12 .fairway.v1.CreateAccountRequest\x1a\x1e.fairway.v1.CreateAccountReply\x12N\n\x0cListAccounts\x12\x1f.fairway.v1.ListAccountsRequest\x1a\x1d.fairway.v1.ListAccountsReply\x12G\n\x0b\x43hangeGrant\x12\x1e.fairway.v1.ChangeGrantRequest\x1a\x18.fairway.v1.AccountReply\x12K\n\rRevokeAccount\x12 .fairway.v1.RevokeAccountRequest\x1a\x18.fairway.v1.AccountReply\x12G\n\x0bSetProvider\x12\x1e.fairway.v1.SetProviderRequest\x1a\x18.fairway.v1.ProviderView\x12Q\n\rListProviders\x12 .fairway.v1.ListProvidersRequest\x1a\x1e.fairway.v1.ListProvidersReply\x12L\n\x0eRemoveProvider\x12\x1d.fairway.v1.RemoveOidcRequest\x1a\x1b.fairway.v1.RemoveOidcReply\x12H\n\nCreateRule\x12\x1d.fairway.v1.CreateRuleRequest\x1a\x1b.fairway.v1.CreateRuleReply\x12H\n\nRemoveRule\x12\x1d.fairway.v1.RemoveOidcRequest\x1a\x1b.fairway.v1.RemoveOidcReply\x12\x45\n\tGetCaller\x12\x1c.fairway.v1.GetCallerRequest\x1a\x1a.fairway.v1.GetCallerReply\x12K\n\x0b\x43heckAccess\x12\x1e.fairway.v1.CheckAccessRequest\x1a\x1c.fairway.v1.CheckAccessReply\x12\x41\n\x07PlanApp\x12\x1c.fairway.v1.DeployAppRequest\x1a\x18.fairway.v1.PlanAppReply\x12\x45\n\tDeployApp\x12\x1c.fairway.v1.DeployAppRequest\x1a\x1a.fairway.v1.DeployAppReply\x12N\n\x0c\x43heckShipped\x12\x1f.fairway.v1.CheckShippedRequest\x1a\x1d.fairway.v1.CheckShippedReply\x12\x42\n\x08ListApps\x12\x1b.fairway.v1.ListAppsRequest\x1a\x19.fairway.v1.ListAppsReply\x12\x45\n\tRemoveApp\x12\x1c.fairway.v1.RemoveAppRequest\x1a\x1a.fairway.v1.RemoveAppReply\x12N\n\x0cListServices\x12\x1f.fairway.v1.ListServicesRequest\x1a\x1d.fairway.v1.ListServicesReply\x12N\n\x0cScaleService\x12\x1f.fairway.v1.ScaleServiceRequest\x1a\x1d.fairway.v1.ScaleServiceReply\x12Q\n\rRemoveService\x12 .fairway.v1.RemoveServiceRequest\x1a\x1e.fairway.v1.RemoveServiceReply\x12H\n\nTriggerJob\x12\x1d.fairway.v1.TriggerJobRequest\x1a\x1b.fairway.v1.TriggerJobReply\x12?\n\x07RunOnce\x12\x1a.fairway.v1.RunOnceRequest\x1a\x18.fairway.v1.RunOnceReply\x12N\n\x0cSteerRollout\x12\x1f.fairway.v1.SteerRolloutRequest\x1a\x1d.fairway.v1.SteerRolloutReply\x12\x45\n\tListTasks\x12\x1c.fairway.v1.ListTasksRequest\x1a\x1a.fairway.v1.ListTasksReply\x12\x33\n\x03Why\x12\x16.fairway.v1.WhyRequest\x1a\x14.fairway.v1.WhyReply\x12H\n\nWatchTasks\x12\x1c.fairway.v1.ListTasksRequest\x1a\x1a.fairway.v1.ListTasksReply0\x01\x12\x37\n\x04Logs\x12\x17.fairway.v1.LogsRequest\x1a\x14.fairway.v1.LogChunk0\x01\x12\x39\n\x04\x45xec\x12\x15.fairway.v1.ExecInput\x1a\x16.fairway.v1.ExecOutput(\x01\x30\x01\x12\x44\n\x0cRestartTasks\x12\x1a.fairway.v1.RestartRequest\x1a\x18.fairway.v1.RestartReply\x12\x42\n\x08StopTask\x12\x1b.fairway.v1.StopTaskRequest\x1a\x19.fairway.v1.StopTaskReply\x12K\n\x0bSignalTasks\x12\x1e.fairway.v1.SignalTasksRequest\x1a\x1c.fairway.v1.SignalTasksReply\x12\x42\n\x08RunChaos\x12\x1b.fairway.v1.RunChaosRequest\x1a\x17.fairway.v1.ChaosReport0\x01\x12?\n\x07Inspect\x12\x1a.fairway.v1.InspectRequest\x1a\x18.fairway.v1.InspectReply\x12\x45\n\tReadUsage\x12\x1c.fairway.v1.ReadUsageRequest\x1a\x1a.fairway.v1.ReadUsageReply\x12Q\n\rListProcesses\x12 .fairway.v1.ListProcessesRequest\x1a\x1e.fairway.v1.ListProcessesReply\x12\x44\n\x08\x43opyFrom\x12\x1b.fairway.v1.CopyFromRequest\x1a\x19.fairway.v1.CopyFromReply0\x01\x12>\n\x06\x43opyTo\x12\x19.fairway.v1.CopyToRequest\x1a\x17.fairway.v1.CopyToReply(\x01\x12\x42\n\x07\x46orward\x12\x18.fairway.v1.ForwardInput\x1a\x19.fairway.v1.ForwardOutput(\x01\x30\x01\x12P\n\x0cImportVolume\x12\x1f.fairway.v1.ImportVolumeRequest\x1a\x1d.fairway.v1.ImportVolumeReply(\x01\x12P\n\x0c\x45xportVolume\x12\x1f.fairway.v1.ExportVolumeRequest\x1a\x1d.fairway.v1.ExportVolumeReply0\x01\x12N\n\x0c\x43hangeVolume\x12\x1f.fairway.v1.ChangeVolumeRequest\x1a\x1d.fairway.v1.ChangeVolumeReply\x12Q\n\rExplainVolume\x12 .fairway.v1.ExplainVolumeRequest\x1a\x1e.fairway.v1.ExplainVolumeReply\x12G\n\tLoadImage\x12\x1c.fairway.v1.LoadImageRequest\x1a\x1a.fairway.v1.LoadImageReply(\x01\x12H\n\nListImages\x12\x1d.fairway.v1.ListImagesRequest\x1a\x1b.fairway.v1.ListImagesReply\x12K\n\x0bRemoveImage\x12\x1e.fairway.v1.RemoveImageRequest\x1a\x1c.fairway.v1.RemoveImageReply\x12G\n\tPullImage\x12\x1c.fairway.v1.PullImageRequest\x1a\x1a.fairway.v1.PullImageReply0\x01\x12N\n\x0cInspectImage\x12\x1f.fairway.v1.InspectImageRequest\x1a\x1d.fairway.v1.InspectImageReply\x12\x42\n\x08TagImage\x12\x1b.fairway.v1.TagImageRequest\x1a\x19.fairway.v1.TagImageReply\x12K\n\x0bPruneImages\x12\x1e.fairway.v1.PruneImagesRequest\x1a\x1c.fairway.v1.PruneImagesReply\x12\x45\n\tReadSpace\x12\x1c.fairway.v1.ReadSpaceRequest\x1a\x1a.fairway.v1.ReadSpaceReply\x12T\n\x0e\x43ollectGarbage\x12!.fairway.v1.CollectGarbageRequest\x1a\x1f.fairway.v1.CollectGarbageReply\x12T\n\x0eUpdateRegistry\x12!.fairway.v1.UpdateRegistryRequest\x1a\x1f.fairway.v1.UpdateRegistryReply\x12T\n\x0eListRegistries\x12!.fairway.v1.ListRegistriesRequest\x1a\x1f.fairway.v1.ListRegistriesReply\x12T\n\x0eRemoveRegistry\x12!.fairway.v1.RemoveRegistryRequest\x1a\x1f.fairway.v1.RemoveRegistryReply\x12@\n\nListEvents\x12\x1d.fairway.v1.ListEventsRequest\x1a\x11.fairway.v1.Event0\x01\x12\x42\n\tListAudit\x12\x1c.fairway.v1.ListAuditRequest\x1a\x15.fairway.v1.AuditPage0\x01\x12Z\n\x11GetAuditRetention\x12$.fairway.v1.GetAuditRetentionRequest\x1a\x1f.fairway.v1.AuditRetentionReply\x12P\n\x11SetAuditRetention\x12\x1a.fairway.v1.AuditRetention\x1a\x1f.fairway.v1.AuditRetentionReply\x12H\n\nRaftStatus\x12\x1d.fairway.v1.RaftStatusRequest\x1a\x1b.fairway.v1.RaftStatusReply\x12`\n\x12TransferLeadership\x12%.fairway.v1.TransferLeadershipRequest\x1a#.fairway.v1.TransferLeadershipReply\x12J\n\x0c\x43reateBackup\x12\x1f.fairway.v1.CreateBackupRequest\x1a\x17.fairway.v1.BackupChunk0\x01\x12<\n\x06\x44octor\x12\x19.fairway.v1.DoctorRequest\x1a\x17.fairway.v1.DoctorReply\x12\x45\n\tTracePath\x12\x1c.fairway.v1.TracePathRequest\x1a\x1a.fairway.v1.TracePathReply\x12K\n\x0bReadMetrics\x12\x1e.fairway.v1.ReadMetricsRequest\x1a\x1c.fairway.v1.ReadMetricsReply\x12Q\n\rStartRotation\x12 .fairway.v1.StartRotationRequest\x1a\x1e.fairway.v1.StartRotationReply\x12K\n\x0bGetRotation\x12\x1e.fairway.v1.GetRotationRequest\x1a\x1c.fairway.v1.GetRotationReply\x12N\n\rGetEncryption\x12 .fairway.v1.GetEncryptionRequest\x1a\x1b.fairway.v1.EncryptionReply\x12T\n\x10UpdateEncryption\x12#.fairway.v1.UpdateEncryptionRequest\x1a\x1b.fairway.v1.EncryptionReply\x12Q\n\rApplyPolicies\x12 .fairway.v1.ApplyPoliciesRequest\x1a\x1e.fairway.v1.ApplyPoliciesReply\x12N\n\x0cListPolicies\x12\x1f.fairway.v1.ListPoliciesRequest\x1a\x1d.fairway.v1.ListPoliciesReply\x12N\n\x0cRemovePolicy\x12\x1f.fairway.v1.RemovePolicyRequest\x1a\x1d.fairway.v1.RemovePolicyReply\x12H\n\nTestPolicy\x12\x1d.fairway.v1.TestPolicyRequest\x1a\x1b.fairway.v1.TestPolicyReply\x12H\n\nListRoutes\x12\x1d.fairway.v1.ListRoutesRequest\x1a\x1b.fairway.v1.ListRoutesReply\x12\x45\n\nGetRouteCa\x12\x1d.fairway.v1.GetRouteCaRequest\x1a\x18.fairway.v1.RouteCaReply\x12K\n\rRotateRouteCa\x12 .fairway.v1.RotateRouteCaRequest\x1a\x18.fairway.v1.RouteCaReply\x12K\n\x0bReadTraffic\x12\x1e.fairway.v1.ReadTrafficRequest\x1a\x1c.fairway.v1.ReadTrafficReply\x12H\n\nCreateFile\x12\x1d.fairway.v1.CreateFileRequest\x1a\x1b.fairway.v1.CreateFileReply\x12\x45\n\tListFiles\x12\x1c.fairway.v1.ListFilesRequest\x1a\x1a.fairway.v1.ListFilesReply\x12H\n\nRemoveFile\x12\x1d.fairway.v1.RemoveFileRequest\x1a\x1b.fairway.v1.RemoveFileReply\x12H\n\x0c\x43reateTenant\x12\x1c.fairway.v1.SetTenantRequest\x1a\x1a.fairway.v1.SetTenantReply\x12H\n\x0cUpdateTenant\x12\x1c.fairway.v1.SetTenantRequest\x1a\x1a.fairway.v1.SetTenantReply\x12K\n\x0bListTenants\x12\x1e.fairway.v1.ListTenantsRequest\x1a\x1c.fairway.v1.ListTenantsReply\x12N\n\x0cRemoveTenant\x12\x1f.fairway.v1.RemoveTenantRequest\x1a\x1d.fairway.v1.RemoveTenantReply\x12N\n\x0c\x43heckTenants\x12\x1f.fairway.v1.CheckTenantsRequest\x1a\x1d.fairway.v1.CheckTenantsReply\x12\x42\n\x08SetQuota\x12\x1b.fairway.v1.SetQuotaRequest\x1a\x19.fairway.v1.SetQuotaReply\x12H\n\nListQuotas\x12\x1d.fairway.v1.ListQuotasRequest\x1a\x1b.fairway.v1.ListQuotasReply\x12K\n\x0bRemoveQuota\x12\x1e.fairway.v1.RemoveQuotaRequest\x1a\x1c.fairway.v1.RemoveQuotaReply\x12H\n\nCreatePart\x12\x1d.fairway.v1.CreatePartRequest\x1a\x1b.fairway.v1.CreatePartReply\x12H\n\nRemovePart\x12\x1d.fairway.v1.RemovePartRequest\x1a\x1b.fairway.v1.RemovePartReply\x12N\n\x0c\x43reateObject\x12\x1f.fairway.v1.CreateObjectRequest\x1a\x1d.fairway.v1.CreateObjectReply\x12N\n\x0cRemoveObject\x12\x1f.fairway.v1.RemoveObjectRequest\x1a\x1d.fairway.v1.RemoveObjectReply\x12\x39\n\x05\x41llow\x12\x18.fairway.v1.AllowRequest\x1a\x16.fairway.v1.AllowReply\x12W\n\x0fListPermissions\x12\".fairway.v1.ListPermissionsRequest\x1a .fairway.v1.ListPermissionsReply\x12\x42\n\x08\x44isallow\x12\x1b.fairway.v1.DisallowRequest\x1a\x19.fairway.v1.DisallowReply\x12\x45\n\tRebalance\x12\x1c.fairway.v1.RebalanceRequest\x1a\x1a.fairway.v1.RebalanceReply\x12Z\n\x10StartMaintenance\x12#.fairway.v1.StartMaintenanceRequest\x1a!.fairway.v1.StartMaintenanceReply\x12Z\n\x10SteerMaintenance\x12#.fairway.v1.SteerMaintenanceRequest\x1a!.fairway.v1.SteerMaintenanceReply\x12`\n\x12ReadMaintenanceLog\x12%.fairway.v1.ReadMaintenanceLogRequest\x1a#.fairway.v1.ReadMaintenanceLogReply\x12K\n\x0bSetSchedule\x12\x1e.fairway.v1.SetScheduleRequest\x1a\x1c.fairway.v1.SetScheduleReply\x12T\n\x0eRemoveSchedule\x12!.fairway.v1.RemoveScheduleRequest\x1a\x1f.fairway.v1.RemoveScheduleReplyP\x02P\x03P\x04P\x05P\x06P\x07P\x08P\tP\nP\x0bP\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13proto/control.proto\x12\nfairway.v1\x1a\x17proto/budgets_api.proto\x1a\x19proto/consensus_api.proto\x1a\x16proto/containers.proto\x1a\x16proto/encryption.proto\x1a\x11proto/files.proto\x1a\x13proto/garbage.proto\x1a\x11proto/hands.proto\x1a\x1aproto/membership_api.proto\x1a\x17proto/permissions.proto\x1a\x16proto/policy_api.proto\x1a\x16proto/registries.proto\x1a\x16proto/standalone.proto\x1a\x17proto/volume_data.proto\x1a\x18proto/accounts_api.proto\x1a\x11proto/audit.proto\x1a\x11proto/chaos.proto\x1a\x14proto/contexts.proto\x1a\x12proto/doctor.proto\x1a\x10proto/host.proto\x1a\x10proto/http.proto\x1a\x13proto/leaving.proto\x1a\x17proto/maintenance.proto\x1a\x13proto/objects.proto\x1a\x14proto/oidc_api.proto\x1a\x14proto/rotation.proto\x1a\x14proto/route_ca.proto\x1a\x13proto/storage.proto\x1a\x17proto/tenants_api.proto\x1a\x0fproto/why.proto\"\x13\n\x11GetClusterRequest\"\xfc\x01\n\x0fGetClusterReply\x12$\n\x07\x63luster\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Cluster\x12\x11\n\tleader_id\x18\x02 \x01(\t\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x10\n\x08revision\x18\x04 \x01(\x04\x12\x1f\n\x05nodes\x18\x05 \x03(\x0b\x32\x10.fairway.v1.Node\x12\x0e\n\x06voters\x18\x06 \x03(\t\x12\x11\n\tapp_count\x18\x07 \x01(\r\x12\x15\n\rservice_count\x18\x08 \x01(\r\x12\x1a\n\x12task_running_count\x18\t \x01(\r\x12\x19\n\x11task_wanted_count\x18\n \x01(\r\" \n\x10ListNodesRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\"5\n\x0eListNodesReply\x12#\n\x05nodes\x18\x01 \x03(\x0b\x32\x14.fairway.v1.NodeView\"\xa1\x01\n\x08NodeView\x12\x1e\n\x04node\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Node\x12\x0e\n\x06leader\x18\x02 \x01(\x08\x12\x12\n\ntask_count\x18\x03 \x01(\r\x12\x1b\n\x13\x63pu_reserved_millis\x18\x04 \x01(\x03\x12\x1d\n\x15memory_reserved_bytes\x18\x05 \x01(\x03\x12\x15\n\rlast_heard_ms\x18\x06 \x01(\x03\"\xec\x01\n\x11UpdateNodeRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\x12.\n\x0c\x61vailability\x18\x02 \x01(\x0e\x32\x18.fairway.v1.Availability\x12@\n\nset_labels\x18\x03 \x03(\x0b\x32,.fairway.v1.UpdateNodeRequest.SetLabelsEntry\x12\x15\n\rremove_labels\x18\x04 \x03(\t\x12\x0e\n\x06reason\x18\x05 \x01(\t\x1a\x30\n\x0eSetLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"1\n\x0fUpdateNodeReply\x12\x1e\n\x04node\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Node\"0\n\x11RemoveNodeRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\r\n\x05\x66orce\x18\x02 \x01(\x08\"\"\n\x0fRemoveNodeReply\x12\x0f\n\x07message\x18\x01 \x01(\t\"\xe5\x01\n\x12\x43reateTokenRequest\x12\"\n\x04role\x18\x01 \x01(\x0e\x32\x14.fairway.v1.NodeRole\x12\x10\n\x08valid_ms\x18\x02 \x01(\x03\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0e\n\x06strict\x18< \x01(\x08\x12\x10\n\x08uses_max\x18n \x01(\r\x12:\n\x06labels\x18o \x03(\x0b\x32*.fairway.v1.CreateTokenRequest.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"X\n\x10\x43reateTokenReply\x12$\n\x05token\x18\x01 \x01(\x0b\x32\x15.fairway.v1.JoinToken\x12\x0c\n\x04text\x18\x02 \x01(\t\x12\x10\n\x08valid_ms\x18< \x01(\x03\"\x13\n\x11ListTokensRequest\"8\n\x0fListTokensReply\x12%\n\x06tokens\x18\x01 \x03(\x0b\x32\x15.fairway.v1.JoinToken\"#\n\x12RevokeTokenRequest\x12\r\n\x05token\x18\x01 \x01(\t\"\x12\n\x10RevokeTokenReply\"\xd1\x04\n\x07\x41ppSpec\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06tenant\x18\x02 \x01(\t\x12\x33\n\x08services\x18\x03 \x03(\x0b\x32!.fairway.v1.AppSpec.ServicesEntry\x12\x33\n\x08networks\x18\x04 \x03(\x0b\x32!.fairway.v1.AppSpec.NetworksEntry\x12\x31\n\x07volumes\x18\x05 \x03(\x0b\x32 .fairway.v1.AppSpec.VolumesEntry\x12>\n\x0eservice_labels\x18\x06 \x03(\x0b\x32&.fairway.v1.AppSpec.ServiceLabelsEntry\x12\"\n\x05\x66iles\x18\x14 \x03(\x0b\x32\x13.fairway.v1.AppFile\x1aH\n\rServicesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12&\n\x05value\x18\x02 \x01(\x0b\x32\x17.fairway.v1.ServiceSpec:\x02\x38\x01\x1aH\n\rNetworksEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12&\n\x05value\x18\x02 \x01(\x0b\x32\x17.fairway.v1.NetworkSpec:\x02\x38\x01\x1a\x46\n\x0cVolumesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12%\n\x05value\x18\x02 \x01(\x0b\x32\x16.fairway.v1.VolumeSpec:\x02\x38\x01\x1aK\n\x12ServiceLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12$\n\x05value\x18\x02 \x01(\x0b\x32\x15.fairway.v1.StringMap:\x02\x38\x01\"m\n\tStringMap\x12\x31\n\x06values\x18\x01 \x03(\x0b\x32!.fairway.v1.StringMap.ValuesEntry\x1a-\n\x0bValuesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x98\x01\n\x10\x44\x65ployAppRequest\x12 \n\x03\x61pp\x18\x01 \x01(\x0b\x32\x13.fairway.v1.AppSpec\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\"\n\x06origin\x18\n \x01(\x0b\x32\x12.fairway.v1.Origin\x12\x11\n\ttake_over\x18\x0b \x01(\x08\x12\x17\n\x0fimages_to_build\x18\x14 \x03(\t\"\xf4\x01\n\rServiceChange\x12\x30\n\x06\x61\x63tion\x18\x01 \x01(\x0e\x32 .fairway.v1.ServiceChange.Action\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x17\n\x0freplicas_before\x18\x03 \x01(\r\x12\x16\n\x0ereplicas_after\x18\x04 \x01(\r\x12\x16\n\x0etasks_replaced\x18\x05 \x01(\r\x12\x0f\n\x07reasons\x18\x06 \x03(\t\"F\n\x06\x41\x63tion\x12\r\n\tUNCHANGED\x10\x00\x12\n\n\x06\x43REATE\x10\x01\x12\n\n\x06UPDATE\x10\x02\x12\t\n\x05SCALE\x10\x03\x12\n\n\x06REMOVE\x10\x04\"\xfa\x01\n\x0cPlanAppReply\x12*\n\x07\x63hanges\x18\x01 \x03(\x0b\x32\x19.fairway.v1.ServiceChange\x12\x18\n\x10networks_created\x18\x02 \x03(\t\x12\x18\n\x10networks_removed\x18\x03 \x03(\t\x12\x17\n\x0fvolumes_created\x18\x04 \x03(\t\x12\x17\n\x0fvolumes_changed\x18\x1e \x03(\t\x12\x17\n\x0fimages_to_build\x18\x32 \x03(\t\x12\x16\n\x0eimages_to_pull\x18\x33 \x03(\t\x12\x10\n\x08warnings\x18\x05 \x03(\t\x12\x15\n\rother_project\x18\x14 \x01(\x08\"h\n\x0e\x44\x65ployAppReply\x12&\n\x04plan\x18\x01 \x01(\x0b\x32\x18.fairway.v1.PlanAppReply\x12\x1c\n\x03\x61pp\x18\x02 \x01(\x0b\x32\x0f.fairway.v1.App\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\x11\n\x0fListAppsRequest\"\xa0\x01\n\x07\x41ppView\x12\x1c\n\x03\x61pp\x18\x01 \x01(\x0b\x32\x0f.fairway.v1.App\x12\x15\n\rservice_count\x18\x02 \x01(\r\x12\x1a\n\x12task_running_count\x18\x03 \x01(\r\x12\x19\n\x11task_wanted_count\x18\x04 \x01(\r\x12\x11\n\tjob_count\x18\x05 \x01(\r\x12\x16\n\x0ejob_done_count\x18\x06 \x01(\r\"2\n\rListAppsReply\x12!\n\x04\x61pps\x18\x01 \x03(\x0b\x32\x13.fairway.v1.AppView\"0\n\x10RemoveAppRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0f\n\x07volumes\x18\x02 \x01(\x08\"\"\n\x0eRemoveAppReply\x12\x10\n\x08services\x18\x01 \x03(\t\"3\n\x13ListServicesRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\"\x94\x03\n\x0bServiceView\x12$\n\x07service\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Service\x12\x0f\n\x07running\x18\x02 \x01(\r\x12\r\n\x05ready\x18\x03 \x01(\r\x12\'\n\tendpoints\x18\x04 \x03(\x0b\x32\x14.fairway.v1.Endpoint\x12\x17\n\x0fpending_reasons\x18\x05 \x03(\t\x12\x0f\n\x07updated\x18\x06 \x01(\r\x12>\n\x0cvolume_hosts\x18\x07 \x03(\x0b\x32(.fairway.v1.ServiceView.VolumeHostsEntry\x12\x42\n\x0eipv6_addresses\x18\x08 \x03(\x0b\x32*.fairway.v1.ServiceView.Ipv6AddressesEntry\x1a\x32\n\x10VolumeHostsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x34\n\x12Ipv6AddressesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\">\n\x11ListServicesReply\x12)\n\x08services\x18\x01 \x03(\x0b\x32\x17.fairway.v1.ServiceView\"8\n\x13ScaleServiceRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x10\n\x08replicas\x18\x02 \x01(\r\"K\n\x11ScaleServiceReply\x12$\n\x07service\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Service\x12\x10\n\x08warnings\x18\x14 \x03(\t\"\'\n\x14RemoveServiceRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\"\x14\n\x12RemoveServiceReply\"\xe6\x01\n\x13SteerRolloutRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x36\n\x06\x61\x63tion\x18\x02 \x01(\x0e\x32&.fairway.v1.SteerRolloutRequest.Action\x12\x13\n\x0bto_revision\x18\x03 \x01(\x04\x12\x11\n\tall_steps\x18\x04 \x01(\x08\"^\n\x06\x41\x63tion\x12\x16\n\x12\x41\x43TION_UNSPECIFIED\x10\x00\x12\t\n\x05PAUSE\x10\x01\x12\n\n\x06RESUME\x10\x02\x12\x0b\n\x07PROMOTE\x10\x03\x12\r\n\tROLL_BACK\x10\x04\x12\t\n\x05\x41\x42ORT\x10\x05\"n\n\x11SteerRolloutReply\x12$\n\x07service\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Service\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x10\n\x08warnings\x18\x14 \x03(\t\"8\n\x11TriggerJobRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"V\n\x0fTriggerJobReply\x12$\n\x07service\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Service\x12\x0b\n\x03run\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\xa5\x02\n\x0eRunOnceRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\'\n\x07\x63ommand\x18\x02 \x01(\x0b\x32\x16.fairway.v1.StringList\x12@\n\x0b\x65nvironment\x18\x03 \x03(\x0b\x32+.fairway.v1.RunOnceRequest.EnvironmentEntry\x12\x0c\n\x04user\x18\x04 \x01(\t\x12\x13\n\x0bworking_dir\x18\x05 \x01(\t\x12\x12\n\nrequest_id\x18\x06 \x01(\t\x12\x10\n\x08\x61ttached\x18\x14 \x01(\x08\x12\x0b\n\x03tty\x18\x15 \x01(\x08\x12\r\n\x05stdin\x18\x16 \x01(\x08\x1a\x32\n\x10\x45nvironmentEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"F\n\x0cRunOnceReply\x12$\n\x07service\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Service\x12\x10\n\x08revision\x18\x02 \x01(\x04\"K\n\x10ListTasksRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x0b\n\x03\x61ll\x18\x04 \x01(\x08\"\x8b\x01\n\x0eListTasksReply\x12\x1f\n\x05tasks\x18\x01 \x03(\x0b\x32\x10.fairway.v1.Task\x12%\n\x08services\x18\x02 \x03(\x0b\x32\x13.fairway.v1.Service\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x1f\n\x05nodes\x18\x04 \x03(\x0b\x32\x10.fairway.v1.Node\"\xa7\x01\n\x0bLogsRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0e\n\x06\x66ollow\x18\x02 \x01(\x08\x12\x12\n\ntail_lines\x18\x03 \x01(\x03\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x03\x12\x15\n\runtil_unix_ms\x18\x05 \x01(\x03\x12%\n\x06stream\x18\x06 \x01(\x0e\x32\x15.fairway.v1.LogStream\x12\x0f\n\x07targets\x18\x07 \x03(\t\".\n\x10LoadImageRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0c\n\x04name\x18\x02 \x01(\t\"E\n\x0eLoadImageReply\x12!\n\x06images\x18\x01 \x03(\x0b\x32\x11.fairway.v1.Image\x12\x10\n\x08warnings\x18\x02 \x03(\t\" \n\x11ListImagesRequest\x12\x0b\n\x03\x61ll\x18< \x01(\x08\"H\n\x0fListImagesReply\x12!\n\x06images\x18\x01 \x03(\x0b\x32\x11.fairway.v1.Image\x12\x12\n\nnode_count\x18\x02 \x01(\r\"2\n\x12RemoveImageRequest\x12\r\n\x05image\x18\x01 \x01(\t\x12\r\n\x05\x66orce\x18\x02 \x01(\x08\"#\n\x10RemoveImageReply\x12\x0f\n\x07removed\x18\x01 \x03(\t\"i\n\x11InspectImageReply\x12 \n\x05image\x18\x01 \x01(\x0b\x32\x11.fairway.v1.Image\x12\x10\n\x08services\x18\x02 \x03(\t\x12\x10\n\x08manifest\x18\x03 \x01(\x0c\x12\x0e\n\x06\x63onfig\x18\x04 \x01(\x0c\"1\n\rTagImageReply\x12 \n\x05image\x18\x01 \x01(\x0b\x32\x11.fairway.v1.Image\"G\n\x11ListEventsRequest\x12\x0e\n\x06\x66ollow\x18\x01 \x01(\x08\x12\x0b\n\x03\x61pp\x18\x02 \x01(\t\x12\x15\n\rsince_unix_ms\x18\x03 \x01(\x03\x32\xdd\x06\n\x05Local\x12H\n\nInitialise\x12\x1d.fairway.v1.InitialiseRequest\x1a\x1b.fairway.v1.InitialiseReply\x12\x44\n\x04Join\x12\x1e.fairway.v1.JoinClusterRequest\x1a\x1c.fairway.v1.JoinClusterReply\x12\x46\n\x06Status\x12\x1e.fairway.v1.LocalStatusRequest\x1a\x1c.fairway.v1.LocalStatusReply\x12\x41\n\x07Restore\x12\x1a.fairway.v1.RestoreRequest\x1a\x18.fairway.v1.RestoreReply(\x01\x12?\n\x07Recover\x12\x1a.fairway.v1.RecoverRequest\x1a\x18.fairway.v1.RecoverReply\x12\x41\n\x0b\x45xamineHost\x12\x19.fairway.v1.DoctorRequest\x1a\x17.fairway.v1.DoctorReply\x12?\n\tCheckHost\x12\x19.fairway.v1.DoctorRequest\x1a\x17.fairway.v1.DoctorReply\x12\x39\n\x05Leave\x12\x18.fairway.v1.LeaveRequest\x1a\x16.fairway.v1.LeaveReply\x12K\n\rListOwnImages\x12\x1d.fairway.v1.ListImagesRequest\x1a\x1b.fairway.v1.ListImagesReply\x12\x43\n\x0cReadOwnSpace\x12\x1c.fairway.v1.ReadSpaceRequest\x1a\x15.fairway.v1.HostSpace\x12T\n\x11\x43ollectOwnGarbage\x12!.fairway.v1.CollectGarbageRequest\x1a\x1c.fairway.v1.CollectedGarbage\x12Q\n\rCreateContext\x12 .fairway.v1.CreateContextRequest\x1a\x1e.fairway.v1.CreateContextReply2\xd4@\n\x07\x43ontrol\x12H\n\nGetCluster\x12\x1d.fairway.v1.GetClusterRequest\x1a\x1b.fairway.v1.GetClusterReply\x12H\n\nGetContext\x12\x1d.fairway.v1.GetContextRequest\x1a\x1b.fairway.v1.GetContextReply\x12N\n\x0cRenewContext\x12\x1f.fairway.v1.RenewContextRequest\x1a\x1d.fairway.v1.RenewContextReply\x12K\n\x0bRecordAdmin\x12\x1e.fairway.v1.RecordAdminRequest\x1a\x1c.fairway.v1.RecordAdminReply\x12\x45\n\tListNodes\x12\x1c.fairway.v1.ListNodesRequest\x1a\x1a.fairway.v1.ListNodesReply\x12H\n\nUpdateNode\x12\x1d.fairway.v1.UpdateNodeRequest\x1a\x1b.fairway.v1.UpdateNodeReply\x12H\n\nRemoveNode\x12\x1d.fairway.v1.RemoveNodeRequest\x1a\x1b.fairway.v1.RemoveNodeReply\x12K\n\x0b\x43reateToken\x12\x1e.fairway.v1.CreateTokenRequest\x1a\x1c.fairway.v1.CreateTokenReply\x12H\n\nListTokens\x12\x1d.fairway.v1.ListTokensRequest\x1a\x1b.fairway.v1.ListTokensReply\x12K\n\x0bRevokeToken\x12\x1e.fairway.v1.RevokeTokenRequest\x1a\x1c.fairway.v1.RevokeTokenReply\x12Q\n\rCreateAccount\x12 .fairway.v1.CreateAccountRequest\x1a\x1e.fairway.v1.CreateAccountReply\x12N\n\x0cListAccounts\x12\x1f.fairway.v1.ListAccountsRequest\x1a\x1d.fairway.v1.ListAccountsReply\x12G\n\x0b\x43hangeGrant\x12\x1e.fairway.v1.ChangeGrantRequest\x1a\x18.fairway.v1.AccountReply\x12K\n\rRevokeAccount\x12 .fairway.v1.RevokeAccountRequest\x1a\x18.fairway.v1.AccountReply\x12G\n\x0bSetProvider\x12\x1e.fairway.v1.SetProviderRequest\x1a\x18.fairway.v1.ProviderView\x12Q\n\rListProviders\x12 .fairway.v1.ListProvidersRequest\x1a\x1e.fairway.v1.ListProvidersReply\x12L\n\x0eRemoveProvider\x12\x1d.fairway.v1.RemoveOidcRequest\x1a\x1b.fairway.v1.RemoveOidcReply\x12H\n\nCreateRule\x12\x1d.fairway.v1.CreateRuleRequest\x1a\x1b.fairway.v1.CreateRuleReply\x12H\n\nRemoveRule\x12\x1d.fairway.v1.RemoveOidcRequest\x1a\x1b.fairway.v1.RemoveOidcReply\x12\x45\n\tGetCaller\x12\x1c.fairway.v1.GetCallerRequest\x1a\x1a.fairway.v1.GetCallerReply\x12K\n\x0b\x43heckAccess\x12\x1e.fairway.v1.CheckAccessRequest\x1a\x1c.fairway.v1.CheckAccessReply\x12\x41\n\x07PlanApp\x12\x1c.fairway.v1.DeployAppRequest\x1a\x18.fairway.v1.PlanAppReply\x12\x45\n\tDeployApp\x12\x1c.fairway.v1.DeployAppRequest\x1a\x1a.fairway.v1.DeployAppReply\x12N\n\x0c\x43heckShipped\x12\x1f.fairway.v1.CheckShippedRequest\x1a\x1d.fairway.v1.CheckShippedReply\x12\x42\n\x08ListApps\x12\x1b.fairway.v1.ListAppsRequest\x1a\x19.fairway.v1.ListAppsReply\x12\x45\n\tRemoveApp\x12\x1c.fairway.v1.RemoveAppRequest\x1a\x1a.fairway.v1.RemoveAppReply\x12N\n\x0cListServices\x12\x1f.fairway.v1.ListServicesRequest\x1a\x1d.fairway.v1.ListServicesReply\x12N\n\x0cScaleService\x12\x1f.fairway.v1.ScaleServiceRequest\x1a\x1d.fairway.v1.ScaleServiceReply\x12Q\n\rRemoveService\x12 .fairway.v1.RemoveServiceRequest\x1a\x1e.fairway.v1.RemoveServiceReply\x12H\n\nTriggerJob\x12\x1d.fairway.v1.TriggerJobRequest\x1a\x1b.fairway.v1.TriggerJobReply\x12?\n\x07RunOnce\x12\x1a.fairway.v1.RunOnceRequest\x1a\x18.fairway.v1.RunOnceReply\x12N\n\x0cSteerRollout\x12\x1f.fairway.v1.SteerRolloutRequest\x1a\x1d.fairway.v1.SteerRolloutReply\x12\x45\n\tListTasks\x12\x1c.fairway.v1.ListTasksRequest\x1a\x1a.fairway.v1.ListTasksReply\x12\x33\n\x03Why\x12\x16.fairway.v1.WhyRequest\x1a\x14.fairway.v1.WhyReply\x12H\n\nWatchTasks\x12\x1c.fairway.v1.ListTasksRequest\x1a\x1a.fairway.v1.ListTasksReply0\x01\x12\x37\n\x04Logs\x12\x17.fairway.v1.LogsRequest\x1a\x14.fairway.v1.LogChunk0\x01\x12\x39\n\x04\x45xec\x12\x15.fairway.v1.ExecInput\x1a\x16.fairway.v1.ExecOutput(\x01\x30\x01\x12\x44\n\x0cRestartTasks\x12\x1a.fairway.v1.RestartRequest\x1a\x18.fairway.v1.RestartReply\x12\x42\n\x08StopTask\x12\x1b.fairway.v1.StopTaskRequest\x1a\x19.fairway.v1.StopTaskReply\x12K\n\x0bSignalTasks\x12\x1e.fairway.v1.SignalTasksRequest\x1a\x1c.fairway.v1.SignalTasksReply\x12\x42\n\x08RunChaos\x12\x1b.fairway.v1.RunChaosRequest\x1a\x17.fairway.v1.ChaosReport0\x01\x12?\n\x07Inspect\x12\x1a.fairway.v1.InspectRequest\x1a\x18.fairway.v1.InspectReply\x12\x45\n\tReadUsage\x12\x1c.fairway.v1.ReadUsageRequest\x1a\x1a.fairway.v1.ReadUsageReply\x12Q\n\rListProcesses\x12 .fairway.v1.ListProcessesRequest\x1a\x1e.fairway.v1.ListProcessesReply\x12\x44\n\x08\x43opyFrom\x12\x1b.fairway.v1.CopyFromRequest\x1a\x19.fairway.v1.CopyFromReply0\x01\x12>\n\x06\x43opyTo\x12\x19.fairway.v1.CopyToRequest\x1a\x17.fairway.v1.CopyToReply(\x01\x12\x42\n\x07\x46orward\x12\x18.fairway.v1.ForwardInput\x1a\x19.fairway.v1.ForwardOutput(\x01\x30\x01\x12P\n\x0cImportVolume\x12\x1f.fairway.v1.ImportVolumeRequest\x1a\x1d.fairway.v1.ImportVolumeReply(\x01\x12P\n\x0c\x45xportVolume\x12\x1f.fairway.v1.ExportVolumeRequest\x1a\x1d.fairway.v1.ExportVolumeReply0\x01\x12N\n\x0c\x43hangeVolume\x12\x1f.fairway.v1.ChangeVolumeRequest\x1a\x1d.fairway.v1.ChangeVolumeReply\x12Q\n\rExplainVolume\x12 .fairway.v1.ExplainVolumeRequest\x1a\x1e.fairway.v1.ExplainVolumeReply\x12G\n\tLoadImage\x12\x1c.fairway.v1.LoadImageRequest\x1a\x1a.fairway.v1.LoadImageReply(\x01\x12H\n\nListImages\x12\x1d.fairway.v1.ListImagesRequest\x1a\x1b.fairway.v1.ListImagesReply\x12K\n\x0bRemoveImage\x12\x1e.fairway.v1.RemoveImageRequest\x1a\x1c.fairway.v1.RemoveImageReply\x12G\n\tPullImage\x12\x1c.fairway.v1.PullImageRequest\x1a\x1a.fairway.v1.PullImageReply0\x01\x12N\n\x0cInspectImage\x12\x1f.fairway.v1.InspectImageRequest\x1a\x1d.fairway.v1.InspectImageReply\x12\x42\n\x08TagImage\x12\x1b.fairway.v1.TagImageRequest\x1a\x19.fairway.v1.TagImageReply\x12K\n\x0bPruneImages\x12\x1e.fairway.v1.PruneImagesRequest\x1a\x1c.fairway.v1.PruneImagesReply\x12\x45\n\tReadSpace\x12\x1c.fairway.v1.ReadSpaceRequest\x1a\x1a.fairway.v1.ReadSpaceReply\x12T\n\x0e\x43ollectGarbage\x12!.fairway.v1.CollectGarbageRequest\x1a\x1f.fairway.v1.CollectGarbageReply\x12T\n\x0eUpdateRegistry\x12!.fairway.v1.UpdateRegistryRequest\x1a\x1f.fairway.v1.UpdateRegistryReply\x12T\n\x0eListRegistries\x12!.fairway.v1.ListRegistriesRequest\x1a\x1f.fairway.v1.ListRegistriesReply\x12T\n\x0eRemoveRegistry\x12!.fairway.v1.RemoveRegistryRequest\x1a\x1f.fairway.v1.RemoveRegistryReply\x12@\n\nListEvents\x12\x1d.fairway.v1.ListEventsRequest\x1a\x11.fairway.v1.Event0\x01\x12\x42\n\tListAudit\x12\x1c.fairway.v1.ListAuditRequest\x1a\x15.fairway.v1.AuditPage0\x01\x12Z\n\x11GetAuditRetention\x12$.fairway.v1.GetAuditRetentionRequest\x1a\x1f.fairway.v1.AuditRetentionReply\x12P\n\x11SetAuditRetention\x12\x1a.fairway.v1.AuditRetention\x1a\x1f.fairway.v1.AuditRetentionReply\x12H\n\nRaftStatus\x12\x1d.fairway.v1.RaftStatusRequest\x1a\x1b.fairway.v1.RaftStatusReply\x12`\n\x12TransferLeadership\x12%.fairway.v1.TransferLeadershipRequest\x1a#.fairway.v1.TransferLeadershipReply\x12J\n\x0c\x43reateBackup\x12\x1f.fairway.v1.CreateBackupRequest\x1a\x17.fairway.v1.BackupChunk0\x01\x12<\n\x06\x44octor\x12\x19.fairway.v1.DoctorRequest\x1a\x17.fairway.v1.DoctorReply\x12\x45\n\tTracePath\x12\x1c.fairway.v1.TracePathRequest\x1a\x1a.fairway.v1.TracePathReply\x12K\n\x0bReadMetrics\x12\x1e.fairway.v1.ReadMetricsRequest\x1a\x1c.fairway.v1.ReadMetricsReply\x12Q\n\rStartRotation\x12 .fairway.v1.StartRotationRequest\x1a\x1e.fairway.v1.StartRotationReply\x12K\n\x0bGetRotation\x12\x1e.fairway.v1.GetRotationRequest\x1a\x1c.fairway.v1.GetRotationReply\x12N\n\rGetEncryption\x12 .fairway.v1.GetEncryptionRequest\x1a\x1b.fairway.v1.EncryptionReply\x12T\n\x10UpdateEncryption\x12#.fairway.v1.UpdateEncryptionRequest\x1a\x1b.fairway.v1.EncryptionReply\x12Q\n\rApplyPolicies\x12 .fairway.v1.ApplyPoliciesRequest\x1a\x1e.fairway.v1.ApplyPoliciesReply\x12N\n\x0cListPolicies\x12\x1f.fairway.v1.ListPoliciesRequest\x1a\x1d.fairway.v1.ListPoliciesReply\x12N\n\x0cRemovePolicy\x12\x1f.fairway.v1.RemovePolicyRequest\x1a\x1d.fairway.v1.RemovePolicyReply\x12H\n\nTestPolicy\x12\x1d.fairway.v1.TestPolicyRequest\x1a\x1b.fairway.v1.TestPolicyReply\x12H\n\nListRoutes\x12\x1d.fairway.v1.ListRoutesRequest\x1a\x1b.fairway.v1.ListRoutesReply\x12\x45\n\nGetRouteCa\x12\x1d.fairway.v1.GetRouteCaRequest\x1a\x18.fairway.v1.RouteCaReply\x12K\n\rRotateRouteCa\x12 .fairway.v1.RotateRouteCaRequest\x1a\x18.fairway.v1.RouteCaReply\x12K\n\x0bReadTraffic\x12\x1e.fairway.v1.ReadTrafficRequest\x1a\x1c.fairway.v1.ReadTrafficReply\x12H\n\nCreateFile\x12\x1d.fairway.v1.CreateFileRequest\x1a\x1b.fairway.v1.CreateFileReply\x12\x45\n\tListFiles\x12\x1c.fairway.v1.ListFilesRequest\x1a\x1a.fairway.v1.ListFilesReply\x12H\n\nRemoveFile\x12\x1d.fairway.v1.RemoveFileRequest\x1a\x1b.fairway.v1.RemoveFileReply\x12H\n\x0c\x43reateTenant\x12\x1c.fairway.v1.SetTenantRequest\x1a\x1a.fairway.v1.SetTenantReply\x12H\n\x0cUpdateTenant\x12\x1c.fairway.v1.SetTenantRequest\x1a\x1a.fairway.v1.SetTenantReply\x12K\n\x0bListTenants\x12\x1e.fairway.v1.ListTenantsRequest\x1a\x1c.fairway.v1.ListTenantsReply\x12N\n\x0cRemoveTenant\x12\x1f.fairway.v1.RemoveTenantRequest\x1a\x1d.fairway.v1.RemoveTenantReply\x12N\n\x0c\x43heckTenants\x12\x1f.fairway.v1.CheckTenantsRequest\x1a\x1d.fairway.v1.CheckTenantsReply\x12\x42\n\x08SetQuota\x12\x1b.fairway.v1.SetQuotaRequest\x1a\x19.fairway.v1.SetQuotaReply\x12H\n\nListQuotas\x12\x1d.fairway.v1.ListQuotasRequest\x1a\x1b.fairway.v1.ListQuotasReply\x12K\n\x0bRemoveQuota\x12\x1e.fairway.v1.RemoveQuotaRequest\x1a\x1c.fairway.v1.RemoveQuotaReply\x12H\n\nCreatePart\x12\x1d.fairway.v1.CreatePartRequest\x1a\x1b.fairway.v1.CreatePartReply\x12H\n\nRemovePart\x12\x1d.fairway.v1.RemovePartRequest\x1a\x1b.fairway.v1.RemovePartReply\x12N\n\x0c\x43reateObject\x12\x1f.fairway.v1.CreateObjectRequest\x1a\x1d.fairway.v1.CreateObjectReply\x12N\n\x0cRemoveObject\x12\x1f.fairway.v1.RemoveObjectRequest\x1a\x1d.fairway.v1.RemoveObjectReply\x12\x39\n\x05\x41llow\x12\x18.fairway.v1.AllowRequest\x1a\x16.fairway.v1.AllowReply\x12W\n\x0fListPermissions\x12\".fairway.v1.ListPermissionsRequest\x1a .fairway.v1.ListPermissionsReply\x12\x42\n\x08\x44isallow\x12\x1b.fairway.v1.DisallowRequest\x1a\x19.fairway.v1.DisallowReply\x12\x45\n\tRebalance\x12\x1c.fairway.v1.RebalanceRequest\x1a\x1a.fairway.v1.RebalanceReply\x12Z\n\x10StartMaintenance\x12#.fairway.v1.StartMaintenanceRequest\x1a!.fairway.v1.StartMaintenanceReply\x12Z\n\x10SteerMaintenance\x12#.fairway.v1.SteerMaintenanceRequest\x1a!.fairway.v1.SteerMaintenanceReply\x12`\n\x12ReadMaintenanceLog\x12%.fairway.v1.ReadMaintenanceLogRequest\x1a#.fairway.v1.ReadMaintenanceLogReply\x12K\n\x0bSetSchedule\x12\x1e.fairway.v1.SetScheduleRequest\x1a\x1c.fairway.v1.SetScheduleReply\x12T\n\x0eRemoveSchedule\x12!.fairway.v1.RemoveScheduleRequest\x1a\x1f.fairway.v1.RemoveScheduleReplyP\x00P\x01P\x02P\x03P\x04P\x05P\x06P\x07P\x08P\tP\nP\x0bP\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.control_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_INITIALISEREQUEST_LABELSENTRY']._loaded_options = None
-  _globals['_INITIALISEREQUEST_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_JOINCLUSTERREQUEST_LABELSENTRY']._loaded_options = None
-  _globals['_JOINCLUSTERREQUEST_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_UPDATENODEREQUEST_SETLABELSENTRY']._loaded_options = None
   _globals['_UPDATENODEREQUEST_SETLABELSENTRY']._serialized_options = b'8\001'
   _globals['_CREATETOKENREQUEST_LABELSENTRY']._loaded_options = None
@@ -170,180 +169,134 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SERVICEVIEW_IPV6ADDRESSESENTRY']._serialized_options = b'8\001'
   _globals['_RUNONCEREQUEST_ENVIRONMENTENTRY']._loaded_options = None
   _globals['_RUNONCEREQUEST_ENVIRONMENTENTRY']._serialized_options = b'8\001'
-  _globals['_RESTOREREQUEST_LABELSENTRY']._loaded_options = None
-  _globals['_RESTOREREQUEST_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_INITIALISEREQUEST']._serialized_start=648
-  _globals['_INITIALISEREQUEST']._serialized_end=893
-  _globals['_INITIALISEREQUEST_LABELSENTRY']._serialized_start=848
-  _globals['_INITIALISEREQUEST_LABELSENTRY']._serialized_end=893
-  _globals['_INITIALISEREPLY']._serialized_start=896
-  _globals['_INITIALISEREPLY']._serialized_end=1106
-  _globals['_JOINCLUSTERREQUEST']._serialized_start=1109
-  _globals['_JOINCLUSTERREQUEST']._serialized_end=1314
-  _globals['_JOINCLUSTERREQUEST_LABELSENTRY']._serialized_start=848
-  _globals['_JOINCLUSTERREQUEST_LABELSENTRY']._serialized_end=893
-  _globals['_JOINCLUSTERREPLY']._serialized_start=1316
-  _globals['_JOINCLUSTERREPLY']._serialized_end=1426
-  _globals['_LOCALSTATUSREQUEST']._serialized_start=1428
-  _globals['_LOCALSTATUSREQUEST']._serialized_end=1448
-  _globals['_LOCALSTATUSREPLY']._serialized_start=1451
-  _globals['_LOCALSTATUSREPLY']._serialized_end=1940
-  _globals['_LOCALSTATUSREPLY_PART']._serialized_start=1807
-  _globals['_LOCALSTATUSREPLY_PART']._serialized_end=1940
-  _globals['_GETCLUSTERREQUEST']._serialized_start=1942
-  _globals['_GETCLUSTERREQUEST']._serialized_end=1961
-  _globals['_GETCLUSTERREPLY']._serialized_start=1964
-  _globals['_GETCLUSTERREPLY']._serialized_end=2216
-  _globals['_LISTNODESREQUEST']._serialized_start=2218
-  _globals['_LISTNODESREQUEST']._serialized_end=2250
-  _globals['_LISTNODESREPLY']._serialized_start=2252
-  _globals['_LISTNODESREPLY']._serialized_end=2305
-  _globals['_NODEVIEW']._serialized_start=2308
-  _globals['_NODEVIEW']._serialized_end=2469
-  _globals['_UPDATENODEREQUEST']._serialized_start=2472
-  _globals['_UPDATENODEREQUEST']._serialized_end=2708
-  _globals['_UPDATENODEREQUEST_SETLABELSENTRY']._serialized_start=2660
-  _globals['_UPDATENODEREQUEST_SETLABELSENTRY']._serialized_end=2708
-  _globals['_UPDATENODEREPLY']._serialized_start=2710
-  _globals['_UPDATENODEREPLY']._serialized_end=2759
-  _globals['_REMOVENODEREQUEST']._serialized_start=2761
-  _globals['_REMOVENODEREQUEST']._serialized_end=2809
-  _globals['_REMOVENODEREPLY']._serialized_start=2811
-  _globals['_REMOVENODEREPLY']._serialized_end=2845
-  _globals['_CREATETOKENREQUEST']._serialized_start=2848
-  _globals['_CREATETOKENREQUEST']._serialized_end=3077
-  _globals['_CREATETOKENREQUEST_LABELSENTRY']._serialized_start=848
-  _globals['_CREATETOKENREQUEST_LABELSENTRY']._serialized_end=893
-  _globals['_CREATETOKENREPLY']._serialized_start=3079
-  _globals['_CREATETOKENREPLY']._serialized_end=3167
-  _globals['_LISTTOKENSREQUEST']._serialized_start=3169
-  _globals['_LISTTOKENSREQUEST']._serialized_end=3188
-  _globals['_LISTTOKENSREPLY']._serialized_start=3190
-  _globals['_LISTTOKENSREPLY']._serialized_end=3246
-  _globals['_REVOKETOKENREQUEST']._serialized_start=3248
-  _globals['_REVOKETOKENREQUEST']._serialized_end=3283
-  _globals['_REVOKETOKENREPLY']._serialized_start=3285
-  _globals['_REVOKETOKENREPLY']._serialized_end=3303
-  _globals['_APPSPEC']._serialized_start=3306
-  _globals['_APPSPEC']._serialized_end=3899
-  _globals['_APPSPEC_SERVICESENTRY']._serialized_start=3604
-  _globals['_APPSPEC_SERVICESENTRY']._serialized_end=3676
-  _globals['_APPSPEC_NETWORKSENTRY']._serialized_start=3678
-  _globals['_APPSPEC_NETWORKSENTRY']._serialized_end=3750
-  _globals['_APPSPEC_VOLUMESENTRY']._serialized_start=3752
-  _globals['_APPSPEC_VOLUMESENTRY']._serialized_end=3822
-  _globals['_APPSPEC_SERVICELABELSENTRY']._serialized_start=3824
-  _globals['_APPSPEC_SERVICELABELSENTRY']._serialized_end=3899
-  _globals['_STRINGMAP']._serialized_start=3901
-  _globals['_STRINGMAP']._serialized_end=4010
-  _globals['_STRINGMAP_VALUESENTRY']._serialized_start=3965
-  _globals['_STRINGMAP_VALUESENTRY']._serialized_end=4010
-  _globals['_DEPLOYAPPREQUEST']._serialized_start=4013
-  _globals['_DEPLOYAPPREQUEST']._serialized_end=4165
-  _globals['_SERVICECHANGE']._serialized_start=4168
-  _globals['_SERVICECHANGE']._serialized_end=4412
-  _globals['_SERVICECHANGE_ACTION']._serialized_start=4342
-  _globals['_SERVICECHANGE_ACTION']._serialized_end=4412
-  _globals['_PLANAPPREPLY']._serialized_start=4415
-  _globals['_PLANAPPREPLY']._serialized_end=4665
-  _globals['_DEPLOYAPPREPLY']._serialized_start=4667
-  _globals['_DEPLOYAPPREPLY']._serialized_end=4771
-  _globals['_LISTAPPSREQUEST']._serialized_start=4773
-  _globals['_LISTAPPSREQUEST']._serialized_end=4790
-  _globals['_APPVIEW']._serialized_start=4793
-  _globals['_APPVIEW']._serialized_end=4953
-  _globals['_LISTAPPSREPLY']._serialized_start=4955
-  _globals['_LISTAPPSREPLY']._serialized_end=5005
-  _globals['_REMOVEAPPREQUEST']._serialized_start=5007
-  _globals['_REMOVEAPPREQUEST']._serialized_end=5055
-  _globals['_REMOVEAPPREPLY']._serialized_start=5057
-  _globals['_REMOVEAPPREPLY']._serialized_end=5091
-  _globals['_LISTSERVICESREQUEST']._serialized_start=5093
-  _globals['_LISTSERVICESREQUEST']._serialized_end=5144
-  _globals['_SERVICEVIEW']._serialized_start=5147
-  _globals['_SERVICEVIEW']._serialized_end=5551
-  _globals['_SERVICEVIEW_VOLUMEHOSTSENTRY']._serialized_start=5447
-  _globals['_SERVICEVIEW_VOLUMEHOSTSENTRY']._serialized_end=5497
-  _globals['_SERVICEVIEW_IPV6ADDRESSESENTRY']._serialized_start=5499
-  _globals['_SERVICEVIEW_IPV6ADDRESSESENTRY']._serialized_end=5551
-  _globals['_LISTSERVICESREPLY']._serialized_start=5553
-  _globals['_LISTSERVICESREPLY']._serialized_end=5615
-  _globals['_SCALESERVICEREQUEST']._serialized_start=5617
-  _globals['_SCALESERVICEREQUEST']._serialized_end=5673
-  _globals['_SCALESERVICEREPLY']._serialized_start=5675
-  _globals['_SCALESERVICEREPLY']._serialized_end=5750
-  _globals['_REMOVESERVICEREQUEST']._serialized_start=5752
-  _globals['_REMOVESERVICEREQUEST']._serialized_end=5791
-  _globals['_REMOVESERVICEREPLY']._serialized_start=5793
-  _globals['_REMOVESERVICEREPLY']._serialized_end=5813
-  _globals['_STEERROLLOUTREQUEST']._serialized_start=5816
-  _globals['_STEERROLLOUTREQUEST']._serialized_end=6046
-  _globals['_STEERROLLOUTREQUEST_ACTION']._serialized_start=5952
-  _globals['_STEERROLLOUTREQUEST_ACTION']._serialized_end=6046
-  _globals['_STEERROLLOUTREPLY']._serialized_start=6048
-  _globals['_STEERROLLOUTREPLY']._serialized_end=6158
-  _globals['_TRIGGERJOBREQUEST']._serialized_start=6160
-  _globals['_TRIGGERJOBREQUEST']._serialized_end=6216
-  _globals['_TRIGGERJOBREPLY']._serialized_start=6218
-  _globals['_TRIGGERJOBREPLY']._serialized_end=6304
-  _globals['_RUNONCEREQUEST']._serialized_start=6307
-  _globals['_RUNONCEREQUEST']._serialized_end=6600
-  _globals['_RUNONCEREQUEST_ENVIRONMENTENTRY']._serialized_start=6550
-  _globals['_RUNONCEREQUEST_ENVIRONMENTENTRY']._serialized_end=6600
-  _globals['_RUNONCEREPLY']._serialized_start=6602
-  _globals['_RUNONCEREPLY']._serialized_end=6672
-  _globals['_LISTTASKSREQUEST']._serialized_start=6674
-  _globals['_LISTTASKSREQUEST']._serialized_end=6749
-  _globals['_LISTTASKSREPLY']._serialized_start=6752
-  _globals['_LISTTASKSREPLY']._serialized_end=6891
-  _globals['_LOGSREQUEST']._serialized_start=6894
-  _globals['_LOGSREQUEST']._serialized_end=7061
-  _globals['_LOADIMAGEREQUEST']._serialized_start=7063
-  _globals['_LOADIMAGEREQUEST']._serialized_end=7109
-  _globals['_LOADIMAGEREPLY']._serialized_start=7111
-  _globals['_LOADIMAGEREPLY']._serialized_end=7180
-  _globals['_LISTIMAGESREQUEST']._serialized_start=7182
-  _globals['_LISTIMAGESREQUEST']._serialized_end=7214
-  _globals['_LISTIMAGESREPLY']._serialized_start=7216
-  _globals['_LISTIMAGESREPLY']._serialized_end=7288
-  _globals['_REMOVEIMAGEREQUEST']._serialized_start=7290
-  _globals['_REMOVEIMAGEREQUEST']._serialized_end=7340
-  _globals['_REMOVEIMAGEREPLY']._serialized_start=7342
-  _globals['_REMOVEIMAGEREPLY']._serialized_end=7377
-  _globals['_INSPECTIMAGEREPLY']._serialized_start=7379
-  _globals['_INSPECTIMAGEREPLY']._serialized_end=7484
-  _globals['_TAGIMAGEREPLY']._serialized_start=7486
-  _globals['_TAGIMAGEREPLY']._serialized_end=7535
-  _globals['_LISTEVENTSREQUEST']._serialized_start=7537
-  _globals['_LISTEVENTSREQUEST']._serialized_end=7608
-  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_start=7610
-  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_end=7651
-  _globals['_TRANSFERLEADERSHIPREPLY']._serialized_start=7653
-  _globals['_TRANSFERLEADERSHIPREPLY']._serialized_end=7720
-  _globals['_RAFTSTATUSREQUEST']._serialized_start=7722
-  _globals['_RAFTSTATUSREQUEST']._serialized_end=7741
-  _globals['_RAFTSTATUSREPLY']._serialized_start=7744
-  _globals['_RAFTSTATUSREPLY']._serialized_end=7930
-  _globals['_RAFTMEMBERVIEW']._serialized_start=7933
-  _globals['_RAFTMEMBERVIEW']._serialized_end=8177
-  _globals['_CREATEBACKUPREQUEST']._serialized_start=8179
-  _globals['_CREATEBACKUPREQUEST']._serialized_end=8259
-  _globals['_BACKUPCHUNK']._serialized_start=8261
-  _globals['_BACKUPCHUNK']._serialized_end=8288
-  _globals['_RESTOREREQUEST']._serialized_start=8291
-  _globals['_RESTOREREQUEST']._serialized_end=8500
-  _globals['_RESTOREREQUEST_LABELSENTRY']._serialized_start=848
-  _globals['_RESTOREREQUEST_LABELSENTRY']._serialized_end=893
-  _globals['_RESTOREREPLY']._serialized_start=8503
-  _globals['_RESTOREREPLY']._serialized_end=8729
-  _globals['_RECOVERREQUEST']._serialized_start=8731
-  _globals['_RECOVERREQUEST']._serialized_end=8786
-  _globals['_RECOVERREPLY']._serialized_start=8788
-  _globals['_RECOVERREPLY']._serialized_end=8859
-  _globals['_DISASTERPLAN']._serialized_start=8862
-  _globals['_DISASTERPLAN']._serialized_end=9008
-  _globals['_LOCAL']._serialized_start=9011
-  _globals['_LOCAL']._serialized_end=9872
-  _globals['_CONTROL']._serialized_start=9875
-  _globals['_CONTROL']._serialized_end=18151
+  _globals['_GETCLUSTERREQUEST']._serialized_start=682
+  _globals['_GETCLUSTERREQUEST']._serialized_end=701
+  _globals['_GETCLUSTERREPLY']._serialized_start=704
+  _globals['_GETCLUSTERREPLY']._serialized_end=956
+  _globals['_LISTNODESREQUEST']._serialized_start=958
+  _globals['_LISTNODESREQUEST']._serialized_end=990
+  _globals['_LISTNODESREPLY']._serialized_start=992
+  _globals['_LISTNODESREPLY']._serialized_end=1045
+  _globals['_NODEVIEW']._serialized_start=1048
+  _globals['_NODEVIEW']._serialized_end=1209
+  _globals['_UPDATENODEREQUEST']._serialized_start=1212
+  _globals['_UPDATENODEREQUEST']._serialized_end=1448
+  _globals['_UPDATENODEREQUEST_SETLABELSENTRY']._serialized_start=1400
+  _globals['_UPDATENODEREQUEST_SETLABELSENTRY']._serialized_end=1448
+  _globals['_UPDATENODEREPLY']._serialized_start=1450
+  _globals['_UPDATENODEREPLY']._serialized_end=1499
+  _globals['_REMOVENODEREQUEST']._serialized_start=1501
+  _globals['_REMOVENODEREQUEST']._serialized_end=1549
+  _globals['_REMOVENODEREPLY']._serialized_start=1551
+  _globals['_REMOVENODEREPLY']._serialized_end=1585
+  _globals['_CREATETOKENREQUEST']._serialized_start=1588
+  _globals['_CREATETOKENREQUEST']._serialized_end=1817
+  _globals['_CREATETOKENREQUEST_LABELSENTRY']._serialized_start=1772
+  _globals['_CREATETOKENREQUEST_LABELSENTRY']._serialized_end=1817
+  _globals['_CREATETOKENREPLY']._serialized_start=1819
+  _globals['_CREATETOKENREPLY']._serialized_end=1907
+  _globals['_LISTTOKENSREQUEST']._serialized_start=1909
+  _globals['_LISTTOKENSREQUEST']._serialized_end=1928
+  _globals['_LISTTOKENSREPLY']._serialized_start=1930
+  _globals['_LISTTOKENSREPLY']._serialized_end=1986
+  _globals['_REVOKETOKENREQUEST']._serialized_start=1988
+  _globals['_REVOKETOKENREQUEST']._serialized_end=2023
+  _globals['_REVOKETOKENREPLY']._serialized_start=2025
+  _globals['_REVOKETOKENREPLY']._serialized_end=2043
+  _globals['_APPSPEC']._serialized_start=2046
+  _globals['_APPSPEC']._serialized_end=2639
+  _globals['_APPSPEC_SERVICESENTRY']._serialized_start=2344
+  _globals['_APPSPEC_SERVICESENTRY']._serialized_end=2416
+  _globals['_APPSPEC_NETWORKSENTRY']._serialized_start=2418
+  _globals['_APPSPEC_NETWORKSENTRY']._serialized_end=2490
+  _globals['_APPSPEC_VOLUMESENTRY']._serialized_start=2492
+  _globals['_APPSPEC_VOLUMESENTRY']._serialized_end=2562
+  _globals['_APPSPEC_SERVICELABELSENTRY']._serialized_start=2564
+  _globals['_APPSPEC_SERVICELABELSENTRY']._serialized_end=2639
+  _globals['_STRINGMAP']._serialized_start=2641
+  _globals['_STRINGMAP']._serialized_end=2750
+  _globals['_STRINGMAP_VALUESENTRY']._serialized_start=2705
+  _globals['_STRINGMAP_VALUESENTRY']._serialized_end=2750
+  _globals['_DEPLOYAPPREQUEST']._serialized_start=2753
+  _globals['_DEPLOYAPPREQUEST']._serialized_end=2905
+  _globals['_SERVICECHANGE']._serialized_start=2908
+  _globals['_SERVICECHANGE']._serialized_end=3152
+  _globals['_SERVICECHANGE_ACTION']._serialized_start=3082
+  _globals['_SERVICECHANGE_ACTION']._serialized_end=3152
+  _globals['_PLANAPPREPLY']._serialized_start=3155
+  _globals['_PLANAPPREPLY']._serialized_end=3405
+  _globals['_DEPLOYAPPREPLY']._serialized_start=3407
+  _globals['_DEPLOYAPPREPLY']._serialized_end=3511
+  _globals['_LISTAPPSREQUEST']._serialized_start=3513
+  _globals['_LISTAPPSREQUEST']._serialized_end=3530
+  _globals['_APPVIEW']._serialized_start=3533
+  _globals['_APPVIEW']._serialized_end=3693
+  _globals['_LISTAPPSREPLY']._serialized_start=3695
+  _globals['_LISTAPPSREPLY']._serialized_end=3745
+  _globals['_REMOVEAPPREQUEST']._serialized_start=3747
+  _globals['_REMOVEAPPREQUEST']._serialized_end=3795
+  _globals['_REMOVEAPPREPLY']._serialized_start=3797
+  _globals['_REMOVEAPPREPLY']._serialized_end=3831
+  _globals['_LISTSERVICESREQUEST']._serialized_start=3833
+  _globals['_LISTSERVICESREQUEST']._serialized_end=3884
+  _globals['_SERVICEVIEW']._serialized_start=3887
+  _globals['_SERVICEVIEW']._serialized_end=4291
+  _globals['_SERVICEVIEW_VOLUMEHOSTSENTRY']._serialized_start=4187
+  _globals['_SERVICEVIEW_VOLUMEHOSTSENTRY']._serialized_end=4237
+  _globals['_SERVICEVIEW_IPV6ADDRESSESENTRY']._serialized_start=4239
+  _globals['_SERVICEVIEW_IPV6ADDRESSESENTRY']._serialized_end=4291
+  _globals['_LISTSERVICESREPLY']._serialized_start=4293
+  _globals['_LISTSERVICESREPLY']._serialized_end=4355
+  _globals['_SCALESERVICEREQUEST']._serialized_start=4357
+  _globals['_SCALESERVICEREQUEST']._serialized_end=4413
+  _globals['_SCALESERVICEREPLY']._serialized_start=4415
+  _globals['_SCALESERVICEREPLY']._serialized_end=4490
+  _globals['_REMOVESERVICEREQUEST']._serialized_start=4492
+  _globals['_REMOVESERVICEREQUEST']._serialized_end=4531
+  _globals['_REMOVESERVICEREPLY']._serialized_start=4533
+  _globals['_REMOVESERVICEREPLY']._serialized_end=4553
+  _globals['_STEERROLLOUTREQUEST']._serialized_start=4556
+  _globals['_STEERROLLOUTREQUEST']._serialized_end=4786
+  _globals['_STEERROLLOUTREQUEST_ACTION']._serialized_start=4692
+  _globals['_STEERROLLOUTREQUEST_ACTION']._serialized_end=4786
+  _globals['_STEERROLLOUTREPLY']._serialized_start=4788
+  _globals['_STEERROLLOUTREPLY']._serialized_end=4898
+  _globals['_TRIGGERJOBREQUEST']._serialized_start=4900
+  _globals['_TRIGGERJOBREQUEST']._serialized_end=4956
+  _globals['_TRIGGERJOBREPLY']._serialized_start=4958
+  _globals['_TRIGGERJOBREPLY']._serialized_end=5044
+  _globals['_RUNONCEREQUEST']._serialized_start=5047
+  _globals['_RUNONCEREQUEST']._serialized_end=5340
+  _globals['_RUNONCEREQUEST_ENVIRONMENTENTRY']._serialized_start=5290
+  _globals['_RUNONCEREQUEST_ENVIRONMENTENTRY']._serialized_end=5340
+  _globals['_RUNONCEREPLY']._serialized_start=5342
+  _globals['_RUNONCEREPLY']._serialized_end=5412
+  _globals['_LISTTASKSREQUEST']._serialized_start=5414
+  _globals['_LISTTASKSREQUEST']._serialized_end=5489
+  _globals['_LISTTASKSREPLY']._serialized_start=5492
+  _globals['_LISTTASKSREPLY']._serialized_end=5631
+  _globals['_LOGSREQUEST']._serialized_start=5634
+  _globals['_LOGSREQUEST']._serialized_end=5801
+  _globals['_LOADIMAGEREQUEST']._serialized_start=5803
+  _globals['_LOADIMAGEREQUEST']._serialized_end=5849
+  _globals['_LOADIMAGEREPLY']._serialized_start=5851
+  _globals['_LOADIMAGEREPLY']._serialized_end=5920
+  _globals['_LISTIMAGESREQUEST']._serialized_start=5922
+  _globals['_LISTIMAGESREQUEST']._serialized_end=5954
+  _globals['_LISTIMAGESREPLY']._serialized_start=5956
+  _globals['_LISTIMAGESREPLY']._serialized_end=6028
+  _globals['_REMOVEIMAGEREQUEST']._serialized_start=6030
+  _globals['_REMOVEIMAGEREQUEST']._serialized_end=6080
+  _globals['_REMOVEIMAGEREPLY']._serialized_start=6082
+  _globals['_REMOVEIMAGEREPLY']._serialized_end=6117
+  _globals['_INSPECTIMAGEREPLY']._serialized_start=6119
+  _globals['_INSPECTIMAGEREPLY']._serialized_end=6224
+  _globals['_TAGIMAGEREPLY']._serialized_start=6226
+  _globals['_TAGIMAGEREPLY']._serialized_end=6275
+  _globals['_LISTEVENTSREQUEST']._serialized_start=6277
+  _globals['_LISTEVENTSREQUEST']._serialized_end=6348
+  _globals['_LOCAL']._serialized_start=6351
+  _globals['_LOCAL']._serialized_end=7212
+  _globals['_CONTROL']._serialized_start=7215
+  _globals['_CONTROL']._serialized_end=15491
 # @@protoc_insertion_point(module_scope)

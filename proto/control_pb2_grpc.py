@@ -7,6 +7,7 @@ from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
 from proto import audit_pb2 as proto_dot_audit__pb2
 from proto import budgets_api_pb2 as proto_dot_budgets__api__pb2
 from proto import chaos_pb2 as proto_dot_chaos__pb2
+from proto import consensus_api_pb2 as proto_dot_consensus__api__pb2
 from proto import contexts_pb2 as proto_dot_contexts__pb2
 from proto import control_pb2 as proto_dot_control__pb2
 from proto import doctor_pb2 as proto_dot_doctor__pb2
@@ -18,6 +19,7 @@ from proto import host_pb2 as proto_dot_host__pb2
 from proto import http_pb2 as proto_dot_http__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
 from proto import maintenance_pb2 as proto_dot_maintenance__pb2
+from proto import membership_api_pb2 as proto_dot_membership__api__pb2
 from proto import objects_pb2 as proto_dot_objects__pb2
 from proto import oidc_api_pb2 as proto_dot_oidc__api__pb2
 from proto import permissions_pb2 as proto_dot_permissions__pb2
@@ -64,28 +66,28 @@ class LocalStub:
         """
         self.Initialise = channel.unary_unary(
                 '/fairway.v1.Local/Initialise',
-                request_serializer=proto_dot_control__pb2.InitialiseRequest.SerializeToString,
-                response_deserializer=proto_dot_control__pb2.InitialiseReply.FromString,
+                request_serializer=proto_dot_membership__api__pb2.InitialiseRequest.SerializeToString,
+                response_deserializer=proto_dot_membership__api__pb2.InitialiseReply.FromString,
                 _registered_method=True)
         self.Join = channel.unary_unary(
                 '/fairway.v1.Local/Join',
-                request_serializer=proto_dot_control__pb2.JoinClusterRequest.SerializeToString,
-                response_deserializer=proto_dot_control__pb2.JoinClusterReply.FromString,
+                request_serializer=proto_dot_membership__api__pb2.JoinClusterRequest.SerializeToString,
+                response_deserializer=proto_dot_membership__api__pb2.JoinClusterReply.FromString,
                 _registered_method=True)
         self.Status = channel.unary_unary(
                 '/fairway.v1.Local/Status',
-                request_serializer=proto_dot_control__pb2.LocalStatusRequest.SerializeToString,
-                response_deserializer=proto_dot_control__pb2.LocalStatusReply.FromString,
+                request_serializer=proto_dot_membership__api__pb2.LocalStatusRequest.SerializeToString,
+                response_deserializer=proto_dot_membership__api__pb2.LocalStatusReply.FromString,
                 _registered_method=True)
         self.Restore = channel.stream_unary(
                 '/fairway.v1.Local/Restore',
-                request_serializer=proto_dot_control__pb2.RestoreRequest.SerializeToString,
-                response_deserializer=proto_dot_control__pb2.RestoreReply.FromString,
+                request_serializer=proto_dot_consensus__api__pb2.RestoreRequest.SerializeToString,
+                response_deserializer=proto_dot_consensus__api__pb2.RestoreReply.FromString,
                 _registered_method=True)
         self.Recover = channel.unary_unary(
                 '/fairway.v1.Local/Recover',
-                request_serializer=proto_dot_control__pb2.RecoverRequest.SerializeToString,
-                response_deserializer=proto_dot_control__pb2.RecoverReply.FromString,
+                request_serializer=proto_dot_consensus__api__pb2.RecoverRequest.SerializeToString,
+                response_deserializer=proto_dot_consensus__api__pb2.RecoverReply.FromString,
                 _registered_method=True)
         self.ExamineHost = channel.unary_unary(
                 '/fairway.v1.Local/ExamineHost',
@@ -212,28 +214,28 @@ def add_LocalServicer_to_server(servicer, server):
     rpc_method_handlers = {
             'Initialise': grpc.unary_unary_rpc_method_handler(
                     servicer.Initialise,
-                    request_deserializer=proto_dot_control__pb2.InitialiseRequest.FromString,
-                    response_serializer=proto_dot_control__pb2.InitialiseReply.SerializeToString,
+                    request_deserializer=proto_dot_membership__api__pb2.InitialiseRequest.FromString,
+                    response_serializer=proto_dot_membership__api__pb2.InitialiseReply.SerializeToString,
             ),
             'Join': grpc.unary_unary_rpc_method_handler(
                     servicer.Join,
-                    request_deserializer=proto_dot_control__pb2.JoinClusterRequest.FromString,
-                    response_serializer=proto_dot_control__pb2.JoinClusterReply.SerializeToString,
+                    request_deserializer=proto_dot_membership__api__pb2.JoinClusterRequest.FromString,
+                    response_serializer=proto_dot_membership__api__pb2.JoinClusterReply.SerializeToString,
             ),
             'Status': grpc.unary_unary_rpc_method_handler(
                     servicer.Status,
-                    request_deserializer=proto_dot_control__pb2.LocalStatusRequest.FromString,
-                    response_serializer=proto_dot_control__pb2.LocalStatusReply.SerializeToString,
+                    request_deserializer=proto_dot_membership__api__pb2.LocalStatusRequest.FromString,
+                    response_serializer=proto_dot_membership__api__pb2.LocalStatusReply.SerializeToString,
             ),
             'Restore': grpc.stream_unary_rpc_method_handler(
                     servicer.Restore,
-                    request_deserializer=proto_dot_control__pb2.RestoreRequest.FromString,
-                    response_serializer=proto_dot_control__pb2.RestoreReply.SerializeToString,
+                    request_deserializer=proto_dot_consensus__api__pb2.RestoreRequest.FromString,
+                    response_serializer=proto_dot_consensus__api__pb2.RestoreReply.SerializeToString,
             ),
             'Recover': grpc.unary_unary_rpc_method_handler(
                     servicer.Recover,
-                    request_deserializer=proto_dot_control__pb2.RecoverRequest.FromString,
-                    response_serializer=proto_dot_control__pb2.RecoverReply.SerializeToString,
+                    request_deserializer=proto_dot_consensus__api__pb2.RecoverRequest.FromString,
+                    response_serializer=proto_dot_consensus__api__pb2.RecoverReply.SerializeToString,
             ),
             'ExamineHost': grpc.unary_unary_rpc_method_handler(
                     servicer.ExamineHost,
@@ -297,8 +299,8 @@ class Local:
             request,
             target,
             '/fairway.v1.Local/Initialise',
-            proto_dot_control__pb2.InitialiseRequest.SerializeToString,
-            proto_dot_control__pb2.InitialiseReply.FromString,
+            proto_dot_membership__api__pb2.InitialiseRequest.SerializeToString,
+            proto_dot_membership__api__pb2.InitialiseReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -324,8 +326,8 @@ class Local:
             request,
             target,
             '/fairway.v1.Local/Join',
-            proto_dot_control__pb2.JoinClusterRequest.SerializeToString,
-            proto_dot_control__pb2.JoinClusterReply.FromString,
+            proto_dot_membership__api__pb2.JoinClusterRequest.SerializeToString,
+            proto_dot_membership__api__pb2.JoinClusterReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -351,8 +353,8 @@ class Local:
             request,
             target,
             '/fairway.v1.Local/Status',
-            proto_dot_control__pb2.LocalStatusRequest.SerializeToString,
-            proto_dot_control__pb2.LocalStatusReply.FromString,
+            proto_dot_membership__api__pb2.LocalStatusRequest.SerializeToString,
+            proto_dot_membership__api__pb2.LocalStatusReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -378,8 +380,8 @@ class Local:
             request_iterator,
             target,
             '/fairway.v1.Local/Restore',
-            proto_dot_control__pb2.RestoreRequest.SerializeToString,
-            proto_dot_control__pb2.RestoreReply.FromString,
+            proto_dot_consensus__api__pb2.RestoreRequest.SerializeToString,
+            proto_dot_consensus__api__pb2.RestoreReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -405,8 +407,8 @@ class Local:
             request,
             target,
             '/fairway.v1.Local/Recover',
-            proto_dot_control__pb2.RecoverRequest.SerializeToString,
-            proto_dot_control__pb2.RecoverReply.FromString,
+            proto_dot_consensus__api__pb2.RecoverRequest.SerializeToString,
+            proto_dot_consensus__api__pb2.RecoverReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -953,18 +955,18 @@ class ControlStub:
                 _registered_method=True)
         self.RaftStatus = channel.unary_unary(
                 '/fairway.v1.Control/RaftStatus',
-                request_serializer=proto_dot_control__pb2.RaftStatusRequest.SerializeToString,
-                response_deserializer=proto_dot_control__pb2.RaftStatusReply.FromString,
+                request_serializer=proto_dot_consensus__api__pb2.RaftStatusRequest.SerializeToString,
+                response_deserializer=proto_dot_consensus__api__pb2.RaftStatusReply.FromString,
                 _registered_method=True)
         self.TransferLeadership = channel.unary_unary(
                 '/fairway.v1.Control/TransferLeadership',
-                request_serializer=proto_dot_control__pb2.TransferLeadershipRequest.SerializeToString,
-                response_deserializer=proto_dot_control__pb2.TransferLeadershipReply.FromString,
+                request_serializer=proto_dot_consensus__api__pb2.TransferLeadershipRequest.SerializeToString,
+                response_deserializer=proto_dot_consensus__api__pb2.TransferLeadershipReply.FromString,
                 _registered_method=True)
         self.CreateBackup = channel.unary_stream(
                 '/fairway.v1.Control/CreateBackup',
-                request_serializer=proto_dot_control__pb2.CreateBackupRequest.SerializeToString,
-                response_deserializer=proto_dot_control__pb2.BackupChunk.FromString,
+                request_serializer=proto_dot_consensus__api__pb2.CreateBackupRequest.SerializeToString,
+                response_deserializer=proto_dot_consensus__api__pb2.BackupChunk.FromString,
                 _registered_method=True)
         self.Doctor = channel.unary_unary(
                 '/fairway.v1.Control/Doctor',
@@ -2197,18 +2199,18 @@ def add_ControlServicer_to_server(servicer, server):
             ),
             'RaftStatus': grpc.unary_unary_rpc_method_handler(
                     servicer.RaftStatus,
-                    request_deserializer=proto_dot_control__pb2.RaftStatusRequest.FromString,
-                    response_serializer=proto_dot_control__pb2.RaftStatusReply.SerializeToString,
+                    request_deserializer=proto_dot_consensus__api__pb2.RaftStatusRequest.FromString,
+                    response_serializer=proto_dot_consensus__api__pb2.RaftStatusReply.SerializeToString,
             ),
             'TransferLeadership': grpc.unary_unary_rpc_method_handler(
                     servicer.TransferLeadership,
-                    request_deserializer=proto_dot_control__pb2.TransferLeadershipRequest.FromString,
-                    response_serializer=proto_dot_control__pb2.TransferLeadershipReply.SerializeToString,
+                    request_deserializer=proto_dot_consensus__api__pb2.TransferLeadershipRequest.FromString,
+                    response_serializer=proto_dot_consensus__api__pb2.TransferLeadershipReply.SerializeToString,
             ),
             'CreateBackup': grpc.unary_stream_rpc_method_handler(
                     servicer.CreateBackup,
-                    request_deserializer=proto_dot_control__pb2.CreateBackupRequest.FromString,
-                    response_serializer=proto_dot_control__pb2.BackupChunk.SerializeToString,
+                    request_deserializer=proto_dot_consensus__api__pb2.CreateBackupRequest.FromString,
+                    response_serializer=proto_dot_consensus__api__pb2.BackupChunk.SerializeToString,
             ),
             'Doctor': grpc.unary_unary_rpc_method_handler(
                     servicer.Doctor,
@@ -4240,8 +4242,8 @@ class Control:
             request,
             target,
             '/fairway.v1.Control/RaftStatus',
-            proto_dot_control__pb2.RaftStatusRequest.SerializeToString,
-            proto_dot_control__pb2.RaftStatusReply.FromString,
+            proto_dot_consensus__api__pb2.RaftStatusRequest.SerializeToString,
+            proto_dot_consensus__api__pb2.RaftStatusReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -4267,8 +4269,8 @@ class Control:
             request,
             target,
             '/fairway.v1.Control/TransferLeadership',
-            proto_dot_control__pb2.TransferLeadershipRequest.SerializeToString,
-            proto_dot_control__pb2.TransferLeadershipReply.FromString,
+            proto_dot_consensus__api__pb2.TransferLeadershipRequest.SerializeToString,
+            proto_dot_consensus__api__pb2.TransferLeadershipReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -4294,8 +4296,8 @@ class Control:
             request,
             target,
             '/fairway.v1.Control/CreateBackup',
-            proto_dot_control__pb2.CreateBackupRequest.SerializeToString,
-            proto_dot_control__pb2.BackupChunk.FromString,
+            proto_dot_consensus__api__pb2.CreateBackupRequest.SerializeToString,
+            proto_dot_consensus__api__pb2.BackupChunk.FromString,
             options,
             channel_credentials,
             insecure,
