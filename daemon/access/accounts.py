@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from copy import deepcopy
 
 from daemon.access.host_powers import strictness_warnings
+from daemon.access.level import require_access_level
 from daemon.access.revocations import add_revocation, revocation_id_of
 from daemon.access.rights import actor_of
 from daemon.errors import Kind, Refused
@@ -24,8 +25,6 @@ from proto.formats import tickets
 from proto.formats.authorities import ca_fingerprint
 from proto.rules.account_states import State, ends_unix_ms, state_of
 from proto.rules.roles import ROLES, role_name, scope_text
-from raft.cluster_level import level_of
-from raft.features import ACCESS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT, app_name_problem
@@ -45,15 +44,6 @@ NAMES_SHOWN_MAX = 10
 _USE = re.compile(r"(secret|config|volume|network)/[A-Za-z0-9][A-Za-z0-9_.-]{0,252}")
 _HOST = re.compile(r"[A-Za-z0-9_.:-]{1,253}")
 _BY_OIDC = (Account.KIND_LOGIN, Account.KIND_PIPELINE)
-
-
-def require_level(store: Store) -> None:
-    if level_of(store) < ACCESS_LEVEL:
-        raise Refused(
-            f"accounts need feature level {ACCESS_LEVEL}, and the cluster is at {level_of(store)}: older builds take "
-            "every caller for an admin. Upgrade Fairway on all hosts (`fairway node ls -o wide` shows their versions)",
-            Kind.NOT_POSSIBLE,
-        )
 
 
 def public(account: Account) -> Account:
@@ -129,7 +119,7 @@ def grant_warnings(store: Store, grant: Grant) -> list[str]:
     """What an admin may not expect of a grant."""
     warnings = strictness_warnings(store, [grant])
     if grant.role == ROLE_ADMIN and grant.tenant:
-        warnings.append("within a tenant, an admin can do no more than a developer")
+        warnings.append("within a tenant, an admin is a developer who can also read the tenant's audit log")
     return warnings
 
 
@@ -137,7 +127,7 @@ def plan_create(
     store: Store, request: api.CreateAccountRequest, actor: str, revocation_key: bytes, now_unix_ms: int
 ) -> tuple[api.CreateAccountReply, TransactionBuilder]:
     """A user with an invitation, or a token. It takes over the name of an account that nobody is using."""
-    require_level(store)
+    require_access_level(store, "accounts")
     if request.kind not in (Account.KIND_USER, Account.KIND_TOKEN):
         raise Refused("only users and tokens can be created")
     if not is_operator_name(request.name):
@@ -211,7 +201,7 @@ def cluster_ticket(store: Store, given: Iterable[api.VoterAddress] = ()) -> api.
 def plan_change_grant(
     store: Store, request: api.ChangeGrantRequest, now_unix_ms: int
 ) -> tuple[api.AccountReply, TransactionBuilder]:
-    require_level(store)
+    require_access_level(store, "accounts")
     account, grant = deepcopy(find_account(store, request.name)), _manual(request.grant)
     if account.kind == Account.KIND_OPERATOR:
         problem = f"{actor_of(account)} is always an admin; invite its holder with `fairway auth invite` and revoke it"
@@ -265,7 +255,7 @@ def _scope(grant: Grant) -> tuple[str, str, str]:
 def plan_revoke(
     store: Store, request: api.RevokeAccountRequest, actor: str, revocation_key: bytes, now_unix_ms: int
 ) -> tuple[api.AccountReply, TransactionBuilder]:
-    require_level(store)
+    require_access_level(store, "accounts")
     before = find_account(store, request.name, any_operator=True)
     account, builder = deepcopy(before), TransactionBuilder()
     account.revoked_unix_ms = account.revoked_unix_ms or now_unix_ms

@@ -122,6 +122,13 @@ class CertificateAuthority:
         names = (x509.UniformResourceIdentifier(f"fairway://{cluster_id}/account/{account_id}"),)
         return self.sign_leaf(account_id, key, names, (ExtendedKeyUsageOID.CLIENT_AUTH,), now_unix_ms, days)
 
+    def sign_client(
+        self, key: PublicKey, cluster_id: str, peer: PeerIdentity, now_unix_ms: int, end_unix_ms: int
+    ) -> bytes:
+        """PEM of a further certificate for an operator or an account."""
+        sign = self.sign_operator if peer.kind is PeerKind.OPERATOR else self.sign_account
+        return sign(key, cluster_id, peer.name, now_unix_ms, (end_unix_ms - now_unix_ms) / _DAY_MS)
+
     def certificate_pem(self) -> bytes:
         return certificate_pem(self.certificate)
 

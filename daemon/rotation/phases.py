@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import deepcopy
 
+from daemon.access.level import require_access_level
 from daemon.access.revocations import revocation_key
 from daemon.errors import Kind, Refused
 from daemon.identity.authority import ca_context, cluster_of, open_authority, open_newest_authority, sealed_ca_key
@@ -46,7 +47,8 @@ def plan_start(
 ) -> tuple[StartRotationReply, TransactionBuilder]:
     """Begins a rotation, or joins the one that is running. `operator`: the name for the caller's new certificate;
     empty if the caller may have none. Raises Refused."""
-    _check(request, cluster_of(store))
+    _check(request)
+    require_access_level(store, "rotations")
     operator_key = _operator_key(request) if operator and request.ca else None
     key_sha256 = public_key_sha256(operator_key) if operator_key is not None else b""
     builder, cluster, cluster_key = TransactionBuilder(), deepcopy(cluster_of(store)), cluster_key_for(store, identity)
@@ -123,19 +125,13 @@ def plan_next_phase(
     return builder.update(cluster)
 
 
-def _check(request: StartRotationRequest, cluster: objects.Cluster) -> None:
+def _check(request: StartRotationRequest) -> None:
     if not request.ca and not request.key:
         raise Refused("choose what to replace: the CA, the cluster key, or both")
     if request.stolen and not (request.ca and request.key):
         raise Refused("after a theft, both the CA and the cluster key must be replaced")
     if len(request.request_id) > REQUEST_ID_CHARACTERS_MAX:
         raise Refused(f"a request id has at most {REQUEST_ID_CHARACTERS_MAX} characters")
-    if cluster.feature_level < ACCESS_LEVEL:
-        raise Refused(
-            f"a rotation needs feature level {ACCESS_LEVEL}: upgrade or remove the hosts that run an older build "
-            "(`fairway node ls -o wide` shows them)",
-            Kind.NOT_POSSIBLE,
-        )
 
 
 def _check_routes(store: Store, request: StartRotationRequest) -> None:

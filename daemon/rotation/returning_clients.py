@@ -11,7 +11,7 @@ from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity import certificates
 from daemon.identity.authority import cluster_of, open_for_clients
-from daemon.identity.client_renewal_plan import DAY_MS, account_of, knows_key, renewed_end_unix_ms
+from daemon.identity.client_renewal_plan import account_of, knows_key, renewed_end_unix_ms
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import Credential, ExchangeReply, ExchangeRequest, GetCallerReply
 from proto.formats.authorities import bundle_of, issuer_among
@@ -37,8 +37,7 @@ async def trade_certificate(
     rights = rights_of(store, peer, now_unix_ms)
     memory.check(peer)
     authority = open_for_clients(cluster, voter.identity)
-    sign = authority.sign_operator if peer.kind is certificates.PeerKind.OPERATOR else authority.sign_account
-    pem = sign(key, cluster.meta.id, peer.name, now_unix_ms, (end_unix_ms - now_unix_ms) / DAY_MS)
+    pem = authority.sign_client(key, cluster.meta.id, peer, now_unix_ms, end_unix_ms)
     caller = GetCallerReply(actor=rights.actor)
     return ExchangeReply(
         credential=Credential(certificate_pem=pem, ca_certificate_pem=bundle_of(cluster), caller=caller)

@@ -10,15 +10,14 @@ import trio
 from daemon.access.admission import Access
 from daemon.access.call import Call
 from daemon.access.history import may_see_record
+from daemon.access.level import require_access_level
 from daemon.audit.index import AuditIndex
-from daemon.audit.recorder import is_recording
 from daemon.audit.retention_plan import retention_of
-from daemon.errors import Kind, Refused
+from daemon.errors import Refused
 from daemon.rpc.service import Send
 from proto import audit_pb2 as audit
 from proto import objects_pb2 as objects
 from proto.process import clock
-from raft.features import ACCESS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.audit import retention_problem
@@ -87,12 +86,7 @@ class ControlAudit:
 
 
 def _require_log(store: Store) -> None:
-    if not is_recording(store):
-        raise Refused(
-            f"nothing is recorded yet: the audit log needs feature level {ACCESS_LEVEL}. Upgrade fairway on the hosts "
-            "that run an older build (`fairway node ls -o wide` shows them)",
-            Kind.NOT_POSSIBLE,
-        )
+    require_access_level(store, "nothing is recorded yet; audit records")
 
 
 def _is_shown(store: Store, access: Access, request: audit.ListAuditRequest, record: audit.AuditRecord) -> bool:

@@ -11,9 +11,8 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from daemon.access.call import Call
 from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of, is_replacing_ca, open_for_clients
-from daemon.identity.certificates import PeerIdentity, PeerKind, is_operator_name, load_certificate, validity_unix_ms
+from daemon.identity.certificates import PeerIdentity, is_operator_name, load_certificate, validity_unix_ms
 from daemon.identity.client_renewal_plan import (
-    DAY_MS,
     account_of,
     is_due,
     is_unrecorded,
@@ -80,8 +79,7 @@ class ControlContexts:
             )
         authority = open_for_clients(cluster, call.identity)
         await call.change_own_account(lambda newest, new_id: plan_new_key(newest, peer, key, new_id))
-        sign = authority.sign_operator if peer.kind is PeerKind.OPERATOR else authority.sign_account
-        certificate_pem = sign(key, cluster.meta.id, peer.name, now_unix_ms, (end_unix_ms - now_unix_ms) / DAY_MS)
+        certificate_pem = authority.sign_client(key, cluster.meta.id, peer, now_unix_ms, end_unix_ms)
         return contexts.RenewContextReply(certificate_pem=certificate_pem, ca_pem=call.identity.ca_pem)
 
     async def record_admin(self, request: contexts.RecordAdminRequest, call: Call) -> contexts.RecordAdminReply:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from copy import deepcopy
 
-from daemon.access.accounts import cluster_ticket, grant_warnings, require_level
+from daemon.access.accounts import cluster_ticket, grant_warnings
 from daemon.access.call import Call
+from daemon.access.level import require_access_level
 from daemon.errors import Kind, Refused
 from daemon.identity.field_sealing import opened_field, seal_fields
 from daemon.identity.sealing import new_key
@@ -31,7 +32,7 @@ class ControlOidc:
 
     async def set_provider(self, request: api.SetProviderRequest, call: Call) -> api.ProviderView:
         store, name = await call.current_store(), request.provider.meta.name
-        require_level(store)
+        require_access_level(store, "identity providers")
         before = plan.find_provider(store, name) if request.update else None
         request.provider.sealed_session_key = new_key()
         if before is None:

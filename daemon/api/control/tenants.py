@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.access.call import Call
-from daemon.errors import Kind, Refused
+from daemon.access.level import require_access_level
 from daemon.leader.writer import Plan
 from daemon.tenancy.lifecycle import (
     plan_create_tenant,
@@ -11,9 +11,7 @@ from daemon.tenancy.lifecycle import (
     plan_update_tenant,
     tenant_views,
 )
-from proto import objects_pb2 as objects
 from proto import tenants_api_pb2 as api
-from raft.features import ACCESS_LEVEL
 
 
 class ControlTenants:
@@ -38,20 +36,11 @@ class ControlTenants:
         return (await call.commit(lambda store, _now, _id: plan_remove_tenant(store, request.name)))[0]
 
     async def check_tenants(self, _request: api.CheckTenantsRequest, call: Call) -> api.CheckTenantsReply:
-        _require_level(call)
+        require_access_level(call.store, "tenants")
         return api.CheckTenantsReply()
 
 
 async def _set(call: Call, request: api.SetTenantRequest, plan: Plan[api.SetTenantReply]) -> api.SetTenantReply:
     await call.current_store()
-    _require_level(call)
+    require_access_level(call.store, "tenants")
     return await call.dry_run(plan) if request.plan_only else (await call.commit(plan, request.request_id))[0]
-
-
-def _require_level(call: Call) -> None:
-    if not any(cluster.feature_level >= ACCESS_LEVEL for cluster in call.store.table(objects.Cluster)):
-        raise Refused(
-            f"tenants need feature level {ACCESS_LEVEL}: upgrade fairway on the hosts that run an older build "
-            "(`fairway node ls -o wide` shows them)",
-            Kind.NOT_POSSIBLE,
-        )

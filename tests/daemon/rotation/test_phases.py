@@ -64,7 +64,7 @@ def test_the_chain_leads_neither_back_nor_to_a_stranger(tmp_path: Path) -> None:
 def test_older_builds_hold_a_rotation_up(tmp_path: Path) -> None:
     cluster = SmallCluster(tmp_path)
     cluster_of(cluster.store).feature_level = ACCESS_LEVEL - 1  # no transaction may lower it
-    with pytest.raises(Refused, match="needs feature level 6"):
+    with pytest.raises(Refused, match="rotations need feature level 6"):
         rotate(cluster)
 
 
