@@ -98,7 +98,7 @@ async def ask(
     wanted: Callable[[host_pb2.JoinGreeting], bool] = lambda _: True,
 ) -> tuple[host_pb2.JoinReply, host_pb2.JoinGreeting]:
     """One exchange with a join port of the cluster that has, or had, a CA with one of the `known` fingerprints. The
-    reply is empty where the request is not `wanted` after that greeting.
+    reply is empty where the request is not `wanted` after that greeting, in which only verified CAs are left trusted.
 
     Where `request.address` is empty it becomes this end of the connection: the address by which this host
     reaches the cluster. Raises Refused: unreachable, another cluster, refused by it.
@@ -150,7 +150,10 @@ async def _greeted(
     secure = trio.SSLStream(stream, context)
     await secure.do_handshake()
     greeting = await receive_frame(secure, host_pb2.JoinGreeting, REPLY_BYTES_MAX)
-    _require_node(secure.getpeercert(binary_form=True), _trusted_cas(greeting, place, known), place, now_unix_ms)
+    cas = _trusted_cas(greeting, place, known)
+    _require_node(secure.getpeercert(binary_form=True), cas, place, now_unix_ms)
+    for each in greeting.authorities:  # any host can greet, and must not add a CA of its own
+        each.trusted = x509.load_pem_x509_certificate(each.certificate_pem) in cas
     return secure, greeting
 
 

@@ -97,8 +97,9 @@ class CatchingUp:
     def _is_behind(self, greeting: JoinGreeting) -> bool:
         """False also where the voter is the one that is behind."""
         identity = self._identity
-        if ca_fingerprint(identity.ca_certificate) not in all_fingerprints(greeting):
+        listed, trusted = all_fingerprints(greeting), fingerprints(bundle_of(greeting))
+        if ca_fingerprint(identity.ca_certificate) not in listed[: listed.index(trusted[-1]) + 1]:
             return False
-        issuer, trusted = identity.issuer_of(identity.certificate), fingerprints(bundle_of(greeting))
+        issuer = identity.issuer_of(identity.certificate)
         knows_newest = trusted[-1] == ca_fingerprint(identity.ca_certificate)
         return not knows_newest or issuer is None or ca_fingerprint(issuer) not in trusted

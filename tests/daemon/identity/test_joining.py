@@ -26,6 +26,7 @@ from daemon.joining.join_server import JoinServer, LeaderPlace
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
 from proto.process.sockets import Sockets
+from proto.rotation_pb2 import Authority
 from raft.features import FEATURE_LEVEL
 from tests.daemon.small_cluster import ADDRESS, SmallCluster, config_in, now_unix_ms
 
@@ -288,6 +289,23 @@ def test_only_a_voter_may_name_another_origin(tmp_path: Path) -> None:
                 async with await trio.open_tcp_stream(ADDRESS, port) as plain:
                     await send_frame(plain, host_pb2.JoinOrigin(address="no address"))
                     assert await is_closed(plain)
+
+    within_deadline(main)
+
+
+def test_a_ca_that_no_known_one_has_endorsed_is_not_trusted(tmp_path: Path) -> None:
+    """Any host can greet, but only the CA's key may add another CA. Compare wazuh/wazuh#39277."""
+    cluster = SmallCluster(tmp_path / "first")
+    own, foreign = cluster.identity.ca_pem, SmallCluster(tmp_path / "other").identity.ca_pem
+
+    async def main() -> None:
+        for number, pems in enumerate(((own, foreign), (foreign, own))):
+            listed = [Authority(certificate_pem=pem, trusted=True) for pem in pems]
+            async with join_port(cluster, authorities=listed.copy) as port:
+                identity = await join(
+                    tmp_path / f"host-{number}", port, cluster.token(), f"h{number}", f"127.0.1.{number + 1}"
+                )
+            assert identity.ca_pem == own
 
     within_deadline(main)
 

@@ -115,8 +115,11 @@ def test_contexts_and_tokens_outlast_rotations(
     assert cluster.json("auth", "rotation")["rotation"]["number"] == 3
 
 
+@pytest.mark.release
 def test_logs_events_and_a_waiting_deploy_carry_on(cluster: Cluster, image: None) -> None:
-    """Each begins shortly before the old CA is dropped, and has nothing to say until afterwards."""
+    """Each begins shortly before the old CA is dropped, and has nothing to say until afterwards.
+
+    Compare gravitational/teleport#14753."""
     cluster.deploy(LATE_TALKER)
     cluster.fairway("context", "create", "mine")
     token, follower = create_token(cluster, "ci", "--role", "deployer"), cluster.followers()[0]

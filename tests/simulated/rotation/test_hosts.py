@@ -96,6 +96,19 @@ def test_an_old_token_admits_voters_in_each_phase_and_they_take_over(make_cluste
     assert_all_current(cluster, cluster.hosts[1:])
 
 
+@pytest.mark.release
+def test_a_token_of_the_new_ca_admits_a_voter_while_the_old_one_is_trusted(cluster: Cluster) -> None:
+    newcomer = cluster.new_host()
+    start(cluster)
+    wait_phase(cluster, PHASES["renew"])
+    cluster.sleep(0.5)
+    token = cluster.fairway("token", "create", "-q").stdout.strip()
+    cluster.fairway("join", cluster.followers()[0].address, "--token", token, host=newcomer)
+    wait_phase(cluster)
+    cluster.wait_steady()
+    assert_all_current(cluster)
+
+
 def test_a_removed_host_that_returns_learns_that_it_was_removed(cluster: Cluster) -> None:
     host = cluster.followers()[0]
     wait_down(cluster, host)
