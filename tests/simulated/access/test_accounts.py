@@ -325,7 +325,7 @@ def test_no_account_is_created_while_a_host_runs_an_older_build(
 ) -> None:
     monkeypatch.setattr(level, "level_of", lambda _store: ACCESS_LEVEL - 1)
     for command in ("invite anna --role viewer", "token create ci --role viewer", "revoke admin"):
-        assert "Upgrade Fairway on all hosts" in refusal(single, "auth", *command.split())
+        assert "accounts need feature level 6" in refusal(single, "auth", *command.split())
     assert states(single) == {"admin": "active"}
 
 
