@@ -1125,12 +1125,16 @@ class ListRoutesRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    TEST_HOST_FIELD_NUMBER: _builtins.int
+    test_host: _builtins.str
     def __init__(
         self,
+        *,
+        test_host: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["test_host", b"test_host"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1141,16 +1145,22 @@ class ListRoutesReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ROUTES_FIELD_NUMBER: _builtins.int
+    SERVED_BY_OTHERS_FIELD_NUMBER: _builtins.int
+    served_by_others: _builtins.bool
+    """one of them covers `test_host`, but another tenant or app has that name"""
     @_builtins.property
-    def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___RouteView]: ...
+    def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___RouteView]:
+        """by host name, in the order in which they are tried"""
+
     def __init__(
         self,
         *,
         routes: _abc.Iterable[Global___RouteView] | None = ...,
+        served_by_others: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["routes", b"routes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["routes", b"routes", "served_by_others", b"served_by_others"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -103,6 +103,7 @@ class ContainerRequest:
     own_log_receiver: bool = True  # its logs may go to an address of this host, or to its metadata service
     closed_to_logs: tuple[str, ...] = ()  # further CIDRs that count as this host for that
     tenant: str = ""  # tenants take turns when many containers wait to be created
+    isolated: bool = False  # its tenant is
 
 
 @dataclass(frozen=True)

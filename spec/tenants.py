@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Any
 
@@ -182,10 +182,19 @@ _KEYS_OF_ISOLATED = (
 )
 OF_ISOLATED = tuple(field for field in TENANT.fields if field.key in _KEYS_OF_ISOLATED.split())
 # Of a new tenant: the cluster has only so many of these, and one tenant could take them all.
-FIRST_QUOTA = {"networks": 256, "services": 1024, "routes": 1000, "files": 1000}
+FIRST_QUOTA = {"tasks": 2000, "networks": 256, "services": 1024, "routes": 1000, "files": 1000}
 
 
 def holder_of(tenant: Tenant, field: Field) -> tuple[Any, str]:
     """The message that has a field of SETTINGS, and its name there."""
     within, _, name = field.target.rpartition(".")
     return tenant.quota if within else tenant, name
+
+
+def domain_owners(tenants: Iterable[Tenant]) -> dict[str, tuple[str, str]]:
+    """Granted domain -> its tenant, and the app that it is reserved for or ""."""
+    found: dict[str, tuple[str, str]] = {}
+    for tenant in tenants:
+        apps = dict.fromkeys(tenant.domains, "") | app_domains(tenant)
+        found.update((domain, (tenant.meta.name, app)) for domain, app in apps.items())
+    return found

@@ -70,3 +70,8 @@ _HINT = re.compile(rf"(?<![\w/.-])fairway (?=(?:{'|'.join(_IN_A_TENANT.split())}
 def for_tenant(text: str, tenant: str) -> str:
     """With --tenant in the commands that a message suggests."""
     return _HINT.sub(lambda _: f"fairway --tenant {shlex.quote(tenant)} ", text) if tenant else text
+
+
+def program_text(command: Sequence[str]) -> str:
+    """For messages that viewers read: without the arguments, which may hold passwords."""
+    return "".join(command[:1]).partition(" ")[0][:80]

@@ -24,7 +24,7 @@ from spec.words import duration_text
 def ls(options: argparse.Namespace) -> int:
     return output.print_list(
         options,
-        _routes(options),
+        _routes(options).routes,
         lambda view: view.name,
         ["HOST", "MATCH", "ROUTE", "TO", "TLS", "MESSAGE"],
         lambda view: [view.host, match_text(view.route), view.name, _action(view), _tls(view), view.problem],
@@ -42,11 +42,15 @@ def test(options: argparse.Namespace) -> int:
     headers = {name.strip().lower(): value.strip() for name, value in (each.split(":", 1) for each in options.header)}
     query = dict(reversed(parse_qsl(url.query, keep_blank_values=True)))
     request = Request(options.method.upper(), url.path, headers | {"x-forwarded-proto": url.scheme}, query)
-    every, names = _routes(options), names_covering(url.hostname.removesuffix("."))
+    host = url.hostname.removesuffix(".")
+    listed, names = _routes(options, host), names_covering(host)
+    every = listed.routes
     views = next(filter(None, ([view for view in every if view.host == name] for name in names)), [])
     skipped: list[dict[str, str]] = []
     taken, outcome = None, f"404: no route of {views[0].host} matches" if views else "404: no route has this host name"
-    if url.scheme == "https" and not any(view.tls and view.host in names for view in every):
+    if listed.served_by_others:
+        views, outcome = [], "not one of your routes: this host name belongs to another tenant or app"
+    elif url.scheme == "https" and not any(view.tls and view.host in names for view in every):
         views, outcome = [], "no connection: no route has tls for this host name"
     elif refuses_ambiguous_paths([view.route for view in views]) and re.fullmatch(AMBIGUOUS_PATH, url.path):
         views, outcome = [], "400: the path contains ; or an encoded slash"
@@ -167,10 +171,10 @@ def _tls(view: http.RouteView) -> str:
     return view.tls + until or "-"
 
 
-def _routes(options: argparse.Namespace) -> list[http.RouteView]:
-    request = http.ListRoutesRequest()
-    reply = connect(options).read("list routes").ListRoutes(request)
-    return list(reply.routes)
+def _routes(options: argparse.Namespace, test_host: str = "") -> http.ListRoutesReply:
+    request = http.ListRoutesRequest(test_host=test_host)
+    reply: http.ListRoutesReply = connect(options).read("list routes").ListRoutes(request)
+    return reply
 
 
 def _traffic(options: argparse.Namespace, request: http.ReadTrafficRequest) -> http.ReadTrafficReply:

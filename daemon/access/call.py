@@ -13,7 +13,7 @@ from daemon.access.host_powers import check_entry
 from daemon.access.limits import Meter
 from daemon.access.rights import rights_of
 from daemon.access.views import planning_view, reading_view
-from daemon.access.writes import check_writes
+from daemon.access.writes import check_action, check_writes
 from daemon.context import VoterContext
 from daemon.ids import new_id
 from daemon.leader.writer import Plan, swapped
@@ -64,6 +64,11 @@ class Call(VoterContext):
         """In which the call creates objects."""
         return self.access.tenant
 
+    @property
+    def is_for_tenant(self) -> bool:
+        """Whether what it creates serves only its tenant, rather than the cluster."""
+        return self.access.confined or not self.access.rights.is_admin
+
     def in_tenant(self, tenant: str) -> Call:
         """For a request that may name a tenant itself; empty where it does not."""
         return replace(self, named_tenant=tenant) if tenant else self
@@ -101,7 +106,9 @@ class Call(VoterContext):
         await self.leading().writer.commit(unless_revoked, self.actor)
 
     async def audit(self, *subjects: Any) -> None:
-        """Before an action that writes nothing to the store, with the objects that it acts on. Raises Refused."""
+        """Before an action that writes nothing to the store, with the objects that it acts on. Raises Refused,
+        also where the caller lacks the call's right on one of them."""
+        check_action(self.access, subjects)
         if self.auditor is not None:
             await self.auditor.record_action(self, subjects)
 

@@ -12,6 +12,8 @@ from daemon.access.limits import Limits, Meter
 from daemon.access.rights import MISSING_RIGHT
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
+from daemon.identity.certificates import PeerKind
+from daemon.ids import id_of
 from daemon.rpc.caller import Caller
 from daemon.rpc.service import CONTROL, Method, Receive, Send
 from proto.rules.callers import Scope
@@ -48,6 +50,8 @@ async def _serve(
             request = partial(_receive, meter, request)
         else:
             await meter.pay_for(request)
+            if method.rule.scope is Scope.TENANT:
+                _qualify_request_id(request, caller)
         call = Call(**vars(voter), method=method, caller=caller, meter=meter)
         for enclose in around:
             replaced = await stack.enter_async_context(enclose(call, request))
@@ -66,6 +70,15 @@ async def _serve(
             raise
         meter.charge_for(reply)
         return reply
+
+
+def _qualify_request_id(request: Any, caller: Caller) -> None:
+    """A known id marks a repeated request, so two accounts or tenants that both choose `build-1` must not share it.
+    Calls that older builds take keep their ids, since a repeat may reach one of those."""
+    account = caller.peer.name if caller.peer is not None and caller.peer.kind is PeerKind.ACCOUNT else ""
+    if getattr(request, "request_id", "") and (account or caller.tenant):
+        prefix = id_of(f"{account}/{caller.tenant}")
+        request.request_id = prefix + request.request_id.removeprefix(prefix)  # it may be passed on to a new leader
 
 
 async def _receive(meter: Meter, receive: Receive) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from copy import deepcopy
 from functools import cache
 from typing import Any
@@ -14,6 +15,7 @@ from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate, Issuer
 from proto.rules.roles import Verb
 from raft.store import Store
+from spec.app import DEFAULT_TENANT
 
 HIDDEN = "(hidden)"
 
@@ -30,6 +32,8 @@ VALUES = frozenset(
         "HttpHeader.value",
         "InitTask.environment",
         "Logging.options",
+        "MaintenanceSpec.check",
+        "MaintenanceSpec.command",
         "Mount.options",
         "Revision.reason",  # quotes what changed
         "Rollout.reason",
@@ -41,6 +45,20 @@ VALUES = frozenset(
         "Volume.driver_options",
     )
 )
+# Compose fills variables into their arguments. A viewer sees the program.
+COMMANDS = frozenset(
+    f"fairway.v1.{name}"
+    for name in (
+        "ContainerSpec.command",
+        "ContainerSpec.entrypoint",
+        "Healthcheck.test",
+        "Hook.command",
+        "InitTask.command",
+        "InitTask.entrypoint",
+        "Probe.exec",
+    )
+)
+_PROGRAM = re.compile(r"[\w./][\w./-]*")
 
 
 def without_values(stored: Any) -> Any:
@@ -65,13 +83,15 @@ def for_tenants(store: Store, stored: Any, rights: Rights) -> Any:
         cluster.ClearField("rebalancing")
         del cluster.permissions[:]
         cluster.permissions.extend(
-            each for each in stored.permissions if not each.tenant or rights.has_within(Verb.VIEW, each.tenant)
+            each for each in stored.permissions if rights.has_within(Verb.VIEW, each.tenant or DEFAULT_TENANT)
         )
         return cluster
     if isinstance(stored, objects.Node):
         node = deepcopy(stored)
         node.ClearField("conditions")
         node.description.ClearField("listeners")
+        if not rights.has_within(Verb.VIEW, DEFAULT_TENANT):  # they count for no isolated tenant
+            node.description.permissions.Clear()
         node.closed_to[:] = [each for each in stored.closed_to if rights.has_within(Verb.VIEW, each)]
         node.reserved_for[:] = [each if rights.has_within(Verb.VIEW, each) else HIDDEN for each in stored.reserved_for]
         return node
@@ -82,9 +102,16 @@ def _hide(message: Any) -> None:
     for field, value in message.ListFields():
         if field.full_name in VALUES:
             _hide_field(message, field, value)
+        elif field.full_name in COMMANDS:
+            _hide_arguments(value if field.is_repeated else value.values)
         elif field.message_type is not None and _has_values(field.message_type):
             for each in value.values() if _is_map(field) else value if field.is_repeated else [value]:
                 _hide(each)
+
+
+def _hide_arguments(words: Any) -> None:
+    shown = [word for word in words[:1] if _PROGRAM.fullmatch(word)]
+    words[:] = shown + [HIDDEN] * (len(words) > len(shown))
 
 
 def _hide_field(message: Any, field: FieldDescriptor, value: Any) -> None:
@@ -101,7 +128,7 @@ def _hide_field(message: Any, field: FieldDescriptor, value: Any) -> None:
 @cache
 def _has_values(message: Descriptor) -> bool:
     return any(
-        field.full_name in VALUES or (field.message_type is not None and _has_values(field.message_type))
+        field.full_name in VALUES | COMMANDS or (field.message_type is not None and _has_values(field.message_type))
         for field in message.fields
     )
 

@@ -60,7 +60,7 @@ def _readable(store: Store, access: Access, stored: Any) -> Any:
     if rights.is_admin:
         return stored
     if rights.has(Verb.VIEW):
-        return None if owner is Owner.ADMINS else stored
+        return None if owner is Owner.ADMINS else without_values(stored)
     return for_tenants(store, stored, rights) if owner is Owner.SHARED else None
 
 

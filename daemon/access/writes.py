@@ -31,9 +31,17 @@ def check_writes(store: Store, access: Access, changes: Iterable[Change]) -> Non
     check_walls(store, access, changes)
 
 
+def check_action(access: Access, subjects: Iterable[Any]) -> None:
+    """Of an action on hosts, which changes no stored object. Raises Refused."""
+    for stored in subjects:
+        _check(access, stored, access.verb)
+
+
 def _check_rights(store: Store, access: Access, changes: Iterable[Change]) -> None:
     view = planning_view(store, access)
     for change in changes:
+        if images.needs_admin(change) and not access.rights.is_admin:  # of the cluster: a helper runs as root
+            raise access.rights.refusal(Verb.ADMIN)
         if isinstance(change.before, objects.Lease):
             _check_holder(store, view, change.before.holder_id)
         for stored in filter(None, (change.before, change.after)):
@@ -57,8 +65,6 @@ def _check(access: Access, stored: Any, verb: Verb) -> None:
 
 def _verb_for(access: Access, change: Change) -> Verb:
     """Whoever may deploy may not delete data. Only who may read the audit log decides where it is sent."""
-    if images.needs_admin(change):
-        return Verb.ADMIN
     before, after = change.before, change.after
     if isinstance(before, objects.Volume) and not before.removing and getattr(after, "removing", True):
         return Verb.MANAGE

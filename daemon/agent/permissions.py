@@ -45,6 +45,10 @@ class HostGuard:
         cluster = self._view.cluster
         return Asker.of(task).is_strict or (cluster is not None and confines(cluster))
 
+    def is_isolated(self, task: objects.Task) -> bool:
+        """Whether its tenant is. Hosts hear of no other tenants."""
+        return any(item.tenant.meta.name == task.meta.tenant for _, item in self._view.items_of("tenant"))
+
     def own_log_receiver(self, task: objects.Task) -> bool:
         """Whether the task's logs are sent even if their receiver turns out to be this host."""
         ask = Ask(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))

@@ -14,6 +14,7 @@ import trio
 from proto import objects_pb2 as objects
 from runtime.errors import RuntimeFailure
 from runtime.runtime import Runtime
+from spec.words import program_text
 
 logger = logging.getLogger(__name__)
 
@@ -86,6 +87,5 @@ class TaskHooks:
 
 
 def _named(number: int, hook: objects.Hook, count: int) -> str:
-    words = " ".join(hook.command)
-    shown = words if len(words) <= WORDS_CHARACTERS_MAX else words[: WORDS_CHARACTERS_MAX - 3] + "..."
+    shown = program_text(hook.command)
     return f"{number} of {count} ({shown})" if count > 1 else f"({shown})"

@@ -200,6 +200,7 @@ class ContainerHost:
             own_log_receiver=self._guard.own_log_receiver(task),
             closed_to_logs=self._guard.closed_to_logs(task),
             tenant=task.meta.tenant,
+            isolated=self._guard.is_isolated(task),
         )
 
     def _volume_ids(self, task: objects.Task) -> dict[str, str]:

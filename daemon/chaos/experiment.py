@@ -37,6 +37,8 @@ class ControlChaos:
         if service.meta.id in busy:
             raise Refused("another experiment runs on this service; wait for its end", Kind.NOT_POSSIBLE)
         tasks = choose(store, service, request, random.SystemRandom())
+        if request.fault.kind in (TaskFault.KIND_CPU, TaskFault.KIND_DISK):
+            tasks = [call.entering(task) for task in tasks]
         busy.add(service.meta.id)
         try:
             await call.audit(*tasks)

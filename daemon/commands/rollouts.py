@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from daemon.errors import Kind, Refused
 from daemon.orchestration.services.revisions import find_revision, plan_revert
+from daemon.pulling.allowed_registries import check_origin, origin_of
+from daemon.state.images import digests_of, image_of_digest, scopes_for, shipped_digests
 from daemon.state.leases import LeasePool
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -30,6 +32,7 @@ def plan_steer(
                 Kind.NOT_POSSIBLE,
             )
         revision = find_revision(service, request.to_revision)
+        _check_origins(store, service, revision)
         why = "aborted" if request.action == Request.ABORT else ""
         after, changes = plan_revert(store, LeasePool(store), service, revision, now_unix_ms, why)
         changes.into(builder)
@@ -42,6 +45,15 @@ def plan_steer(
     if after != service:
         builder.update(after)
     return (after, message), builder
+
+
+def _check_origins(store: Store, service: objects.Service, revision: objects.Revision) -> None:
+    """The tenant may have been limited to some registries since. What runs now may stay."""
+    new = digests_of(revision) - digests_of(service) - set(shipped_digests(revision.spec.container))
+    for digest in sorted(new):
+        if (image := image_of_digest(store, scopes_for(store, service), digest)) is not None:
+            what = f"image {image.meta.name} of revision {revision.generation}"
+            check_origin(store, service.meta.tenant, what, origin_of(image))
 
 
 def _under_way(service: objects.Service) -> bool:

@@ -19,6 +19,7 @@ from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from raft.view import nameable
 from spec.app import DEFAULT_TENANT
 from spec.files import content_problem, file_name_problem
 from spec.http.files import all_files
@@ -183,7 +184,7 @@ def plan_remove_file(
 ) -> tuple[objects.TaskFile, TransactionBuilder]:
     """All versions of it. Raises Refused while a service or a task uses one."""
     builder = TransactionBuilder()
-    versions = versions_of(store, tenant, kind, name)
+    versions = versions_of(nameable(store), tenant, kind, name)
     word = kind_word(kind)
     if not versions:
         raise Refused(f"there is no {word} {name}; `fairway {word} ls` lists them", Kind.NOT_FOUND)

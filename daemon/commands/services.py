@@ -13,6 +13,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from raft.view import nameable
 from spec.placement import REPLICAS_MAX
 from spec.single_task import tasks_max
 
@@ -93,7 +94,7 @@ def plan_remove_app(
 def _app_or_its_volumes(store: Store, request: control.RemoveAppRequest) -> objects.App:
     """The volumes of an app outlive it, and can still be removed under its name."""
     if request.volumes and request.app and all(app.meta.name != request.app for app in store.table(objects.App)):
-        for volume in store.table(objects.Volume):
+        for volume in nameable(store).table(objects.Volume):
             if volume.app == request.app:
                 return objects.App(meta=objects.Meta(name=volume.app, tenant=volume.meta.tenant))
     return find_app(store, request.app)

@@ -17,6 +17,7 @@ from proto.standalone_pb2 import StandalonePart
 from raft.features import STORAGE_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from raft.view import nameable
 from spec.app import part_name_problem
 from spec.volumes.storage import settled, standalone_problems
 
@@ -76,7 +77,7 @@ def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:
 
 def plan_remove_part(store: Store, asked: StandalonePart) -> TransactionBuilder:
     """A volume goes with its data. Raises Refused: NOT_FOUND, NOT_POSSIBLE while a service uses it."""
-    parts = _parts(store, asked)
+    parts = _parts(nameable(store), asked)
     part = next((each for each in parts if each.app == NO_APP and each.meta.name == asked.name), None)
     if part is None:
         owner = next((each.app for each in parts if asked.name in (called(each), f"{each.app}/{each.meta.name}")), "")

@@ -16,8 +16,9 @@ from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
 from raft.store import Store
 from raft.transaction import TransactionBuilder
+from raft.view import nameable
 from spec.app import DEFAULT_TENANT, app_name_problem, part_name_problem
-from spec.volumes.storage import Can
+from spec.volumes.storage import Can, full_name
 
 
 def plan_import(
@@ -43,6 +44,8 @@ def plan_import(
         stem, _, slot = target.volume.rpartition(".")
         template = store.table(objects.Volume).unique("name", (tenant, target.app, stem)) if slot.isdecimal() else None
         volume = objects.Volume(meta=meta, app=target.app, storage=storage_of(template or volume))
+    elif before.meta.id not in nameable(store).table(objects.Volume):
+        raise Refused(f"there is no volume {full_name(before)!r}", Kind.NOT_FOUND)
     else:
         volume.CopyFrom(before)
     name = f"volume {target.app}/{target.volume}"

@@ -29,6 +29,7 @@ from proto import objects_pb2 as objects
 from proto.rules import log_receivers
 from proto.rules.addresses import address_in, is_in, pools_of
 from raft.store import Store
+from runtime.oci.kernel_shares import SHARES_DEFAULT, SHARES_PER_CORE
 from spec.sharing import owner_of_tasks
 from spec.tenants import LOCKED_MEMORY_BYTES_DEFAULT, ceilings_of
 
@@ -148,3 +149,10 @@ def _high_limits(spec: objects.ServiceSpec, tenant: objects.Tenant | None) -> It
             )
     why = f"for more than {ceilings.get('processes', PIDS_MAX)} processes"
     yield from beyond("processes", spec.resources.pids_limit, PIDS_MAX, "SYS_RESOURCE", why)
+    if tenant is None:
+        return
+    shares, resources = spec.container.shares, spec.resources
+    fair = SHARES_DEFAULT + resources.cpu_reserved_millis * SHARES_PER_CORE // 1000  # what it has without cpu_shares
+    yield from beyond("cpu_shares", shares.cpu_shares, fair, "SYS_NICE", f"for cpu_shares above {fair}")
+    if memory_bytes := resources.memory_limit_bytes:
+        yield from beyond("swap", shares.swap_bytes, memory_bytes, "SYS_RESOURCE", "for more swap than memory")

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from daemon.ingress.route_names import RouteNames
 from daemon.state.endpoints import endpoint_of, frontend_of
-from net.proxy.table import Entry, certified_as, route_table, tls_of
+from net.proxy.table import Entry, certified_as, route_table, tls_of, withheld_names
 from proto import http_pb2 as http
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import whole
+from spec.http.matching import names_covering
 from spec.http.routes import forwards
+from spec.tenants import domain_owners
 
 
 def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
@@ -35,6 +37,17 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
                 view.problem = issued.problem or (view.problem if issued.chain_pem else "waits for its certificate")
             views.append(view)
     return views
+
+
+def is_served_by_others(store: Store, host: str) -> bool:
+    """Whether a wildcard, or a route without hosts, seems to serve the name only because `store` hides whose it is."""
+    names, shown = names_covering(host), _table(store)
+    seeming = next((name for name in names if name in shown), "")
+    if not seeming:
+        return False
+    table = _table(whole(store))
+    withheld = withheld_names(table, domain_owners(whole(store).table(objects.Tenant)))
+    return seeming != next(name for name in names if name in table or name in withheld)
 
 
 def _table(store: Store) -> dict[str, list[Entry]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 from daemon.agent.http_services import HttpServices, endpoints_of
 from daemon.host.network_values import frontend_value, network_value
@@ -16,8 +16,8 @@ from net.firewall.policy import TASK, Connection, Party, Policies, World
 from net.proxy.model import DesiredProxy, SecretName, mesh_port
 from proto.formats.authorities import bundle_of
 from proto.http_pb2 import CHALLENGE_KIND_TLS_ALPN
-from proto.objects_pb2 import Frontend, Tenant
-from spec.tenants import app_domains
+from proto.objects_pb2 import Frontend
+from spec.tenants import domain_owners
 
 COUNTERS_MAX = 3  # hosts that stand in for each other
 
@@ -62,7 +62,7 @@ class ProxyView:
             counters=[each.tunnel_address for each in hosts[:COUNTERS_MAX]],
             members=http.members,
             allowed_calls=self._allowed_calls(),
-            domains=_domains(item.tenant for _, item in view.items_of("tenant")),
+            domains=domain_owners(item.tenant for _, item in view.items_of("tenant")),
         )
 
     def _allowed_calls(self) -> frozenset[tuple[str, str]]:
@@ -89,14 +89,6 @@ class ProxyView:
             )
             self._reach = (state, allowed)
         return self._reach[1]
-
-
-def _domains(tenants: Iterable[Tenant]) -> dict[str, tuple[str, str]]:
-    found: dict[str, tuple[str, str]] = {}
-    for tenant in tenants:
-        apps = dict.fromkeys(tenant.domains, "") | app_domains(tenant)
-        found.update((domain, (tenant.meta.name, app)) for domain, app in apps.items())
-    return found
 
 
 def _party(service: Frontend, address: str) -> Party:

@@ -29,7 +29,7 @@ from proto.http_pb2 import Http, Route
 from raft.store import Store
 from raft.view import whole
 from spec.app import DEFAULT_TENANT
-from spec.http.files import check_contents, files_of_route, proxy_files
+from spec.http.files import all_files, check_contents, files_of_route, proxy_files
 from spec.http.service import hosts_of, route_name
 from spec.problems import At, Findings
 from spec.words import bytes_text
@@ -77,11 +77,15 @@ async def _validate(context: VoterContext, tenant: str, app: str, https: Mapping
         objects.Frontend(service_id=name, service=name, app=app, tenant=tenant, http=https[name])
         for name in sorted(https)
     ]
+    deployed = context.store.table(objects.Service).by("app", (tenant, app))
+    used = {(file.kind, file.name) for each in deployed for file in all_files(each.spec)}
     for file in (file for each in services for file in proxy_files(each.http)):
         file.file_id = f"{file.kind}/{file.name}"
-        if (file.kind, file.name) in given:
-            contents[file.file_id] = given[file.kind, file.name]
-        elif (stored := newest_of(context.store, tenant, file.kind, file.name)) is not None:
+        key = file.kind, file.name
+        usable = key in used or newest_of(context.store, tenant, *key)  # the commit refuses any other
+        if key in given:
+            contents[file.file_id] = given[key]
+        elif usable and (stored := newest_of(whole(context.store), tenant, *key)):  # a view may hide its content
             contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
     try:
         problem = await trio.to_thread.run_sync(

@@ -9,7 +9,8 @@ is in use stops nothing, and nothing more is placed.
 from __future__ import annotations
 
 import operator
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Collection, Iterable
 from functools import reduce
 from typing import Any, NamedTuple
 
@@ -20,6 +21,7 @@ from daemon.state.tasks import assigned, ended, named_volumes
 from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.tenants import QUOTA
+from spec.volumes.storage import CSI
 from spec.words import plural
 
 MIB = 1 << 20
@@ -185,23 +187,36 @@ def own_volume_refusal(draft: Draft, template: objects.Volume) -> str:
     volumes = [volume for volume in draft.volumes() if volume.meta.tenant == tenant]
     if quota.HasField("volumes") and len(volumes) >= quota.volumes:
         return volumes_words(tenant, quota.volumes, len(volumes), 1)
-    used = disk_bytes(volumes, draft.store.table(objects.Service))
-    return excess(tenant, quota, "disk_bytes", used, used + disk_bytes([template], ()))
+    services = draft.store.table(objects.Service)
+    own = objects.Volume(meta=objects.Meta(tenant=tenant, name=f"{template.meta.name}.0"), app=template.app)
+    own.storage.CopyFrom(template.storage)
+    return excess(tenant, quota, "disk_bytes", disk_bytes(volumes, services), disk_bytes([*volumes, own], services))
 
 
-def disk_bytes(volumes: Iterable[objects.Volume], services: Iterable[objects.Service]) -> int:
-    """Sizes with copies. A volume of which each slot gets its own takes no room itself."""
+def disk_bytes(volumes: Collection[objects.Volume], services: Iterable[objects.Service]) -> int:
+    """A volume of which each slot gets its own takes no room itself, but would if its service were no longer
+    stateful. So it counts for as much as the volumes of its slots do not."""
     templates = {
         (service.meta.tenant, service.app, name)
         for service in services
         if has_own_volumes(service.spec)
         for name in named_volumes(service.spec)
     }
-    return sum(
-        each.storage.size_bytes * (1 + each.storage.copies)
-        for each in volumes
-        if each.node_id or (each.meta.tenant, each.app, each.meta.name) not in templates
-    )
+    of_slots: Counter[tuple[str, str, str]] = Counter()
+    for each in volumes:
+        of_slots[each.meta.tenant, each.app, each.meta.name.rpartition(".")[0]] += _bytes_of(each)
+
+    def counted(volume: objects.Volume) -> int:
+        key = volume.meta.tenant, volume.app, volume.meta.name
+        return max(_bytes_of(volume) - (of_slots[key] if key in templates and not volume.node_id else 0), 0)
+
+    return sum(map(counted, volumes))
+
+
+def _bytes_of(volume: objects.Volume) -> int:
+    """Other drivers keep snapshots within the volume."""
+    snapshots = len(volume.snapshots) if volume.storage.driver == CSI else 0
+    return volume.storage.size_bytes * (1 + volume.storage.copies + snapshots)
 
 
 def volumes_words(tenant: str, allowed: int, used: int, more: int) -> str:

@@ -16,9 +16,13 @@ from raft.schema import meta_of
 from raft.store import Change, Store
 from raft.view import whole
 from spec.http.service import hosts_of
+from spec.placement import REPLICAS_MAX
+from spec.single_task import tasks_max
 from spec.volumes.storage import full_name
 
 M = TypeVar("M", bound=Message)
+
+PENDING_TASKS_MAX = 1_000  # beyond the quota of an isolated tenant: each is stored, and looked at in every plan
 
 
 class Holdings:
@@ -53,9 +57,18 @@ def _image_bytes(held: Holdings) -> int:
     return sum({image.manifest_digest: image.size_bytes for image in held.all(objects.Image)}.values())
 
 
-# Field of Quota -> the kind whose changes can raise it, and how it is counted.
-_COUNTED: dict[str, tuple[type[Message], Callable[[Holdings], int]]] = {
-    "disk_bytes": (objects.Volume, lambda held: disk_bytes(held.all(objects.Volume), held.all(objects.Service))),
+def _disk_bytes(held: Holdings) -> int:
+    return disk_bytes(held.all(objects.Volume), held.all(objects.Service))
+
+
+def _tasks_asked_for(held: Holdings) -> int:
+    specs = (each.spec for each in held.all(objects.Service) if not each.removing)
+    return sum(min(tasks_max(spec), spec.job.parallelism or REPLICAS_MAX) for spec in specs)
+
+
+# Field of Quota -> the kinds whose changes can raise it, and how it is counted.
+_COUNTED: dict[str, tuple[Any, Callable[[Holdings], int]]] = {
+    "disk_bytes": ((objects.Volume, objects.Service), _disk_bytes),
     "networks": (objects.Network, lambda held: len(held.all(objects.Network))),
     "services": (objects.Service, lambda held: sum(not each.removing for each in held.all(objects.Service))),
     "routes": (objects.Service, _routes),
@@ -86,6 +99,15 @@ def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change])
             continue
         if problem := excess(name, quota, field.name, count(before), count(after)):
             raise Refused(problem, Kind.EXHAUSTED)
+    if tenant.isolated and quota.HasField("tasks") and any(isinstance(each.after, objects.Service) for each in changes):
+        asked = _tasks_asked_for(after)
+        if asked > quota.tasks + PENDING_TASKS_MAX and asked > _tasks_asked_for(before):
+            raise Refused(
+                f"the services of tenant {name} would ask for {asked} tasks, but its quota allows {quota.tasks}, "
+                f"and at most {PENDING_TASKS_MAX} more can be pending; an admin raises it with "
+                f"`fairway quota set {name} --tasks {asked}`",
+                Kind.EXHAUSTED,
+            )
 
 
 def _uncountable(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[str]:

@@ -19,6 +19,7 @@ from daemon.tenancy.adoption import grant_what_is_used, permissions_to_keep
 from daemon.tenancy.conflicts import check_conflicts, hosts_for, warnings_of
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account
+from proto.http_pb2 import Certificate
 from proto.oidc_pb2 import OidcRule
 from proto.tenants_api_pb2 import RemoveTenantReply, SetTenantReply, SetTenantRequest, TenantView
 from raft.features import ACCESS_LEVEL
@@ -167,6 +168,8 @@ def plan_remove_tenant(store: Store, name: str) -> tuple[TransactionBuilder, Rem
                 builder.delete(each)
         if kind.message is not objects.Tenant:
             note("secrets and configs" if kind.message is objects.TaskFile else kind.table, len(found))
+    for certificate in held.all(Certificate):
+        builder.delete(certificate)
     kept = [each for each in permissions_of(store) if each.tenant != name]
     if count := len(permissions_of(store)) - len(kept):
         builder.extend(with_permissions(store, kept))

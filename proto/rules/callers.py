@@ -85,12 +85,13 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks WatchTasks Why Inspect ListEvents"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListImages InspectImage ListRegistries ListFiles ExplainVolume"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes ReadTraffic"),
-        **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage ListProcesses", Runs.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "TracePath", Runs.ANY_VOTER),
         **_reads(Verb.VIEW, Scope.CLUSTER, "ReadSpace GetEncryption"),
         **_reads(Verb.VIEW, Scope.CLUSTER, "RaftStatus Doctor ReadMetrics", Runs.ANY_VOTER),
         # Deployers
         **_reads(Verb.DEPLOY, Scope.TENANT, "PlanApp CheckShipped"),
+        **_reads(Verb.DEPLOY, Scope.TENANT, "ListProcesses", Runs.CURRENT_VOTER),  # arguments hold passwords
         **_changes(Verb.DEPLOY, Scope.TENANT, "DeployApp RemoveApp ScaleService RemoveService SteerRollout"),
         **_changes(Verb.DEPLOY, Scope.TENANT, "RestartTasks TriggerJob LoadImage PullImage TagImage"),
         **_changes(Verb.DEPLOY, Scope.TENANT, "StopTask SignalTasks", Runs.CURRENT_VOTER),

@@ -18,6 +18,7 @@ from runtime.errors import NotFound, RuntimeFailure, TimedOut, Unavailable
 from runtime.health import http as http_get
 from runtime.health import probe_plan
 from runtime.health.probe_plan import Kind, ProbeState
+from spec.words import program_text
 
 log = logging.getLogger(__name__)
 
@@ -123,4 +124,4 @@ def _what(probe: Probe) -> str:
         return f"GET :{probe.http.port}{probe.http.path or '/'}"
     if probe.HasField("grpc"):
         return f"gRPC health of {probe.grpc.service or 'the server'} at :{probe.grpc.port}"
-    return f"TCP :{probe.tcp.port}" if probe.HasField("tcp") else " ".join(probe.exec)[:80]
+    return f"TCP :{probe.tcp.port}" if probe.HasField("tcp") else program_text(probe.exec)

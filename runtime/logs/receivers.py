@@ -57,7 +57,10 @@ def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
         "Service": service,
         "DaemonName": node,
     }
-    return Receiver(driver, dict(said.options), words, request.own_log_receiver, request.closed_to_logs)
+    options = dict(said.options)
+    if driver == "syslog" and request.isolated:  # the other drivers have a field for the tenant
+        options["tag"] = options.get("tag") or "{{.Tenant}}.{{.Name}}"
+    return Receiver(driver, options, words, request.own_log_receiver, request.closed_to_logs)
 
 
 def keep(folder: Path, receiver: Receiver) -> None:

@@ -41,7 +41,7 @@ class ControlObjects:
             raise Refused(f"{row.word} {made.meta.name}: {'; '.join(map(str, problems))}")
         form.settle(made)
         if isinstance(made, Webhook):
-            made.confined = call.access.confined or not call.access.rights.is_admin
+            made.confined = call.is_for_tenant
         made.meta.id, made.meta.tenant, made.meta.format = new_id(), call.tenant, 1
         seal_fields(call.identity, made)
         await call.change(lambda store: plan_create(store, row, made))

@@ -7,7 +7,7 @@ import grpc
 from daemon.access.call import Call
 from daemon.errors import Refused
 from daemon.ingress import route_ca
-from daemon.ingress.listing_plan import list_routes
+from daemon.ingress.listing_plan import is_served_by_others, list_routes
 from daemon.ingress.route_names import RouteNames
 from daemon.ingress.traffic import LOG_LINES_MAX
 from daemon.rpc.asking import ask_each
@@ -17,13 +17,17 @@ from proto.process.grpc_trio import call as answered
 from proto.route_ca_pb2 import GetRouteCaRequest, RotateRouteCaRequest, RouteCaReply
 
 HOST_S_MAX = 5.0
+HOST_CHARACTERS_MAX = 253
 
 
 class ControlRoutes:
     """Runs on the leader."""
 
-    async def list_routes(self, _request: http.ListRoutesRequest, call: Call) -> http.ListRoutesReply:
-        return http.ListRoutesReply(routes=list_routes(await call.current_store(), _names(call)))
+    async def list_routes(self, request: http.ListRoutesRequest, call: Call) -> http.ListRoutesReply:
+        store, host = await call.current_store(), request.test_host[:HOST_CHARACTERS_MAX]
+        return http.ListRoutesReply(
+            routes=list_routes(store, _names(call)), served_by_others=bool(host) and is_served_by_others(store, host)
+        )
 
     async def get_route_ca(self, _request: GetRouteCaRequest, call: Call) -> RouteCaReply:
         return route_ca.describe(await call.current_store())

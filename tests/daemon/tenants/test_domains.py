@@ -12,7 +12,7 @@ import trio.testing
 from daemon.errors import Refused
 from daemon.host.view import HostView
 from daemon.ingress.certificates_plan import plan_certificates
-from daemon.ingress.listing_plan import list_routes
+from daemon.ingress.listing_plan import is_served_by_others, list_routes
 from daemon.ingress.order_shares import HOUR_MS, ORDERS_AN_HOUR_MAX, OrderShares
 from daemon.ingress.proxy_view import ProxyView
 from daemon.ingress.route_names import RouteNames
@@ -105,6 +105,15 @@ def test_a_wildcard_never_gets_a_granted_name_not_even_while_that_has_no_route(m
     }
     model.deploy_as("red", app_with())
     assert virtual_hosts(model)[RED] == []
+
+
+def test_a_caller_is_told_of_names_that_its_wildcard_does_not_get(model):
+    model.deploy_as("default", app_with("*.example.com"))
+    model.deploy_as("default", app_with("blog.example.com", name="blog"))
+    model.deploy_as("red", app_with(RED))
+    hosts = (RED, "a.blue.example.com", "blog.example.com", "www.example.com", "example.org")
+    for who, count in (("default", 2), ("default/shop", 3), ("red", 0)):
+        assert [host for host in hosts if is_served_by_others(model.seen_by(who), host)] == list(hosts[:count])
 
 
 def test_a_name_of_a_hidden_tenant_is_taken_without_saying_by_whom(model):

@@ -10,6 +10,7 @@ import ssl
 from collections.abc import AsyncIterator, Iterator, Sequence
 from concurrent import futures
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import grpc
 import pytest
@@ -66,6 +67,12 @@ async def asked_of(answer: bytes, said: dict[str, int], keep_open: bool = False,
     async with answering(answer, keep_open) as (port, _):
         probe = Probe(http=HttpProbe(port=port, **said))  # type: ignore[arg-type]
         return (await probe_once(probe, way(), timeout_ms)).partition(": ")[2]
+
+
+def test_a_failed_command_is_named_without_its_arguments() -> None:
+    failing = Way("", AsyncMock(), AsyncMock(return_value=(1, b"")), trio.CapacityLimiter(1))
+    probe = Probe(exec=["mysqladmin", "ping", "-phunter2"])
+    assert trio.run(probe_once, probe, failing, TIMEOUT_MS) == "mysqladmin: exit code 1"
 
 
 @pytest.mark.parametrize(

@@ -17,3 +17,11 @@ def test_the_tenant_is_sent_beside_the_app() -> None:
     assert b"\nFAIRWAY_TENANT=red\n" in encoders.journald(line, receiver.tag, receiver.words)
     stored_earlier = {name: word for name, word in receiver.words.items() if name != "Tenant"}
     assert b"\nFAIRWAY_TENANT=\n" in encoders.journald(line, receiver.tag, stored_earlier)
+
+
+def test_the_default_syslog_tag_names_an_isolated_tenant() -> None:
+    labels = {"fairway.tenant": "red", "fairway.app": "shop", "fairway.task": "web.1"}
+    for isolated, options, tag in ((True, {}, "red.shop.web.1"), (False, {}, "shop.web.1"), (True, {"tag": "a"}, "a")):
+        spec = ContainerSpec(logging={"driver": "DRIVER_SYSLOG", "options": options})
+        request = ContainerRequest("id", "sha256:0", spec, Resources(), labels, isolated=isolated)
+        assert receivers.of(request, "id", "host-1").tag == tag

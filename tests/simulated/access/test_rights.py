@@ -12,6 +12,9 @@ services:
   web:
     image: static-web:1
     environment: {{PASSWORD: hunter2}}
+    command: [sh, -c, "echo hunter2; sleep infinity"]
+    healthcheck: {{test: [CMD, echo, hunter2]}}
+    post_start: [{{command: [echo, hunter2]}}]
     volumes: [data:/data]
 volumes: {{data: {{}}}}
 """
@@ -34,7 +37,8 @@ def test_a_viewer_sees_no_values_and_changes_nothing(cluster: Cluster, image: No
     viewer = add_account(cluster, "vera", grant("viewer"))
     shown = viewer.fairway("inspect", "shop/web").stdout
     assert "PASSWORD" in shown
-    assert "hunter2" not in shown
+    assert "hunter2" not in shown + viewer.fairway("ps", "-o", "json").stdout
+    assert "lacks the right 'deploy'" in viewer.fairway("top", "web", ok=False).stderr
     assert "lacks the right 'deploy'" in viewer.fairway("scale", "web=0", ok=False).stderr
 
 

@@ -6,12 +6,14 @@ from collections.abc import Callable
 
 import pytest
 
+from daemon.ids import new_id
 from daemon.joining import initialise
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account
+from proto.http_pb2 import Certificate
 from raft.schema import kind_of_message
-from tests.simulated.access.accounts import add_account, grant
+from tests.simulated.access.accounts import add_account, grant, put
 from tests.simulated.access.images import refusal
 from tests.simulated.tenants.teams import app, entry_refusals, refused, tasks_of, team
 from tests.simulated.world.cluster import Cluster
@@ -67,7 +69,9 @@ def test_a_removed_tenant_leaves_nothing_to_the_next_of_its_name(cluster: Cluste
     assert "still has volumes (shop/data)" in cluster.fairway("tenant", "rm", "red", ok=False).stderr
     red.fairway("volume", "rm", "shop/data")
     cluster.wait_stored(lambda: not len(cluster.store.table(objects.Volume)), "its data are gone")
+    put(cluster, Certificate(meta={"id": new_id(), "name": "red.example", "tenant": "red"}, not_after_unix_ms=1 << 50))
     assert "secrets and configs: 1" in cluster.fairway("tenant", "rm", "red").stdout
+    assert not len(cluster.store.table(Certificate))
     cluster.fairway("tenant", "create", "red")
     for kind in ("secret", "image", "network"):
         assert cluster.json(kind, "ls", "--tenant", "red") == []

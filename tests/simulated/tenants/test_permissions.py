@@ -42,7 +42,9 @@ def test_an_isolated_tenant_has_only_the_permissions_that_name_it(cluster: Clust
     red.deploy(app("ipc: host, ulimits: {rtprio: 5}"))
     assert tasks_of(cluster, "red")[0].spec.resources.pids_limit == 100
     cluster.fairway("allow", "rm", "host-ipc")
-    assert "all apps (tenant red)" in red.fairway("allow", "ls").stdout
+    listed = red.fairway("allow", "ls").stdout
+    assert "all apps (tenant red)" in listed
+    assert "/srv" not in listed
 
 
 def test_a_link_leads_a_tenant_to_no_path_that_only_others_may_mount(
@@ -82,6 +84,7 @@ def test_a_limited_caller_cannot_use_what_an_admin_deployed_earlier(cluster: Clu
     remedy = "fairway allow host-ipc shop/web --tenant default"
     for call, answer in entry_refusals(anna, "shop/web").items():
         assert remedy in answer, call
+    assert remedy in refusal(anna, "chaos", "disk", "shop/web", "--path", "/dev/shm", "--size", "1m", "--for", "1s")
     assert remedy in refused(anna, powerful.replace("ROUND: 1", "ROUND: 2"))
     assert "allow capability NET_ADMIN" in refused(cluster, app("cap_add: [NET_ADMIN]", "vpn"))
     anna.deploy(powerful)
