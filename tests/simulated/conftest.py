@@ -49,3 +49,19 @@ def cluster(make_cluster: Callable[..., Cluster]) -> Cluster:
 def image(cluster: Cluster) -> None:
     """`cluster` has static-web:1."""
     cluster.load_image()
+
+
+@pytest.fixture
+def single(make_cluster: Callable[..., Cluster]) -> Cluster:
+    """One host, which is cheapest."""
+    return make_cluster(hosts=1)
+
+
+@pytest.fixture
+def passphrase(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    """The path of a file with the passphrase for backups."""
+    monkeypatch.setattr("proto.formats.passphrase.SCRYPT_LOG2_N", 10)  # the real cost is half a second for each use
+    path = tmp_path / "passphrase"
+    path.write_text("correct horse battery staple\n")
+    path.chmod(0o600)
+    return str(path)

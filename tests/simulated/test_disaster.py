@@ -7,32 +7,18 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-import pytest
-
 from daemon.config.sections import BackupConfig, TimingConfig
 from daemon.identity.certificates import NODE_LIFETIME_DAYS
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.formats import passphrase as sealing
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
 
-PASSPHRASE = "correct horse battery staple"
 APP = """
 name: site
 services:
   web: {image: "static-web:1", init: true, deploy: {replicas: 3}}
 """
-
-
-@pytest.fixture
-def passphrase(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    """The path of its file."""
-    monkeypatch.setattr(sealing, "SCRYPT_LOG2_N", 10)  # the real cost is half a second for each use
-    path = tmp_path / "passphrase"
-    path.write_text(PASSPHRASE + "\n")
-    path.chmod(0o600)
-    return str(path)
 
 
 def members(cluster: Cluster, host: Host) -> dict[str, dict[str, object]]:
@@ -90,7 +76,7 @@ def test_a_backup_during_writes_is_complete_and_a_damaged_one_is_refused(cluster
         found = cluster.json("backup", "verify", str(path), "--passphrase-file", passphrase)
         assert 2 + before <= found["objects"]["join_tokens"] <= 2 + len(written) + 1
         assert found["revision"] <= cluster.store.revision
-        assert PASSPHRASE.encode() not in path.read_bytes()
+        assert Path(passphrase).read_bytes().strip() not in path.read_bytes()
     done = True
     (wrong := cluster.folder / "wrong").write_text("quite another passphrase\n")
     refused = cluster.fairway("backup", "verify", str(path), "--passphrase-file", str(wrong), ok=False)

@@ -13,11 +13,13 @@ from google.protobuf.message import Message
 
 from cli import connection, contexts
 from daemon.identity.authority import cluster_of, open_authority
+from daemon.identity.certificates import load_certificate
 from daemon.identity.keys import new_private_key, private_key_pem, public_key_sha256
 from daemon.ids import new_id
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Grant, Role
 from proto.control_pb2_grpc import ControlStub
+from proto.formats.keys import load_private_key
 from raft.transaction import TransactionBuilder
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -77,8 +79,20 @@ def add_account(cluster: Cluster, name: str, *grants: Grant, **fields: Any) -> H
     certificate = authority.sign_account(key.public_key(), identity.cluster_id, account.meta.id, now_unix_ms, 365)
     pem = {"certificate": certificate, "key": private_key_pem(key), "ca": identity.ca_pem}
     addresses = [f"{host.address}:{host.config.api.port}" for host in cluster.hosts]
-    contexts.add(contexts.read(leader.folder.parent / "config"), name, addresses, pem, identity.cluster_id)
+    contexts.add(stored_contexts(cluster), name, addresses, pem, identity.cluster_id)
     return Holder(cluster, name, account.meta.id, Credentials(identity.ca_pem, certificate))
+
+
+def stored_contexts(cluster: Cluster) -> contexts.Contexts:
+    return contexts.read(cluster.folder / "config")
+
+
+def pem_of(cluster: Cluster, name: str) -> dict[str, bytes]:
+    """Of a stored context."""
+    known = stored_contexts(cluster)
+    pem = contexts.read_pem(known, known.find(name))
+    assert load_certificate(pem["certificate"]).public_key() == load_private_key(pem["key"]).public_key()
+    return pem
 
 
 def create_token(cluster: Cluster, name: str, *options: str) -> str:

@@ -42,11 +42,6 @@ services:
 DAY_S = 86_400
 
 
-@pytest.fixture
-def single(make_cluster: Callable[..., Cluster]) -> Cluster:
-    return make_cluster(hosts=1)
-
-
 def invite(cluster: Cluster, name: str, *options: str) -> list[str]:
     """The words of the line to paste, after "fairway"."""
     (line,) = cluster.fairway("auth", "invite", name, "--role", "viewer", *options).stdout.splitlines()

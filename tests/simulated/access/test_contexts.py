@@ -20,31 +20,14 @@ from daemon.identity.client_renewal_plan import DAY_MS, knows_key
 from proto.accounts_pb2 import Account
 from proto.contexts_pb2 import RenewContextRequest
 from proto.control_pb2 import CreateTokenRequest, GetClusterRequest
-from proto.formats import keys, passphrase
+from proto.formats import keys
 from proto.objects_pb2 import NODE_ROLE_WORKER
-from proto.process import durable
 from raft.features import ACCESS_LEVEL
-from tests.simulated.access.accounts import add_account, grant, put
+from tests.simulated.access.accounts import add_account, grant, pem_of, put, stored_contexts
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
 
 MakeCluster = Callable[..., Cluster]
-
-
-@pytest.fixture
-def single(make_cluster: MakeCluster) -> Cluster:
-    return make_cluster(hosts=1)
-
-
-def stored(cluster: Cluster) -> contexts.Contexts:
-    return contexts.read(cluster.hosts[0].folder.parent / "config")
-
-
-def pem_of(cluster: Cluster, name: str) -> dict[str, bytes]:
-    known = stored(cluster)
-    pem = contexts.read_pem(known, known.find(name))
-    assert load_certificate(pem["certificate"]).public_key() == keys.load_private_key(pem["key"]).public_key()
-    return pem
 
 
 def now_unix_ms(cluster: Cluster) -> int:
@@ -76,7 +59,7 @@ def old_context(cluster: Cluster, name: str, days: int, account_id: str = "") ->
     signed_unix_ms = now_unix_ms(cluster) - (365 - days) * DAY_MS
     certificate = sign(key.public_key(), identity.cluster_id, account_id or "admin", signed_unix_ms, 365)
     pem = {"certificate": certificate, "key": keys.private_key_pem(key), "ca": identity.ca_pem}
-    contexts.add(stored(cluster), name, [address(cluster.hosts[0])], pem, identity.cluster_id)
+    contexts.add(stored_contexts(cluster), name, [address(cluster.hosts[0])], pem, identity.cluster_id)
 
 
 def works(cluster: Cluster, name: str, host: Host | None = None) -> bool:
@@ -87,10 +70,10 @@ def test_root_creates_admins_that_are_revoked_one_by_one(single: Cluster) -> Non
     old_context(single, "first", 365)
     assert works(single, "first")
     revoke(single, "admin")
-    (stored(single).folder / "first/key.pem").unlink()  # the current context is broken, too
+    (stored_contexts(single).folder / "first/key.pem").unlink()  # the current context is broken, too
     one = single.json("context", "create", "one", "--label", "Anna's laptop")["admin"]
     exported = single.fairway("context", "create", "two", "--export").stdout
-    assert "two" not in stored(single).known
+    assert "two" not in stored_contexts(single).known
     single.fairway("context", "import", "-", stdin="\ufeff" + exported.replace("\n", "\r\n"))
     assert one.startswith("admin-anna-s-laptop-") and account(single, one).issued_on == "host-1"
     assert one in single.fairway("auth", "ls").stdout
@@ -102,7 +85,7 @@ def test_root_creates_admins_that_are_revoked_one_by_one(single: Cluster) -> Non
 
 def test_a_damaged_file_of_contexts_does_not_keep_root_out(single: Cluster) -> None:
     single.fairway("context", "create")
-    path = stored(single).folder / "contexts.json"
+    path = stored_contexts(single).folder / "contexts.json"
     path.write_text("{")
     assert "was moved to" in single.fairway("context", "create").stderr
     assert works(single, "simulated")
@@ -138,11 +121,9 @@ def test_an_admin_is_created_beside_older_builds_and_never_on_a_worker(single: C
 
 
 def test_a_restore_gives_a_working_context_though_admin_was_revoked(
-    single: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    single: Cluster, tmp_path: Path, passphrase: str
 ) -> None:
-    monkeypatch.setattr(passphrase, "SCRYPT_LOG2_N", 10)
-    durable.write(tmp_path / "passphrase", b"correct horse battery staple")
-    backup = (str(tmp_path / "backup"), "--passphrase-file", str(tmp_path / "passphrase"))
+    backup = (str(tmp_path / "backup"), "--passphrase-file", passphrase)
     old_context(single, "simulated", 365)
     assert works(single, "simulated")
     revoke(single, "admin")
@@ -217,7 +198,7 @@ def test_a_certificate_from_a_clock_that_is_ahead_is_not_stored(single: Cluster)
 
 def test_a_read_only_folder_is_left_alone(single: Cluster) -> None:
     old_context(single, "fixed", 10)
-    folder = stored(single).folder
+    folder = stored_contexts(single).folder
     before = {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
     for each in (folder / "fixed", folder):
         each.chmod(0o500)
@@ -234,7 +215,7 @@ def test_concurrent_commands_leave_one_matching_pair(single: Cluster) -> None:
 
 def test_a_changed_bundle_of_cas_is_stored(single: Cluster) -> None:
     single.fairway("context", "create", "prod")
-    path = stored(single).folder / "prod/ca.pem"
+    path = stored_contexts(single).folder / "prod/ca.pem"
     bundle = path.read_bytes()
     path.write_bytes(bundle * 2)
     assert works(single, "prod") and path.read_bytes() == bundle
@@ -254,7 +235,12 @@ def test_a_context_follows_the_voters_and_keeps_the_addresses_of_its_user(cluste
     cluster.fairway("node", "rm", first.name, "--force", "--context", "prod", host=second)
     cluster.poll(lambda: works(cluster, "prod", second) and cluster.node(first) is None, "host-1 is removed")
     assert works(cluster, "prod", second)
-    assert stored(cluster).find("prod").addresses == [address(second), balancer, address(third), address(fourth)]
+    assert stored_contexts(cluster).find("prod").addresses == [
+        address(second),
+        balancer,
+        address(third),
+        address(fourth),
+    ]
 
 
 @pytest.mark.parametrize("fault", ["power", "frozen", "cut off"])

@@ -32,8 +32,8 @@ FILES = "pull_policy: never, volumes: ['./settings.ini:/etc/settings.ini:ro']"
 
 
 @pytest.fixture
-def cluster(make_cluster: Callable[..., Cluster]) -> Cluster:
-    return make_cluster(hosts=1)
+def cluster(single: Cluster) -> Cluster:
+    return single
 
 
 def ask(who: Holder, method: str, request: object) -> Any:

@@ -13,9 +13,8 @@ from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE
 from daemon.access.revocations import plan_return, revocation_key
 from proto.accounts_pb2 import Account, Revocation
 from proto.audit_pb2 import AuditRecord
-from proto.formats import passphrase, tickets
+from proto.formats import tickets
 from proto.formats.envelopes import public_key_of
-from proto.process import durable
 from raft.store import Store
 from tests.oidc.fake_provider import CLIENT, ISSUER, FakeProvider
 from tests.simulated.world.cluster import Cluster
@@ -169,11 +168,9 @@ def test_the_session_on_a_lost_laptop_stays_dead_after_a_new_login(site: Site) -
 
 
 def test_a_person_who_was_revoked_after_a_backup_stays_out_after_the_restore(
-    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    site: Site, tmp_path: Path, passphrase: str
 ) -> None:
-    monkeypatch.setattr(passphrase, "SCRYPT_LOG2_N", 10)
-    durable.write(tmp_path / "passphrase", b"correct horse battery staple")
-    cluster, backup = site.cluster, (str(tmp_path / "backup"), "--passphrase-file", str(tmp_path / "passphrase"))
+    cluster, backup = site.cluster, (str(tmp_path / "backup"), "--passphrase-file", passphrase)
     old, worker = cluster.hosts[0], cluster.add_host(worker=True)
     cluster.fairway("backup", "create", *backup)
     site.log_in()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -18,8 +17,8 @@ PRIVATE = "private.example/team/web:1"
 
 
 @pytest.fixture
-def cluster(make_cluster: Callable[..., Cluster]) -> Cluster:
-    return make_cluster(hosts=1)
+def cluster(single: Cluster) -> Cluster:
+    return single
 
 
 @pytest.fixture

@@ -15,8 +15,6 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import ReturnRevocationsRequest
 from proto.accounts_pb2 import Account, Revocation
-from proto.formats import passphrase
-from proto.process import durable
 from proto.process.grpc_trio import call
 from tests.simulated.access.accounts import Holder, add_account, add_tenant, create_token, grant, with_token
 from tests.simulated.world.cluster import Cluster
@@ -129,11 +127,9 @@ def test_following_logs_outlasts_the_certificate_and_a_restart(make_cluster: Cal
 
 
 def test_a_worker_returns_revocations_after_a_restore_and_can_invent_none(
-    make_cluster: Callable[..., Cluster], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    make_cluster: Callable[..., Cluster], tmp_path: Path, passphrase: str
 ) -> None:
-    monkeypatch.setattr(passphrase, "SCRYPT_LOG2_N", 10)
-    durable.write(tmp_path / "passphrase", b"correct horse battery staple")
-    backup = (str(tmp_path / "backup"), "--passphrase-file", str(tmp_path / "passphrase"))
+    backup = (str(tmp_path / "backup"), "--passphrase-file", passphrase)
     cluster = make_cluster(hosts=1, workers=1)
     old, worker = cluster.hosts
     stolen, honest = (create_token(cluster, name, "--role", "viewer") for name in ("stolen", "honest"))

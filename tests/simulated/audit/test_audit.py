@@ -17,7 +17,6 @@ from daemon.joining import initialise
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.audit_pb2 import AuditRecord, ListAuditRequest
-from proto.formats import passphrase as sealing
 from proto.host_pb2 import ExecInput, ExecStart
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.audit.records import APP, IN_RED, records
@@ -182,14 +181,9 @@ def test_a_full_disk_stops_limited_callers_and_no_admin(
     assert ("stop-task", "allowed") not in outcomes
 
 
-def test_records_survive_a_power_cut_and_a_restore(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sealing, "SCRYPT_LOG2_N", 10)
-    passphrase, backup = tmp_path / "passphrase", str(tmp_path / "backup")
-    passphrase.write_text("correct horse battery staple")
-    passphrase.chmod(0o600)
-    cluster.fairway("backup", "create", backup, "--passphrase-file", str(passphrase))
+def test_records_survive_a_power_cut_and_a_restore(cluster: Cluster, tmp_path: Path, passphrase: str) -> None:
+    backup = str(tmp_path / "backup")
+    cluster.fairway("backup", "create", backup, "--passphrase-file", passphrase)
     before = records(cluster)
     assert before[-1]["action"] == "create-backup"
     for host in cluster.hosts:
@@ -201,7 +195,7 @@ def test_records_survive_a_power_cut_and_a_restore(
         host.cut_power()
     fresh = cluster.new_host()
     cluster.sleep(1)
-    cluster.fairway("restore", backup, "--passphrase-file", str(passphrase), "--yes", host=fresh)
+    cluster.fairway("restore", backup, "--passphrase-file", passphrase, "--yes", host=fresh)
     cluster.wait_leader()
     cluster.fairway("network", "create", "after", host=fresh)
     after = records(cluster, host=fresh)

@@ -24,7 +24,7 @@ from proto.control_pb2_grpc import LocalStub
 from proto.host_pb2 import FindLeaderRequest
 from proto.host_pb2_grpc import HostStub
 from proto.rotation_pb2 import StartRotationRequest
-from tests.simulated.access.accounts import create_token, with_token
+from tests.simulated.access.accounts import create_token, pem_of, stored_contexts, with_token
 from tests.simulated.rotation.rotating import (
     PHASES,
     api,
@@ -58,21 +58,15 @@ def refusal(cluster: Cluster, method: Callable[..., object], request: object) ->
     return caught.value.details()
 
 
-def stored(cluster: Cluster) -> contexts.Contexts:
-    return contexts.read(cluster.folder / "config")
-
-
-def pem_of(cluster: Cluster, name: str) -> dict[str, bytes]:
-    return contexts.read_pem(known := stored(cluster), known.find(name))
-
-
 def invite(cluster: Cluster, name: str, role: str = "viewer") -> None:
     invitation = cluster.fairway("auth", "invite", name, "--role", role, "-q").stdout.strip()
     cluster.fairway("auth", "accept", invitation, "--name", name)
 
 
 def copy_context(cluster: Cluster, name: str, to: str, **pem: bytes) -> None:
-    contexts.add(stored(cluster), to, stored(cluster).find(name).addresses, {**pem_of(cluster, name), **pem})
+    contexts.add(
+        stored_contexts(cluster), to, stored_contexts(cluster).find(name).addresses, {**pem_of(cluster, name), **pem}
+    )
 
 
 def test_contexts_and_tokens_outlast_rotations(

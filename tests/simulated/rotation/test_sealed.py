@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
@@ -19,7 +18,6 @@ from daemon.rotation import resealing
 from daemon.rotation.exposed import SEALED
 from daemon.rotation.resealing import SEALED_KINDS
 from proto import objects_pb2 as objects
-from proto.formats import passphrase as sealing
 from proto.rotation_pb2 import GetRotationRequest, Rotation
 from tests.simulated.access.accounts import add_tenant, put
 from tests.simulated.rotation.rotating import (
@@ -41,15 +39,6 @@ services:
 secrets:
   password: {file: password.txt}
 """
-
-
-@pytest.fixture
-def passphrase(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[str, str]:
-    monkeypatch.setattr(sealing, "SCRYPT_LOG2_N", 10)
-    path = tmp_path / "passphrase"
-    path.write_text("correct horse battery staple\n")
-    path.chmod(0o600)
-    return "--passphrase-file", str(path)
 
 
 def secret_under(cluster: Cluster, key: bytes) -> objects.TaskFile:
@@ -121,34 +110,34 @@ def test_the_old_key_stays_while_something_cannot_be_sealed_again(make_cluster: 
 
 @pytest.mark.parametrize("phase", PHASES)
 def test_a_backup_from_any_phase_restores_and_the_rotation_goes_on(
-    make_cluster: Callable[..., Cluster], passphrase: tuple[str, str], phase: str
+    make_cluster: Callable[..., Cluster], passphrase: str, phase: str
 ) -> None:
     cluster = make_cluster(hosts=1)
     path = str(cluster.folder / "backup")
     cluster.fairway("secret", "create", "password", "-", stdin="hunter2")
     start(cluster)
     wait_phase(cluster, PHASES[phase])
-    cluster.fairway("backup", "create", path, *passphrase)
+    cluster.fairway("backup", "create", path, "--passphrase-file", passphrase)
     cluster.hosts[0].cut_power()
     fresh = cluster.new_host()
     cluster.sleep(1)
-    cluster.fairway("restore", path, *passphrase, "--yes", host=fresh)
+    cluster.fairway("restore", path, "--passphrase-file", passphrase, "--yes", host=fresh)
     wait_phase(cluster)
     assert_all_current(cluster, [fresh])
     assert "password" in cluster.fairway("secret", "ls", "--context", "simulated").stdout
 
 
 @pytest.mark.release
-def test_a_voter_with_a_later_key_follows_a_restored_cluster(cluster: Cluster, passphrase: tuple[str, str]) -> None:
+def test_a_voter_with_a_later_key_follows_a_restored_cluster(cluster: Cluster, passphrase: str) -> None:
     path, (lost, *others) = str(cluster.folder / "backup"), cluster.hosts
-    cluster.fairway("backup", "create", path, *passphrase)
+    cluster.fairway("backup", "create", path, "--passphrase-file", passphrase)
     before = identity_of(lost).cluster_key
     rotate(cluster, ca=False)
     for host in cluster.hosts:
         host.cut_power()
     fresh = cluster.new_host()
     cluster.sleep(1)
-    cluster.fairway("restore", path, *passphrase, "--yes", host=fresh)
+    cluster.fairway("restore", path, "--passphrase-file", passphrase, "--yes", host=fresh)
     for node in fresh.raft.member.store.table(objects.Node):
         if node.meta.name != fresh.name:
             assert unwrap(node, identity_of(cluster[node.meta.name]).key) == before
