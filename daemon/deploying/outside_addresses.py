@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterator
+from dataclasses import replace
 
 from daemon.errors import Kind, Refused
 from daemon.state.network_grants import check_address_grants
@@ -39,8 +40,9 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
 def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
     """A service keeps the addresses that it has: neither an upgrade nor a new limit may block its next deploy."""
     problems, commands = [], []
+    of_app = Asker.deploying(store, tenant, app.name, "")
     for name in sorted(app.services):
-        asker = Asker.deploying(store, tenant, app.name, name)
+        asker = replace(of_app, service=name)
         limits = (each for each in permissions_of(store) if each.kind == ADDRESS and each.limit)
         if not is_strict(store) and not asker.is_strict and not any(applies(each, asker, "") for each in limits):
             continue

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from typing import Any
 
 from proto import objects_pb2 as objects
@@ -64,7 +65,12 @@ class Strictness:
 
     def __init__(self, store: Store) -> None:
         self.isolated = isolated_tenants(store)
-        self._delegated = {name for grants in grants_in(store) for name in deployed_to(grants)}
+        self._store = store
+
+    @cached_property
+    def _delegated(self) -> set[str]:
+        """Reads every account, so it waits until a tenant that is not isolated is asked about."""
+        return {name for grants in grants_in(self._store) for name in deployed_to(grants)}
 
     def __contains__(self, tenant: str) -> bool:
         return tenant in self.isolated or not self._delegated.isdisjoint(("", tenant))
