@@ -43,7 +43,7 @@ class Answer:
         return [api_place(each) for each in self.reply.credential.voters]
 
     def pem(self, key: keys.PrivateKey) -> dict[str, bytes]:
-        """As a context has it."""
+        """In the form that a context stores."""
         credential = self.reply.credential
         return {
             "certificate": credential.certificate_pem,
@@ -59,11 +59,11 @@ class ExchangeRefused(CommandFailed):
 
 
 class _Unusable(Exception):
-    """One address gave no answer that counts."""
+    """One address gave no usable answer."""
 
-    def __init__(self, reason: str, *, passing: bool = False, exit_code: int = EXIT_UNREACHABLE) -> None:
+    def __init__(self, reason: str, *, transient: bool = False, exit_code: int = EXIT_UNREACHABLE) -> None:
         super().__init__(reason)
-        self.passing, self.exit_code = passing, exit_code
+        self.transient, self.exit_code = transient, exit_code
 
 
 def redeem(asked: str, ticket: Ticket, key: keys.PrivateKey, *, patient: bool = True) -> Answer:
@@ -82,7 +82,7 @@ def exchange(asked: str, ticket: Ticket, request: ExchangeRequest, *, patient: b
     while True:
         for address in ticket.addresses:
             place = place_text(address.host, address.join_port)
-            if place in failures and not failures[place].passing:
+            if place in failures and not failures[place].transient:
                 continue
             try:
                 reply = _ask(address, ticket.ca_sha256, request)
@@ -92,7 +92,7 @@ def exchange(asked: str, ticket: Ticket, request: ExchangeRequest, *, patient: b
             if reply.error:
                 raise ExchangeRefused(asked, reply)
             return Answer(reply, _api_addresses(address, ticket, reply.credential.voters))
-        if time.monotonic() >= until_s or not any(each.passing for each in failures.values()):
+        if time.monotonic() >= until_s or not any(each.transient for each in failures.values()):
             reasons = "; ".join(f"{place} {failure}" for place, failure in failures.items())
             exit_code = max((each.exit_code for each in failures.values()), default=EXIT_FAILED)
             raise CommandFailed(asked, reasons or "no address is known", exit_code)
@@ -110,7 +110,7 @@ def parse_address(name: str, text: str) -> VoterAddress:
 
 
 def with_addresses(ticket: Ticket, name: str, texts: Iterable[str]) -> Ticket:
-    """With these addresses, if there are any, in place of its own."""
+    """A copy of the ticket with these addresses instead of its own, if any are given."""
     changed = Ticket()
     changed.CopyFrom(ticket)
     if given := [parse_address(name, text) for text in texts]:
@@ -150,15 +150,15 @@ def _ask(address: VoterAddress, ca_sha256: bytes, request: ExchangeRequest) -> E
                 secure.sendall(len(data).to_bytes(_LENGTH_BYTES) + data)
                 reply = _receive(secure, JoinReply)
     except (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError):
-        raise _Unusable("closed the connection", passing=True) from None
+        raise _Unusable("closed the connection", transient=True) from None
     except TimeoutError:
-        raise _Unusable("did not answer in time", passing=True) from None
+        raise _Unusable("did not answer in time", transient=True) from None
     except (OSError, ValueError, DecodeError):
         raise _Unusable("is not the join port of a voter") from None
     if not reply.HasField("exchange"):
         raise _Unusable("runs a version of Fairway without accounts; upgrade it", exit_code=EXIT_FAILED)
     if reply.exchange.try_again:
-        raise _Unusable(f"says: {reply.exchange.error}", passing=True)
+        raise _Unusable(f"says: {reply.exchange.error}", transient=True)
     return reply.exchange
 
 

@@ -22,7 +22,7 @@ from proto.oidc_pb2 import OidcProvider, OidcReply, OidcStep
 
 TOKEN_BYTES_MAX = 48 << 10
 REQUEST_SECONDS_MAX = 10.0
-RETRY_WAITS_SECONDS = (1.0, 3.0, 8.0)  # together longer than the leader leaves a failed provider alone
+RETRY_WAITS_SECONDS = (1.0, 3.0, 8.0)  # in total, longer than the leader's pause after a provider has failed
 
 
 class PipelineSession(TokenSession):
@@ -94,7 +94,7 @@ def _from_github(asked: str, url: str, bearer: str, audience: str) -> bytes:
                 break
         except (OSError, http.client.HTTPException) as error:
             problem = str(getattr(error, "reason", "") or type(error).__name__)
-        except (ValueError, KeyError, TypeError):  # whose words may hold the bearer token
+        except (ValueError, KeyError, TypeError):  # their messages may contain the bearer token
             problem = "the request or its answer is malformed"
             break
     raise CommandFailed(asked, f"ACTIONS_ID_TOKEN_REQUEST_URL gave no ID token: {problem}", EXIT_UNREACHABLE)

@@ -47,7 +47,7 @@ def store(folder: Path, name: str, link: Ticket, result: Result, key_pem: bytes)
 
 def refresh(folder: Path, name: str, *, early: bool = False) -> None:
     """From half of the certificate's lifetime on, or `early` where the cluster refuses it, as after a change of the
-    rules or the CA. Raises CommandFailed where the context is of no more use."""
+    rules or the CA. Raises CommandFailed if the context has become unusable."""
     seen = stored_login(contexts.read(folder), name)
     if seen is None or (_now_ms() < seen.refresh_unix_ms and not early):
         return
@@ -60,8 +60,8 @@ def refresh(folder: Path, name: str, *, early: bool = False) -> None:
         try:
             _refresh(known, name, login, patient=not usable)
         except CommandFailed as failure:
-            passing = failure.exit_code == EXIT_UNREACHABLE
-            hint = "" if passing else f". Log in again with `fairway auth login --context {name}`"
+            transient = failure.exit_code == EXIT_UNREACHABLE
+            hint = "" if transient else f". Log in again with `fairway auth login --context {name}`"
             if not usable:
                 problem = f"the login has expired: {failure}{hint}"
                 raise CommandFailed(f"context {name}", problem, failure.exit_code) from None

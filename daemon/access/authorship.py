@@ -1,4 +1,4 @@
-"""Names the caller in what its change makes. Pure."""
+"""Records the caller in the service revisions that its change creates. Pure."""
 
 from __future__ import annotations
 

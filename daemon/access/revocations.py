@@ -1,4 +1,4 @@
-"""Revocations as the store keeps them, and which of those that a host returns the leader believes. Pure.
+"""Revocations as the store keeps them, and which of those that hosts return are accepted. Pure.
 
 A revocation carries a proof that only voters can make. So a worker can return the revocations that it
 was told of, and cannot invent any."""

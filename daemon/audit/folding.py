@@ -10,7 +10,7 @@ from proto.audit_pb2 import AuditRecord
 WINDOW_S = 60.0
 REPEATS_MAX = 5  # of the same call in a window, stored one by one
 REFUSALS_MAX = 30  # of one actor in a window, and as many failures
-VARIOUS = "various"  # the action of those beyond
+VARIOUS = "various"  # the action in a summary of the refusals beyond that
 
 
 class Folding:
@@ -21,7 +21,7 @@ class Folding:
         self._folded: dict[bytes, AuditRecord] = {}
 
     def folds(self, record: AuditRecord) -> bool:
-        """False: it is to be stored by itself."""
+        """Adds the record to a summary. False: it must be stored by itself."""
         key, budget = _key(record), (record.actor, record.outcome)
         if self._stored[key] >= REPEATS_MAX:
             self._fold(record, record.origin)

@@ -30,7 +30,7 @@ from spec.audit import record_line
 
 logger = logging.getLogger(__name__)
 
-ANONYMOUS = "anonymous"  # the actor who has not shown who they are
+ANONYMOUS = "anonymous"  # the actor of a caller who has not authenticated
 WAITING_MAX = 2_000  # records
 TOGETHER_MAX = 50  # records in one transaction
 TRY_S_MAX = 5.0
@@ -140,7 +140,7 @@ class Recorder:
         return disk.f_blocks > 0 and disk.f_bfree * disk.f_frsize < FREE_BYTES_MIN
 
     def _enter(self, record: AuditRecord) -> _Waiting | None:
-        """What to wait for."""
+        """Queues or folds the record. Returns the entry to wait for, if any."""
         if not is_recording(self._voter.store):
             return None
         self._window_ends_s = min(self._window_ends_s, trio.current_time() + WINDOW_S)

@@ -21,7 +21,7 @@ from raft.transaction import TransactionBuilder
 LOOK_S = 60.0
 DELETED_TOGETHER_MAX = 1_000
 CLOCK_JUMP_S_MIN = 3_600.0
-CLOCK_DOUBT_S = 86_400.0  # after such a jump nothing expires for so long: a wrong clock must not empty the log
+EXPIRY_PAUSE_S = 86_400.0  # after such a jump nothing expires for so long: a wrong clock must not empty the log
 
 
 class Retention:
@@ -47,14 +47,14 @@ class Retention:
         oldest_unix_ms = clock.unix_ms() - retention.age_ms_max if self._trusts_clock() else 0
         if not self._is_full() and all(entry.unix_ms >= oldest_unix_ms for entry in entries[:DELETED_TOGETHER_MAX]):
             return
-        doomed = await trio.to_thread.run_sync(to_delete, entries[:], oldest_unix_ms, retention.bytes_max)
-        for first in range(0, len(doomed), DELETED_TOGETHER_MAX):
-            await self._voter.leading().writer.carry_out(partial(_delete, doomed[first : first + DELETED_TOGETHER_MAX]))
+        excess = await trio.to_thread.run_sync(to_delete, entries[:], oldest_unix_ms, retention.bytes_max)
+        for first in range(0, len(excess), DELETED_TOGETHER_MAX):
+            await self._voter.leading().writer.carry_out(partial(_delete, excess[first : first + DELETED_TOGETHER_MAX]))
 
     def _trusts_clock(self) -> bool:
         before_s, self._clock_offset_s = self._clock_offset_s, _clock_offset_s()
         if self._clock_offset_s - before_s >= CLOCK_JUMP_S_MIN:
-            self._expires_from_s = clock.monotonic_s() + CLOCK_DOUBT_S
+            self._expires_from_s = clock.monotonic_s() + EXPIRY_PAUSE_S
         return clock.monotonic_s() >= self._expires_from_s
 
 

@@ -1,4 +1,4 @@
-"""The leader's part of logins at the join port. It keeps nothing between two steps, so any leader can go on."""
+"""The leader's part of logins at the join port. It is stateless, so a login survives a change of leader."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ class OidcExchange:
             return None
         try:
             account = await self._admit(attempt, await self._person(attempt, tokens))
-        except Refused as refused:  # never one to try again: the device code is used up
+        except Refused as refused:  # never retryable: the device code is used up
             raise Refused(refused.message, Kind.DENIED) from refused
         attempt.keep(account.meta.id, tokens)
         return account

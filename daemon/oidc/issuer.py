@@ -22,7 +22,7 @@ from proto.process import clock
 from proto.rules.addresses import is_loopback
 
 FRESH_S = 600.0  # then a key that the provider has withdrawn is no longer accepted
-STALE_S_MAX = 24 * 3600.0  # for so long known keys serve while the provider is down
+STALE_S_MAX = 24 * 3600.0  # how long cached keys are used while the provider is down
 REFETCH_S_MIN = 10.0  # after a failure, and between two tokens with unknown keys
 REQUESTS_AT_ONCE_MAX = 16
 SCOPES = ("profile", "email", "groups", "offline_access")  # asked for where the provider has them
@@ -53,7 +53,7 @@ class Issuer:
         self._requests = 0
 
     async def check(self) -> None:
-        """That the provider has all that its kind needs."""
+        """Checks that the provider has the endpoints that its kind needs."""
         await self._discovered()
         if self.provider.kind == OidcProvider.KIND_LOGIN:
             await self._endpoint("device_authorization_endpoint")

@@ -1,4 +1,4 @@
-"""Bounds the uploads and pulls that are under way on the leader, for each tenant by itself."""
+"""Bounds the uploads and pulls that are under way on the leader, per tenant."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class Intake:
 
 @dataclass
 class Reservation:
-    """Of one transfer."""
+    """The room that one transfer has reserved."""
 
     intake: Intake
     importer: Importer

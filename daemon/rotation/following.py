@@ -25,7 +25,7 @@ from raft.store import Store
 logger = logging.getLogger(__name__)
 
 RETRY_S_MIN, RETRY_S_MAX = 0.25, 10.0
-DRAIN_S = 5.0  # that calls under way have left when their CA is dropped
+DRAIN_S = 5.0  # time for open calls to finish after their CA is dropped
 
 
 class Follower:
@@ -51,7 +51,7 @@ class Follower:
         self._problem = self._key_problem = ""
 
     def changed(self) -> None:
-        """The view has."""
+        """Called when the view has changed."""
         if self._version() != self._seen_version:
             self._wake.set()
 

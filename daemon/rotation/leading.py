@@ -35,7 +35,7 @@ def is_absent(node: objects.Node, rotation: Rotation) -> bool:
 
 
 class RotationDriver:
-    """Keeps nothing that matters: a new leader asks all hosts again."""
+    """Its state is in memory only: a new leader asks all hosts again."""
 
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter

@@ -45,7 +45,7 @@ async def trade_certificate(
 
 
 def _holder(cluster: objects.Cluster, pem: bytes, key: object, now_unix_ms: int) -> certificates.PeerIdentity:
-    """A certificate that has expired stays so."""
+    """Refuses a certificate that has expired."""
     earlier = [x509.load_pem_x509_certificate(each.certificate_pem) for each in cluster.authorities[:-1]]
     try:
         if len(pem) > CERTIFICATE_BYTES_MAX:

@@ -33,7 +33,7 @@ def claims_of(manifest: Manifest, config: ImageConfig) -> set[Claim]:
 
 @dataclass(frozen=True)
 class Proof:
-    """Demanded of an import. `proven`: the layers of images that the importer has already."""
+    """Makes an import download and verify its layers. `proven`: those that the importer has already."""
 
     proven: Collection[Claim]
     folder: Path  # for downloads until they are verified

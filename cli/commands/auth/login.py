@@ -70,7 +70,7 @@ def _chosen(options: argparse.Namespace, known: contexts.Contexts) -> str:
 
 
 def _link(options: argparse.Namespace, known: contexts.Contexts) -> tuple[Ticket, str]:
-    """And the context to store the login in, where one is named."""
+    """The link, and the name of the context to store the login in, if one is given."""
     if options.link:
         return parse_link(_LOG_IN, "".join(options.link)), options.context or ""
     if not options.context and (given := os.environ.get("FAIRWAY_LOGIN")):

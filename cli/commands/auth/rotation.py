@@ -69,7 +69,7 @@ def _start(cluster: Cluster, asked: str, request: StartRotationRequest) -> int:
         except CommandFailed as failure:
             if request.stolen:
                 raise CommandFailed(asked, f"context {name} could not take a new key: {failure}") from failure
-    reply = _patiently(cluster, lambda: cluster.read(asked).StartRotation(request))
+    reply = _with_retries(cluster, lambda: cluster.read(asked).StartRotation(request))
     if reply.was_running:
         _say("A rotation is running already.")
     if reply.operator_certificate_pem and folder is not None:
@@ -83,7 +83,7 @@ def _wait(cluster: Cluster, asked: str, number: int, timeout_ms: int) -> None:
     phase, phase_since_s, said = Rotation.PHASE_UNSPECIFIED, 0.0, ""
     while True:
         time.sleep(POLL_SECONDS)
-        reply = _patiently(cluster, lambda: cluster.read(asked).GetRotation(GetRotationRequest()))
+        reply = _with_retries(cluster, lambda: cluster.read(asked).GetRotation(GetRotationRequest()))
         if reply.rotation.number != number or reply.rotation.phase == Rotation.PHASE_DONE:
             return
         if reply.rotation.phase != phase:
@@ -101,8 +101,8 @@ def _wait(cluster: Cluster, asked: str, number: int, timeout_ms: int) -> None:
             )
 
 
-def _patiently(cluster: Cluster, call: Callable[[], T]) -> T:
-    """Outlasts the loss of a voter or of the leader."""
+def _with_retries(cluster: Cluster, call: Callable[[], T]) -> T:
+    """Retries while a voter or the leader is unreachable."""
     until_s = time.monotonic() + UNREACHABLE_SECONDS_MAX
     while True:
         try:
