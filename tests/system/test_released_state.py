@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
@@ -140,11 +141,12 @@ def checking_access(cluster: Released) -> Iterator[None]:
     """Around an upgrade of one host: its admin's context with either client, what it holds, and its backup."""
 
     def listed() -> list[object]:
-        lists = [cluster.old_json(kind, "ls") for kind in ("image", "quota", "webhook")]
-        return [cluster.fairway("route", "ca").stdout, *([without_usage(each) for each in rows] for rows in lists)]
+        images = [(each["meta"]["tenant"], each["meta"]["name"], each["manifest_digest"]) for each in ls("image")]
+        quotas = [(each["tenant"], each["quota"]) for each in ls("quota")]
+        return [cluster.fairway("route", "ca").stdout, images, quotas, ls("webhook")]
 
-    def without_usage(row: dict[str, object]) -> object:
-        return row.get("tenant", row)
+    def ls(kind: str) -> list[dict[str, Any]]:
+        return cluster.old_json(kind, "ls")
 
     cluster.give_laptop_the_first_context()
     cluster.old_client("quota", "set", "default", "--tasks", "50")
