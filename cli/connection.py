@@ -28,13 +28,14 @@ from cli.transport.targets import Target, choose_target, stored_target
 from proto import control_pb2_grpc
 from proto.contexts_pb2 import GetContextReply
 from proto.rules.addresses import place_text
-from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, TENANT
+from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, TENANT, TOO_FAST
 from proto.tenants_api_pb2 import CheckTenantsRequest
 
 T = TypeVar("T")
 
 CONNECT_SECONDS_MAX = 3.0
 CALL_SECONDS_MAX = 30.0
+RATE_LIMITED_SECONDS_MAX = 120.0  # for which a call is sent again while its caller is above the rate limit
 UNCHECKED_SECONDS_MAX = 2.0  # after which a voter is checked again before it is sent a change
 MESSAGE_BYTES_MAX = 64 << 20
 # The servers' certificates name node ids; this name is in every one of them.
@@ -65,7 +66,7 @@ def chosen_tenant(options: argparse.Namespace) -> str:
     """Empty where neither the options nor the environment name one."""
     named = getattr(options, "tenant", None)
     if not getattr(options, "all_tenants", False):
-        return named or os.environ.get("FAIRWAY_TENANT", "")
+        return named or os.environ.get("FAIRWAY_TENANT", "").strip().strip("'\"")  # as files of variables leave it
     if named:
         raise CommandFailed(" ".join(options.command_words), "use either --tenant or --all-tenants", EXIT_USAGE)
     return ALL_TENANTS
@@ -158,7 +159,13 @@ class Cluster:
     def call(self, asked: str, invoke: Callable[[control_pb2_grpc.ControlStub], T], *, repeatable: bool = False) -> T:
         """One call of Control. `asked` begins the message of a failure. With `repeatable`, the other
         addresses are tried where one is unavailable: only for what changes nothing the second time."""
-        return self._attempt(asked, lambda channel: invoke(self._control(channel)), repeatable)
+        until_s = time.monotonic() + RATE_LIMITED_SECONDS_MAX
+        while True:
+            try:
+                return self._attempt(asked, lambda channel: invoke(self._control(channel)), repeatable)
+            except CommandFailed as failure:  # the daemon pauses before this refusal
+                if refusal_code(failure.__cause__) != TOO_FAST or time.monotonic() > until_s:
+                    raise
 
     def local(self, asked: str, invoke: Callable[[control_pb2_grpc.LocalStub], T]) -> T:
         """One call of Local, which only a host's own socket serves."""

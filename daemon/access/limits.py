@@ -7,6 +7,7 @@ refused at once only calls again sooner.
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -21,6 +22,7 @@ from daemon.state.quota import quota_of
 from proto.process import clock
 from proto.process.leaky_bucket import LeakyBucket
 from proto.rules.callers import Runs
+from proto.rules.metadata import TOO_FAST
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
 
@@ -34,11 +36,13 @@ BUDGETS_KEPT_MIN = 1_000  # idle ones are dropped from here on
 
 # What things cost, in calls.
 CHANGE_COST = 50  # a change is planned and committed, and then hosts act on it
+IMAGE_COST = 10  # of a load or pull; a deploy makes one for each image, and mostly finds it present
 MESSAGE_COST = 0.1
 BYTES_PER_CALL = 10 << 10
 RAW_BYTES_PER_CALL = 1 << 20  # of files and terminals, which are passed on unread
 
-LIMITED = "rate limit"  # code of the refusals
+LIMITED = "rate limit"  # code of a refusal for too many streams
+_OF_IMAGES = ("LoadImage", "PullImage")
 
 
 @dataclass
@@ -49,17 +53,36 @@ class _Budget:
     streams: float = 0
     users: int = 0
     bucket: LeakyBucket = field(default_factory=lambda: LeakyBucket(BURST_S))
+    changing: trio.Lock = field(default_factory=trio.Lock)
 
     def charge(self, cost: float) -> float:
         """When it is paid for."""
         return self.bucket.charge(cost / self.calls_per_second)
 
-    def problem(self, streams: float) -> str:
+    async def pay(self, cost: float) -> None:
+        if (until_s := self.charge(cost)) > trio.current_time():
+            await trio.sleep_until(until_s)
+
+    async def pay_for_change(self) -> None:
+        """One at a time, so that other calls wait behind one change at most. Raises Refused."""
+        with trio.move_on_after(WAIT_S_MAX) as waiting:
+            async with self.changing:
+                waiting.deadline = math.inf
+                await self.pay(CHANGE_COST)
+        if waiting.cancelled_caught:
+            raise self._too_fast()
+
+    def check(self, streams: float) -> None:
+        """Raises Refused."""
         if streams and self.streams + streams > self.streams_max:
-            return f"{self.owner} has reached its limit of {self.streams_max} open streams; close some"
+            problem = f"{self.owner} has reached its limit of {self.streams_max} open streams; close some"
+            raise Refused(f"{problem}, or ask an admin to raise the quota", Kind.EXHAUSTED, LIMITED)
         if self.bucket.paid_until_s > trio.current_time() + WAIT_S_MAX:
-            return f"{self.owner} is far above its limit of {self.calls_per_second:g} calls a second; try again later"
-        return ""
+            raise self._too_fast()
+
+    def _too_fast(self) -> Refused:
+        problem = f"{self.owner} is far above its limit of {self.calls_per_second:g} calls a second; try again later"
+        return Refused(f"{problem}, or ask an admin to raise the quota", Kind.EXHAUSTED, TOO_FAST)
 
 
 @dataclass(frozen=True)
@@ -76,8 +99,8 @@ class Meter:
     @contextlib.contextmanager
     def holding(self, streams: float) -> Iterator[None]:
         """Raises Refused (EXHAUSTED) where a limit is reached."""
-        if problem := next(filter(None, (budget.problem(streams) for budget in self.budgets)), ""):
-            raise Refused(f"{problem}, or ask an admin to raise the quota", Kind.EXHAUSTED, LIMITED)
+        for budget in self.budgets:
+            budget.check(streams)
         for budget in self.budgets:
             budget.users, budget.streams = budget.users + 1, budget.streams + streams
         try:
@@ -88,8 +111,7 @@ class Meter:
 
     async def pay(self, cost: float = 1.0) -> None:
         for budget in self.budgets:  # in turn: a caller that waits for itself does not hold up its tenant
-            if (until_s := budget.charge(cost)) > trio.current_time():
-                await trio.sleep_until(until_s)
+            await budget.pay(cost)
 
     async def pay_for(self, message: Any) -> None:
         if self.budgets:
@@ -133,7 +155,13 @@ class Limits:
             except Refused:
                 await trio.sleep(REFUSAL_PAUSE_S)
                 raise
-            await meter.pay(CHANGE_COST if method.rule.changes and method.rule.runs is Runs.LEADER else 1)
+            if method.descriptor.name in _OF_IMAGES:
+                await meter.pay(IMAGE_COST)
+            elif method.rule.changes and method.rule.runs is Runs.LEADER:
+                for budget in budgets:
+                    await budget.pay_for_change()
+            else:
+                await meter.pay()
             yield meter
 
     def _budget(self, owner: str, calls_per_second: float, streams_max: int) -> _Budget:

@@ -5,5 +5,7 @@ from __future__ import annotations
 REFUSAL_CODE = "fairway-code"  # trailing, with every refusal by a daemon: what is refused, for programs
 TENANT = "fairway-tenant"  # of a call: the tenant that it is about; absent: the caller's only one, or "default"
 ALL_TENANTS = "*"  # as its value, for calls that change nothing: all that the caller may see
+MISSING_RIGHT = "missing right"  # as REFUSAL_CODE: the caller needs another grant
+TOO_FAST = "too fast"  # as REFUSAL_CODE: the call did not begin, and may be sent again
 CA_REPLACED = "ca-replaced"  # as REFUSAL_CODE: the caller needs a certificate from the cluster's new CA
 REVOKED, EXPIRED = "revoked", "expired"  # as values of REFUSAL_CODE: the account or the certificate
