@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 
 from cli import foreign_words
 from cli.catalogue import families as catalogue
-from cli.catalogue.command import Command, Option
+from cli.catalogue.command import Command, OneName, Option
 from cli.catalogue.form_options import options_of
 from cli.failure import EXIT_CODES_HELP, EXIT_USAGE
 from cli.typing_slips import meant
@@ -216,7 +216,9 @@ def _add_connection(parser: argparse.ArgumentParser, default: Any) -> None:
         help="context to use (see 'fairway context ls'), or ssh://USER@HOST",
     )
     group.add_argument("--socket", metavar="PATH", default=default, help="Unix socket of fairwayd")
-    group.add_argument("--tenant", metavar="NAME", default=default, help="tenant to work in (see 'fairway tenant ls')")
+    group.add_argument(
+        "--tenant", action=OneName, metavar="NAME", default=default, help="tenant to work in (see 'fairway tenant ls')"
+    )
 
 
 def _overview() -> str:

@@ -31,7 +31,9 @@ def read_project(options: argparse.Namespace) -> project.Project:
     choices = model.Choices(
         options.name, options.profile, options.env_file, options.project_directory, readable=options.allow_read
     )
-    return _warned(_read(lambda: project.load([*options.file, *options.files], os.environ, choices)))
+    read = _warned(_read(lambda: project.load([*options.file, *options.files], os.environ, choices)))
+    options.about = read.spec.name
+    return read
 
 
 def app_here() -> str:

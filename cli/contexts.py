@@ -72,7 +72,15 @@ def folder_of(environment: Mapping[str, str]) -> Path:
     if given := environment.get("FAIRWAY_CONFIG"):
         return Path(given)
     base = environment.get("XDG_CONFIG_HOME")
-    return (Path(base) if base else Path.home() / ".config") / "fairway"
+    return (Path(base) if base else home_folder() / ".config") / "fairway"
+
+
+def home_folder() -> Path:
+    """A container may run with no HOME, under a user id that has no entry in /etc/passwd."""
+    try:
+        return Path.home()
+    except RuntimeError:
+        return Path("/nonexistent")
 
 
 def read(folder: Path) -> Contexts:

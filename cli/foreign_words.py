@@ -75,6 +75,11 @@ HINTS: Mapping[str, str] = {
     "system prune": "prune",
     "node promote": "node ls; the cluster chooses by itself which hosts vote",
     "node demote": "node ls; the cluster chooses by itself which hosts vote",
+    "whoami": "auth whoami",
+    "auth token ls": "auth ls",
+    "auth token list": "auth ls",
+    "auth token revoke": "auth revoke {NAME}",
+    "auth token rm": "auth rm {NAME}",
     "swarm init": "init",
     "swarm join": "join ADDRESS --token TOKEN",
     "swarm join-token": "token create --role {ROLE}",
@@ -96,7 +101,9 @@ HINTS: Mapping[str, str] = {
     "get secret": "secret ls",
     "get configmap": "config ls",
     "get volume": "volume ls",
-    "get namespace": "ls",
+    "get namespace": "tenant ls",
+    "create namespace": "tenant create {NAME}",
+    "delete namespace": "tenant rm {NAME}",
     "describe": "show {SERVICE}",
     "describe pod": "inspect task {TASK}; `fairway why` says why a task is pending",
     "describe node": "node show {NODE}",
@@ -117,6 +124,8 @@ HINTS: Mapping[str, str] = {
     "rollout pause": "service pause {SERVICE}",
     "rollout resume": "service resume {SERVICE}",
     # Nomad
+    "acl": "auth --help",
+    "namespace": "tenant --help",
     "job run": "deploy {FILE}",
     "job plan": "plan {FILE}",
     "job status": "ps {}",
@@ -153,12 +162,14 @@ _KINDS: Mapping[str, str] = {
 _KIND_BEFORE_NAME = re.compile(r"^(deployments?|statefulsets?|sts|daemonsets?|ds|pods?|po|svc|nodes?)/(?=.)")
 _OF_KINDS = frozenset({"get", "describe", "delete", "create"})
 
+_NO_NAMESPACES = "there are no namespaces; name an app, as in shop/web, or a tenant with --tenant"
+
 # Options that a command lacks, and what to do instead; "" is any command.
 OPTION_HINTS: Mapping[tuple[str, str], str] = {
     ("", "--format"): "-o json prints everything, for jq or a script",
     ("", "--filter"): "-o json prints everything, for jq or a script",
-    ("", "--namespace"): "there are no namespaces; name an app, as in shop/web",
-    ("", "-n"): "there are no namespaces; name an app, as in shop/web",
+    ("", "--namespace"): _NO_NAMESPACES,
+    ("", "-n"): _NO_NAMESPACES,
     ("deploy", "--dry-run"): "`fairway plan` shows what a deploy would change",
     ("deploy", "--force-recreate"): "`fairway restart` replaces the tasks of an app or service",
     ("deploy", "--scale"): "`fairway scale SERVICE=N` does this after the deploy",
@@ -178,8 +189,10 @@ OPTION_HINTS: Mapping[tuple[str, str], str] = {
 GLOBAL_HINTS: Mapping[str, str] = {
     "-H": "choose a cluster with --context NAME or --context ssh://USER@HOST, or a socket with --socket PATH",
     "--host": "choose a cluster with --context NAME or --context ssh://USER@HOST, or a socket with --socket PATH",
-    "-n": "there are no namespaces; name an app after the command, as in: fairway ps {APP}",
-    "--namespace": "there are no namespaces; name an app after the command, as in: fairway ps {APP}",
+    **dict.fromkeys(
+        ("-n", "--namespace"),
+        "there are no namespaces; name an app after the command, as in: fairway ps {APP}, or a tenant with --tenant",
+    ),
 }
 
 

@@ -60,7 +60,14 @@ def _run(given: list[str]) -> int:
     options = arguments.parse(given)
     hints.TENANT.set(options.tenant or "")
     module, _, function = str(options.run).partition(":")
-    code = getattr(importlib.import_module(module), function)(options)
+    try:
+        code = getattr(importlib.import_module(module), function)(options)
+    except CommandFailed as failure:
+        if failure.__cause__ is None or "grpc" not in sys.modules:
+            raise
+        from cli.commands.auth.refusals import for_whole_command
+
+        raise for_whole_command(options, failure) from None
     assert isinstance(code, int)
     return code
 

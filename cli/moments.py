@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import datetime
+import re
 
 from cli.failure import EXIT_USAGE, CommandFailed
 from spec.values import duration_ms
 
+_DAYS = {"d": 1, "w": 7, "y": 365}
 _UNIX_SECONDS_DIGITS = 10  # from 2001 to 2286
 
 
@@ -21,12 +23,30 @@ def option_duration_ms(name: str, text: str, low_ms: int = 1) -> int:
     return found
 
 
+def lifetime_ms(name: str, text: str) -> int:
+    """For credentials and records, where a bare number could be days as well as seconds."""
+    try:
+        found = duration_ms(_in_days(text))
+    except ValueError:
+        message = f'{text!r} is not a duration of up to a year; write it like "12h", "90d" or "2w"'
+        raise CommandFailed(name, message, EXIT_USAGE) from None
+    if not found:
+        raise CommandFailed(name, f"{text!r} is too short", EXIT_USAGE)
+    return found
+
+
+def _in_days(text: str) -> str:
+    """ "2 weeks" -> "14d"; other text stays."""
+    match = re.fullmatch(r"(\d{1,4}) ?(d|days?|w|weeks?|y|years?)", text.strip().lower())
+    return f"{int(match[1]) * _DAYS[match[2][0]]}d" if match else text
+
+
 def since_unix_ms(text: str, now_unix_ms: int, name: str = "--since") -> int:
     """A duration before now, or a date and time (local where it names no zone); 0 for ""."""
     if not text:
         return 0
     try:
-        return max(1, now_unix_ms - duration_ms(text))
+        return max(1, now_unix_ms - duration_ms(_in_days(text.removesuffix(" ago"))))
     except ValueError:
         pass
     if text.isdecimal() and len(text) == _UNIX_SECONDS_DIGITS:  # as `docker logs` takes it

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeated
+from cli.catalogue.command import OUTPUT, QUIET, Command, OneName, flag, option, repeated
 from cli.catalogue.rotation import ROTATION
 
 ROLES = ("viewer", "deployer", "developer", "admin")  # as in proto/rules/roles.py, which help does not load
 _ACCOUNTS, _GRANTS, _OWN = (f"cli.commands.auth.{module}:" for module in ("accounts", "grants", "own"))
 _NAME = option("name", metavar="NAME", help="name of the account")
-_APP = option("--app", metavar="APP", help="limit the grant to this app of the tenant")
+_APP = option("--app", action=OneName, metavar="APP", help="limit the grant to this app of the tenant")
 _USE = repeated(
     "--use",
     metavar="KIND/NAME",

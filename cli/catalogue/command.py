@@ -35,6 +35,17 @@ class Command:
     form: str = field(default="", kw_only=True)
 
 
+class OneName(argparse.Action):
+    """For an option that says where a command acts, so that an unset shell variable or a second value is an error."""
+
+    def __call__(self, parser: Any, namespace: Any, value: Any, option_string: str | None = None) -> None:
+        if not value:
+            parser.error(f"{option_string}: the name is empty")
+        if getattr(namespace, self.dest, None) not in (None, value):
+            parser.error(f"{option_string} takes one name; run the command once for each")
+        setattr(namespace, self.dest, value)
+
+
 def option(*names: str, also: tuple[str, ...] = (), offered: tuple[str, ...] = (), **settings: Any) -> Option:
     return Option(names, settings, also, offered)
 

@@ -36,14 +36,17 @@ def ls(options: argparse.Namespace) -> int:
         ),
         lambda view: view.app.meta.tenant,
     )
+    _mention_other_tenants(options, cluster, apps)
+    return code
+
+
+def _mention_other_tenants(options: argparse.Namespace, cluster: Cluster, apps: Sequence[control_pb2.AppView]) -> None:
     if not cluster.tenant and not options.quiet and options.output != "json":
         cluster.tenant, shown = ALL_TENANTS, {view.app.meta.id for view in apps}
         if hidden := sum(view.app.meta.id not in shown for view in list_apps(cluster)):
             sys.stdout.flush()
-            print(
-                f"{words.plural(hidden, 'more app')} in other tenants; see: fairway ls --all-tenants", file=sys.stderr
-            )
-    return code
+            command = f"fairway {options.command_words[0]} --all-tenants"
+            print(f"{words.plural(hidden, 'more app')} in other tenants; see: {command}", file=sys.stderr)
 
 
 def ps(options: argparse.Namespace) -> int:
@@ -64,6 +67,8 @@ def ps(options: argparse.Namespace) -> int:
         output.print_items(found)
     else:
         print_tasks(found, [*nodes.values()], wide=options.output == "wide", tenants=several)
+        if not found and not options.targets:
+            _mention_other_tenants(options, cluster, list_apps(cluster))
     return EXIT_OK
 
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import argparse
 import json
+import sys
 import time
 
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.moments import option_duration_ms, since_unix_ms
+from cli.moments import lifetime_ms, since_unix_ms
 from cli.printing import output, words
 from cli.progress.streams import follow
 from proto import audit_pb2
@@ -27,19 +28,22 @@ def audit(options: argparse.Namespace) -> int:
         app=options.app,
         refused=options.refused,
     )
+    found = False
     for page in follow(connect(options), "read the audit log", lambda stub: stub.ListAudit(request), again=True):
-        request.after_revision = page.revision
+        request.after_revision, found = page.revision, found or bool(page.records)
         for record in page.records:
             if options.output == "json":
                 print(json.dumps(record_fields(record)), flush=True)
             else:
                 print(f"{words.timestamp(record.unix_ms)}  {record_line(record)}", flush=True)
+    if not found and options.output != "json":
+        print("No records match.", file=sys.stderr)
     return EXIT_OK
 
 
 def retention(options: argparse.Namespace) -> int:
     wanted = audit_pb2.AuditRetention(
-        age_ms_max=option_duration_ms("--age", options.age) if options.age else 0, bytes_max=_size_bytes(options.size)
+        age_ms_max=lifetime_ms("--age", options.age) if options.age else 0, bytes_max=_size_bytes(options.size)
     )
     asked = "set the retention of the audit log"
     if problem := retention_problem(wanted):

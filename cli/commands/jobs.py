@@ -96,6 +96,7 @@ def run(options: argparse.Namespace) -> int:
         app, service, revision = reply.service.app, reply.service.meta.name, reply.revision
     else:
         app, service = f"{APP_PREFIX}{secrets.token_hex(4)}", IMAGE_SERVICE
+        options.about = "image/"
         revision = _run_image(cluster, asked, app, request)
     if options.detach:
         print(f"{app}/{service}")

@@ -113,7 +113,8 @@ def stop(options: argparse.Namespace) -> int:
 
 def _refuse_app(cluster: Cluster, name: str) -> None:
     """Raises CommandFailed where it is an app."""
-    services = [full_name(view) for view in list_services(cluster, f"stop {name}", name) if not is_job(view.service)]
+    views = list_services(cluster, f"stop {name}")
+    services = [full_name(view) for view in views if view.service.app == name and not is_job(view.service)]
     if services:
         scale = " ".join(f"{service}=0" for service in services)
         message = f"this is an app; `fairway scale {scale}` stops it, `fairway rm {name}` removes it"

@@ -19,6 +19,7 @@ from cli.compose.loading import FILE_BYTES_MAX, File, Level, Loader
 from cli.compose.paths import joined, working_folder
 from cli.compose.tree import Node, Path, Place, nearest, paths_written, plain
 from cli.compose.variables import VariableError, replaced
+from cli.contexts import home_folder
 from spec import encodings
 
 STANDARD_INPUT = "standard input"
@@ -124,7 +125,7 @@ def parse(
 
 
 def _loader(here: str, environment: Mapping[str, str], choices: Choices, findings: Findings) -> Loader:
-    home = environment.get("HOME") or str(FilePath.home())
+    home = environment.get("HOME") or str(home_folder())
     return Loader(findings, here, home, choices.keeps_variables)
 
 

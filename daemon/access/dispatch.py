@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any
 
 from daemon.access.call import Call
+from daemon.access.filters import check_filter
 from daemon.access.limits import Limits, Meter
-from daemon.access.rights import MISSING_RIGHT
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity.certificates import PeerKind
@@ -17,6 +17,7 @@ from daemon.ids import id_of
 from daemon.rpc.caller import Caller
 from daemon.rpc.service import CONTROL, Method, Receive, Send
 from proto.rules.callers import Scope
+from proto.rules.metadata import MISSING_RIGHT
 from proto.rules.roles import Verb
 
 # Encloses a call, also one that is about to be refused: `call.access` raises then. It is given the request as well,
@@ -57,13 +58,15 @@ async def _serve(
             replaced = await stack.enter_async_context(enclose(call, request))
             call, request = replaced or (call, request)
         access = call.access
+        check_filter(access, request)
         try:
             reply = await handler(request, call, *(partial(_send, meter, each) for each in send))
         except Refused as refused:
             rights, verb = access.rights, access.verb
-            if refused.kind is Kind.NOT_FOUND and verb is not Verb.VIEW and not rights.has(verb, access.tenant):
+            if refused.kind is Kind.NOT_FOUND and access.confined and not rights.has(verb, access.tenant):
                 hint = rights.refusal(verb, access.tenant).message  # what was named may belong to another app
-                raise Refused(f"{refused.message}. {hint}", refused.kind, refused.code or MISSING_RIGHT) from refused
+                code = refused.code or ("" if verb is Verb.VIEW else MISSING_RIGHT)  # clients probe for names
+                raise Refused(f"{refused.message}. {hint}", refused.kind, code) from refused
             if refused.kind is Kind.NOT_FOUND and access.hidden and method.rule.scope is Scope.TENANT:
                 hint = "Isolated tenants are searched only with --tenant"
                 raise Refused(f"{refused.message}. {hint}", refused.kind, refused.code) from refused

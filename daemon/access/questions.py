@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 from daemon import lookup
 from daemon.access.admission import Access, admit
 from daemon.access.host_powers import check_entry
 from daemon.access.rights import Rights
-from daemon.access.views import may_use, reading_view
+from daemon.access.views import may_use, reading_view, use_name
 from daemon.errors import Kind, Refused
 from daemon.rpc.service import CONTROL
 from daemon.state.tasks import ended
@@ -17,11 +19,9 @@ from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import CheckAccessReply, CheckAccessRequest
 from proto.rules.callers import METHODS, OPERATORS, Rule, Scope
-from proto.rules.roles import Verb, scope_text
+from proto.rules.roles import SHARED_KINDS, Verb, scope_text
 from raft.store import Store
 from spec.app import app_name_problem
-
-_OF_TENANTS = ("secret", "config", "volume", "network", "registry", "policy")  # words in KIND/NAME
 
 
 def check_access(store: Store, rights: Rights, request: CheckAccessRequest) -> CheckAccessReply:
@@ -29,7 +29,7 @@ def check_access(store: Store, rights: Rights, request: CheckAccessRequest) -> C
     rule = _rule(request.action)
     reply = CheckAccessReply(verb=rule.verb.value)
     try:
-        access = admit(store, rights, rule, request.tenant)
+        access = _admit(store, rights, rule, request)
         if rule.scope is Scope.TENANT and not rights.has(rule.verb, access.tenant):
             reply.reason = _check_within_tenant(store, access, request.object[:256])
         if rule.verb is Verb.EXEC:
@@ -40,6 +40,19 @@ def check_access(store: Store, rights: Rights, request: CheckAccessRequest) -> C
             raise
         reply.reason = refused.message
     return reply
+
+
+def _admit(store: Store, rights: Rights, rule: Rule, request: CheckAccessRequest) -> Access:
+    """As `admit`, whose refusal can only guess the app."""
+    try:
+        return admit(store, rights, rule, request.tenant)
+    except Refused as refused:
+        grants = [grant for grant in rights.grants if not grant.tenant or request.tenant in ("", grant.tenant)]
+        tenants = {grant.tenant for grant in grants}
+        only_apps = len(tenants) == 1 and all(grant.app for grant in grants)
+        if refused.kind is Kind.DENIED and rule.scope is Scope.TENANT and request.object and only_apps:
+            _check_within_tenant(store, Access(rights, rule.verb, tenants.pop(), confined=True), request.object[:256])
+        raise
 
 
 def _rule(action: str) -> Rule:
@@ -62,7 +75,7 @@ def _check_within_tenant(store: Store, access: Access, named: str) -> str:
         return ""
     found = _find(reading_view(store, replace(access, verb=Verb.VIEW)), named)
     first = named.partition("/")[0]
-    app = app_of(found[0]) if found else "" if first in _OF_TENANTS else first
+    app = app_of(found[0]) if found else "" if first in SHARED_KINDS else first
     if all(may_use(access, each) for each in found) if found else rights.has(verb, tenant, app):
         return ""
     raise rights.refusal(verb, tenant, "" if app_name_problem(app) else app)
@@ -78,8 +91,10 @@ def _check_entry(store: Store, access: Access, named: str) -> None:
             check_entry(store, access.rights, task, debug=False)
 
 
-def _find(view: Store, named: str) -> list[objects.App | objects.Service | objects.Task | objects.Volume]:
+def _find(view: Store, named: str) -> Sequence[Any]:
     kind, _, name = named.partition("/")
+    if files := [each for each in view.table(objects.TaskFile) if use_name(each) == named]:
+        return files
     with contextlib.suppress(Refused):
         return [lookup.find_volume(view, name) if kind == "volume" else lookup.find_app(view, named)]
     with contextlib.suppress(Refused):

@@ -8,11 +8,9 @@ from daemon.errors import Kind, Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind
 from daemon.ids import id_of
 from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant, Revocation
-from proto.rules.metadata import EXPIRED, REVOKED
+from proto.rules.metadata import EXPIRED, MISSING_RIGHT, REVOKED
 from proto.rules.roles import ROLES, Verb, least_role, role_name, scope_text
 from raft.store import Store
-
-MISSING_RIGHT = "missing right"  # code of a refusal
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,6 @@ import trio
 
 from daemon.access.call import Call
 from daemon.access.history import ASKED_TENANT, filed_under
-from daemon.access.rights import MISSING_RIGHT
 from daemon.audit.describing import app_named, describe_changes, describe_objects, describe_request, is_dry_run
 from daemon.audit.masking import safe_text
 from daemon.audit.recorder import Recorder, is_recording, new_record
@@ -20,7 +19,7 @@ from daemon.errors import Kind, Refused
 from daemon.rpc.service import Receive
 from proto.audit_pb2 import AuditRecord
 from proto.rules.callers import Scope
-from proto.rules.metadata import ALL_TENANTS, EXPIRED, REVOKED
+from proto.rules.metadata import ALL_TENANTS, EXPIRED, MISSING_RIGHT, REVOKED
 from proto.rules.roles import Verb
 from raft.store import OPERATIONS_MAX, Store
 from raft.transaction import TransactionBuilder

@@ -67,9 +67,9 @@ def mask(value: bytes, secret_sha256: bytes, certificate_request_pem: bytes) -> 
 
 
 def _split(text: str) -> tuple[str, str]:
-    """Mail and terminals wrap long lines, and files of variables keep their quotes."""
-    bare = re.sub(r"[\s\ufeff\u200b]", "", text[:TEXT_CHARACTERS_MAX]).strip("'\"`")
-    match = re.fullmatch(r"fairway-([a-z]+)-(.*)", bare)
+    """Mail and chats wrap and quote long lines, and people copy the prompt, the command or the variable's name too."""
+    bare = re.sub(r"[\s>\ufeff\u200b]", "", text[:TEXT_CHARACTERS_MAX])
+    match = re.search(r"fairway-([a-z]+)-([0-9A-Za-z]*)", bare)
     return (match[1], match[2]) if match else ("", "")
 
 

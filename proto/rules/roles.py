@@ -22,6 +22,8 @@ ROLES: dict[str, frozenset[Verb]] = {
     "developer": frozenset({Verb.VIEW, Verb.DEPLOY, Verb.EXEC, Verb.MANAGE}),
     "admin": frozenset(Verb),
 }
+# In KIND/NAME of `auth can-i`: kinds whose objects may belong to a tenant rather than to one of its apps.
+SHARED_KINDS = ("secret", "config", "volume", "network", "registry", "policy", "webhook", "image")
 
 
 def role_name(number: int) -> str:

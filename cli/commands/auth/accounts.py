@@ -11,7 +11,7 @@ from cli.connection import connect
 from cli.credentials.exchange import parse_address
 from cli.failure import EXIT_OK
 from cli.feature_level import ACCESS_LEVEL, require_level
-from cli.moments import option_duration_ms
+from cli.moments import lifetime_ms
 from cli.printing import output, words
 from proto import accounts_api_pb2 as api
 from proto.accounts_pb2 import Account, Grant
@@ -21,9 +21,11 @@ from proto.rules.roles import role_name
 
 
 def invite(options: argparse.Namespace) -> int:
-    request = api.CreateAccountRequest(kind=Account.KIND_USER, valid_ms=_lifetime_ms("--expires", options.expires))
+    request = api.CreateAccountRequest(
+        kind=Account.KIND_USER, valid_ms=_lifetime_or_never_ms("--expires", options.expires)
+    )
     if options.valid is not None:
-        request.invitation_valid_ms = option_duration_ms("--valid", options.valid)
+        request.invitation_valid_ms = lifetime_ms("--valid", options.valid)
     reply = _create(options, f"invite {options.name}", request)
     until = _minute(ends_unix_ms(reply.account))
     note = (
@@ -33,7 +35,9 @@ def invite(options: argparse.Namespace) -> int:
 
 
 def create_token(options: argparse.Namespace) -> int:
-    request = api.CreateAccountRequest(kind=Account.KIND_TOKEN, valid_ms=_lifetime_ms("--valid", options.valid))
+    request = api.CreateAccountRequest(
+        kind=Account.KIND_TOKEN, valid_ms=_lifetime_or_never_ms("--valid", options.valid)
+    )
     reply = _create(options, f"create the token {options.name}", request)
     note = (
         f"Created {options.name} as {grants_text(reply.account.grants)}; expires: "
@@ -42,8 +46,8 @@ def create_token(options: argparse.Namespace) -> int:
     return _print_created(options, reply, note, reply.text)
 
 
-def _lifetime_ms(name: str, text: str) -> int:
-    return 0 if text == "never" else option_duration_ms(name, text)
+def _lifetime_or_never_ms(name: str, text: str) -> int:
+    return 0 if text.lower() == "never" else lifetime_ms(name, text)
 
 
 def _create(options: argparse.Namespace, asked: str, request: api.CreateAccountRequest) -> api.CreateAccountReply:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from cli.catalogue.families import COMMANDS
 from cli.failure import EXIT_USAGE, CommandFailed
 from cli.typing_slips import meant
-from proto.rules.roles import Verb
+from proto.rules.roles import SHARED_KINDS, Verb
 
 # Method -> commands. A family stands for those of its commands that have no entry of their own.
 _COMMANDS_OF = {
@@ -51,11 +51,13 @@ _COMMANDS_OF = {
     "ApplyPolicies": "net policy",
     "CreateObject": "webhook, fault",
     "RunChaos": "chaos",
+    "ListAudit": "audit",
     Verb.ADMIN.value: "node, token, quota, allow, tenant, rebalance, prune, net encryption, upgrade, maintenance, raft,"
-    "backup, signer, issuer, auth, route rotate-ca",
+    "backup, signer, issuer, auth, route rotate-ca, audit retention, registry set",
 }
 # Methods whose objects belong to no app, and the word for them where the command does not begin with it.
 _OF_TENANTS = {"CreateFile": "", "CreatePart": "", "UpdateRegistry": "", "ApplyPolicies": "policy"}
+_WITH_KIND = ("secret", "config", "volume", "network")
 ACTIONS = {
     **{command.strip(): method for method, commands in _COMMANDS_OF.items() for command in commands.split(",")},
     **{verb.value: verb.value for verb in Verb},
@@ -77,6 +79,14 @@ def action_of(given: Sequence[str]) -> tuple[str, str]:
     if len(words) > length + 1:
         raise CommandFailed("auth can-i", "name at most one object", EXIT_USAGE)
     named = "".join(words[length:])
-    if known[0] in _OF_TENANTS or (named and words[0] in ("secret", "config", "volume", "network")):
+    if known[0] in _OF_TENANTS or words[:2] == ["webhook", "create"] or (named and words[0] in _WITH_KIND):
         named = f"{_OF_TENANTS.get(known[0]) or words[0]}/{named}"
+    elif known[0] == "RunOnce" and (":" in named or "@" in named):  # an image runs as an app of its own
+        named = f"image/{named}"
     return known[0], named
+
+
+def is_shared(named: str) -> bool:
+    """Whether an object of `action_of` is of a kind that may belong to no app."""
+    kind, slash, _ = named.partition("/")
+    return bool(slash) and kind in SHARED_KINDS

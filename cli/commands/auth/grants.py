@@ -42,9 +42,6 @@ def account_name(text: str) -> str:
 
 def grant_of(options: argparse.Namespace) -> Grant:
     """FAIRWAY_TENANT does not count: a command grants the same in every shell."""
-    for name in ("tenant", "app"):
-        if getattr(options, name) == "":  # an unset shell variable must not widen the grant
-            raise CommandFailed(f"--{name}", "the name is empty", EXIT_USAGE)
     if options.app and not options.tenant:
         raise CommandFailed("--app", "also name the app's tenant, such as --tenant default", EXIT_USAGE)
     if not options.tenant and os.environ.get("FAIRWAY_TENANT"):

@@ -25,7 +25,7 @@ _ACCEPT = "accept the invitation"
 def accept(options: argparse.Namespace) -> int:
     text = sys.stdin.read(tickets.TEXT_CHARACTERS_MAX) if options.invitation == ["-"] else "".join(options.invitation)
     try:
-        ticket = tickets.decode(tickets.INVITATION, re.sub(r"fairway\s+auth\s+accept", "", text))
+        ticket = tickets.decode(tickets.INVITATION, text)
     except ValueError as error:
         raise CommandFailed(_ACCEPT, str(error), EXIT_USAGE) from None
     ticket = exchange.with_addresses(ticket, "--address", options.address)

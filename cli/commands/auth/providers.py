@@ -11,7 +11,7 @@ from cli.commands.auth.grants import grant_of, grants_text
 from cli.connection import connect
 from cli.credentials import exchange
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.moments import option_duration_ms
+from cli.moments import lifetime_ms
 from cli.printing import output, words
 from proto import oidc_api_pb2 as api
 from proto.formats import tickets
@@ -55,7 +55,7 @@ def _settings(options: argparse.Namespace) -> dict[str, Any]:
         "scopes": " ".join(options.scope).replace(",", " ").split() if options.scope else None,
         "groups_claim": options.groups_claim,
         "name_claim": options.name_claim,
-        "valid_ms": None if options.valid is None else min(option_duration_ms("--valid", options.valid), 1 << 31),
+        "valid_ms": None if options.valid is None else min(lifetime_ms("--valid", options.valid), 1 << 31),
     }
     return {name: value for name, value in given.items() if value is not None}
 

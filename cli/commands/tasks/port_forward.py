@@ -14,12 +14,16 @@ from dataclasses import dataclass
 from cli.commands.tasks.exec import find_task
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_USAGE, CommandFailed
+from cli.transport.call_errors import refusal_code
 from proto import hands_pb2
+from proto.accounts_api_pb2 import CheckAccessRequest
 from proto.rules.addresses import place_text
+from proto.rules.metadata import MISSING_RIGHT, REVOKED
 
 CONNECTIONS_MAX = 128  # at once; further ones wait to be accepted
 CHUNK_BYTES = 64 << 10
 _BACKLOG = 64
+_POLL_SECONDS = 0.5
 
 
 @dataclass(frozen=True)
@@ -44,7 +48,8 @@ def port_forward(options: argparse.Namespace) -> int:
     ports = [Forwarded.read(text) for text in options.ports]
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(contextlib.closing(connect(options)))
-        find_task(cluster, options.target, f"forward to {options.target}")
+        asked = f"forward to {options.target}"
+        _require_right(cluster, asked, find_task(cluster, options.target, asked).meta.id)
         selector = stack.enter_context(selectors.DefaultSelector())
         for port in ports:
             listener = stack.enter_context(_listen(options.address, port))
@@ -53,11 +58,23 @@ def port_forward(options: argparse.Namespace) -> int:
             shown = place_text(host, number)
             print(f"Forwarding {shown} -> {options.target} port {port.remote}", flush=True)
         connections = stack.enter_context(contextlib.closing(_Connections(cluster, options.target)))
-        while True:
-            for key, _ in selector.select():
+        while connections.refusal is None:
+            for key, _ in selector.select(_POLL_SECONDS):
                 assert isinstance(key.fileobj, socket.socket)
                 with contextlib.suppress(ConnectionError):  # it hung up before it was taken
                     connections.take(key.fileobj.accept()[0], key.data)
+        raise connections.refusal
+
+
+def _require_right(cluster: Cluster, asked: str, task_id: str) -> None:
+    """Otherwise the command would seem to work until the first connection."""
+    request = CheckAccessRequest(action="Forward", tenant=cluster.tenant, object=task_id)
+    try:
+        reply = cluster.read(asked).CheckAccess(request)
+    except CommandFailed:  # an older release has no roles
+        return
+    if not reply.allowed:
+        raise CommandFailed(asked, reply.reason)
 
 
 def _listen(address: str, port: Forwarded) -> socket.socket:
@@ -76,6 +93,7 @@ class _Connections:
         self._room = threading.BoundedSemaphore(CONNECTIONS_MAX)
         self._lock = threading.Lock()
         self._open: set[socket.socket] = set()
+        self.refusal: CommandFailed | None = None  # that every further connection would get too
 
     def take(self, client: socket.socket, port: Forwarded) -> None:
         self._room.acquire()
@@ -102,7 +120,10 @@ class _Connections:
                     else:
                         client.sendall(reply.data)
         except CommandFailed as failure:
-            print(f"fairway: {failure}", file=sys.stderr, flush=True)
+            if refusal_code(failure.__cause__) in (REVOKED, MISSING_RIGHT):
+                self.refusal = failure
+            else:
+                print(f"fairway: {failure}", file=sys.stderr, flush=True)
         except OSError:
             pass  # the client has hung up
         finally:

@@ -15,7 +15,7 @@ import pytest
 
 from daemon.access.admission import admit
 from daemon.access.call import Call
-from daemon.access.rights import EXPIRED, MISSING_RIGHT, REVOKED, Rights
+from daemon.access.rights import Rights
 from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of, open_authority
 from daemon.identity.certificates import CertificateAuthority
@@ -25,7 +25,7 @@ from daemon.rpc.service import Method
 from proto.accounts_pb2 import Grant
 from proto.control_pb2 import ListAppsRequest
 from proto.rules.callers import Scope
-from proto.rules.metadata import ALL_TENANTS
+from proto.rules.metadata import ALL_TENANTS, EXPIRED, MISSING_RIGHT, REVOKED
 from proto.rules.roles import ROLES, Verb, role_name
 from raft.store import Store
 from tests.simulated.access.accounts import add_account, add_tenant, grant

@@ -17,6 +17,7 @@ import pytest
 from cli.commands.tasks.port_forward import Forwarded
 from cli.failure import CommandFailed
 from proto import hands_pb2
+from proto.rules.metadata import REFUSAL_CODE, REVOKED
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer
 from tests.cli.listings import listing, task
@@ -109,6 +110,18 @@ def test_what_the_task_refuses_is_said_and_the_next_connection_is_served(forward
         assert client.recv(10) == b"x"
         child.kill()
         assert read_all(client) == b""
+
+
+def test_a_revocation_ends_the_command(server: ControlServer, forwarding: Any) -> None:
+    def revoked(_requests: Any, context: grpc.ServicerContext) -> None:
+        context.set_trailing_metadata([(REFUSAL_CODE, REVOKED)])
+        context.abort(grpc.StatusCode.PERMISSION_DENIED, "user/anna was revoked")
+
+    server.on("Forward", revoked)
+    child, (port,) = forwarding(":80")
+    with connect(port):
+        assert child.wait(timeout=WAIT_SECONDS_MAX) == 1
+    assert "user/anna was revoked" in child.stderr.read()
 
 
 def test_a_client_that_hangs_up_ends_its_stream(server: ControlServer, forwarding: Any) -> None:

@@ -1,0 +1,47 @@
+"""Makes a refusal name the grant that the whole command needs.
+
+The cluster refuses the first call that fails. A grant for that call may not be enough for the next one, or may be for
+the wrong app, since a call is admitted before its request is read."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+from typing import Any
+
+import grpc
+
+from cli.commands.auth.command_rights import action_of, is_shared
+from cli.connection import connect
+from cli.failure import CommandFailed
+from cli.transport.call_errors import refusal_code
+from proto.accounts_api_pb2 import CheckAccessRequest
+from proto.rules.metadata import MISSING_RIGHT
+from proto.rules.roles import Verb
+
+
+def for_whole_command(options: argparse.Namespace, failure: CommandFailed) -> CommandFailed:
+    """`options.about`: the object for `auth can-i`, from commands that have it in no argument."""
+    cause: Any = failure.__cause__
+    while isinstance(cause, CommandFailed):
+        cause = cause.__cause__
+    if refusal_code(cause) != MISSING_RIGHT or cause.code() != grpc.StatusCode.PERMISSION_DENIED:
+        return failure
+    with contextlib.suppress(CommandFailed):
+        about = getattr(options, "about", "")
+        names = getattr(options, "names", None) or [getattr(options, "volume", "") or getattr(options, "name", "")]
+        action, named = action_of([*options.command_words, about or names[0] or ""])
+        pulls_first = options.command_words == ["debug"]
+        if not (about or is_shared(named) or action == Verb.ADMIN.value or pulls_first):
+            return failure
+        if action == "RemoveApp" and options.volumes:
+            action = Verb.MANAGE.value
+        elif action == "RunOnce" and options.detach:
+            action = Verb.DEPLOY.value
+        with contextlib.closing(connect(options)) as cluster:
+            request = CheckAccessRequest(action=action, tenant=cluster.tenant, object=named)
+            cluster.tenant = ""
+            reply = cluster.read("check your rights").CheckAccess(request)
+        if not reply.allowed:
+            return CommandFailed(" ".join(options.command_words), reply.reason, failure.exit_code)
+    return failure

@@ -1,0 +1,25 @@
+"""Refuses a list that would be empty only because the caller may not see what it asks for. Pure."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from daemon.access.admission import Access
+from proto.audit_pb2 import ListAuditRequest
+from proto.control_pb2 import InspectRequest, ListEventsRequest, ListServicesRequest
+from proto.rules.roles import Verb
+from raft.schema import Owner, kind_of_table
+from spec.app import app_name_problem
+from spec.stored import WORDS
+
+
+def check_filter(access: Access, request: Any) -> None:
+    """Raises Refused, whether or not there is anything to see."""
+    rights, verb = access.rights, access.verb
+    if isinstance(request, ListEventsRequest | ListAuditRequest | ListServicesRequest):
+        if access.confined and not app_name_problem(request.app) and not rights.has(verb, access.tenant, request.app):
+            raise rights.refusal(verb, access.tenant, request.app)
+    elif isinstance(request, InspectRequest) and request.kind in WORDS:
+        kind = kind_of_table(WORDS[request.kind].plural)
+        if kind is not None and kind.owner is Owner.CLUSTER and not rights.has(Verb.VIEW):
+            raise rights.refusal(Verb.VIEW)
