@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import json
 import socket
 from dataclasses import dataclass, field
 from typing import Any
@@ -15,13 +16,20 @@ import trio
 from daemon.context import VoterContext
 from daemon.doctor.host_doctor import HostDoctor
 from daemon.errors import Kind, Refused
+from daemon.identity.registry_sealing import sealed_password
 from daemon.ids import new_id
+from daemon.ingress import validating
+from daemon.ingress.proxy_view import ProxyView
+from daemon.ingress.traffic import Traffic
 from daemon.rpc.service import CONTROL, Method
 from daemon.state.tasks import ended, serving
+from net.proxy.model import DesiredProxy, full_name
 from proto import objects_pb2 as objects
+from proto.control_pb2 import ReadUsageReply
 from proto.control_pb2_grpc import ControlStub
 from proto.doctor_pb2 import PathObservation
 from proto.host_pb2 import ReadPolicyCountsReply
+from proto.http_pb2 import ReadTrafficReply
 from proto.rules.metadata import REFUSAL_CODE, TENANT
 from tests.simulated.access.accounts import add_tenant, put
 from tests.simulated.world import simulation
@@ -39,10 +47,17 @@ services:
   web:
     image: static-web:1
     init: true
-    command: [sh, -c, "echo {mark}; sleep infinity"]
+    command: [sh, -c, "echo {mark}; echo hunter2 > /dev/null; sleep infinity"]
     environment: {{PASSWORD: {mark}-hunter2, LOG: {mark}-hunter2}}
     secrets: [key]
+    networks: [default, backbone]
     deploy: {{labels: {{owner: {mark}}}}}
+  {mark}: # holds a port and a host name, so a conflict that names their holder shows the mark
+    image: static-web:1
+    scale: 0
+    ports: ["{port}:8000"]
+    x-fairway:
+      http: {{port: 8000, routes: [{{hosts: h{port}.example, request_headers: {{set: {{x-key: hunter2}}}}}}]}}
   db:
     image: static-web:1
     init: true
@@ -55,6 +70,7 @@ services:
     deploy: {{mode: replicated-job}}
 volumes: {{data: {{labels: {{owner: {mark}}}}}}}
 secrets: {{key: {{file: key.txt}}}}
+networks: {{backbone: {{external: true}}}}
 """
 
 
@@ -138,28 +154,55 @@ def examples(app: str, archive: bytes = b"") -> dict[str, tuple[Needs, dict[str,
 
 
 def stop_at_the_hosts(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    """Before a cluster is made, for what it does not simulate. No name resolves, a trace sees nothing, and what a
-    voter asks of a task's host ends with a refusal; the result collects these requests."""
+    """For what is not simulated. Call it before making a cluster, with `monkeypatch` as the earlier fixture, so that it
+    lasts until the cluster has stopped.
+
+    No name resolves, a trace sees nothing, and every route is valid and has traffic. What a voter asks of a task's
+    host, other than usage, ends with a refusal; the result collects these requests."""
     passed_on: list[Any] = []
 
     def unknown(*_: object, **__: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
-    async def pass_on(_self: object, _node: str, _method: str, asked: Any, *_: object, **__: object) -> None:
+    async def pass_on(_self: object, _node: str, method: str, asked: Any, *_: object, **__: object) -> Any:
         passed_on.append(await asked() if callable(asked) else asked)
+        if method == "ReadUsage":
+            return ReadUsageReply(tasks=[{"task_id": each, "processes": 1} for each in asked.task_ids])
         raise Refused(PASSED, Kind.NOT_POSSIBLE, PASSED)
+
+    routed: set[str] = set()
+
+    def refusal(desired: DesiredProxy, _settings: object) -> str:
+        routed.update(map(full_name, desired.services))
+        return ""
+
+    async def read_traffic(_self: object, _request: object) -> ReadTrafficReply:
+        """Whatever is asked for: the leader must not rely on a host to leave anything out."""
+        names = sorted(routed)
+        return ReadTrafficReply(
+            routes=[{"service": name, "route": "1", "caller": caller} for name in names for caller in names],
+            log=[json.dumps({"time": "2100-01-01T00:00:00+00:00", "route": f"{name}/1"}) for name in names],
+        )
 
     monkeypatch.setattr(simulation, "_refuse_network", unknown)
     monkeypatch.setattr(SimulatedNetwork, "observe_path", AsyncMock(return_value=PathObservation()))
     monkeypatch.setattr(HostDoctor, "read_policy_counts", AsyncMock(return_value=ReadPolicyCountsReply()))
+    monkeypatch.setattr(validating, "refusal", refusal)
+    monkeypatch.setattr(ProxyView, "desired", lambda _self: None)
+    monkeypatch.setattr(Traffic, "read", read_traffic)
     monkeypatch.setattr(VoterContext, "pass_on", pass_on)
     return passed_on
 
 
-def populate(cluster: Cluster, tenant: str, apps: dict[str, str]) -> None:
+def grants_for(*ports: int) -> dict[str, list[str]]:
+    """Fields of a tenant. Each port comes with a host name."""
+    return {"port_ranges": list(map(str, ports)), "domains": [f"h{port}.example" for port in ports]}
+
+
+def populate(cluster: Cluster, tenant: str, apps: dict[str, str], first_port: int) -> None:
     """`apps`: name -> a mark that it has in every place that takes free text. The first marks the tenant's own."""
-    mark, folder = next(iter(apps.values())), cluster.folder
-    add_tenant(cluster, tenant, description=mark, quota=objects.Quota(calls_per_second=100_000))
+    mark, folder, ports = next(iter(apps.values())), cluster.folder, range(first_port, first_port + len(apps))
+    add_tenant(cluster, tenant, description=mark, quota=objects.Quota(calls_per_second=100_000), **grants_for(*ports))
 
     def fairway(*arguments: str, stdin: str = "") -> None:
         cluster.fairway(*arguments, "--tenant", tenant, stdin=stdin)
@@ -173,11 +216,14 @@ def populate(cluster: Cluster, tenant: str, apps: dict[str, str]) -> None:
     fairway("config", "create", "settings", "-", stdin=f"{mark}-hunter2")
     fairway("volume", "create", "shared", "--label", f"owner={mark}")
     fairway("webhook", "create", "chat", "--url", f"https://{mark}.example/", "--event", "cluster")
-    put(cluster, objects.Registry(meta=objects.Meta(id=new_id(), name="registry.example", tenant=tenant), user=mark))
-    for app, mark in apps.items():
+    fairway("network", "create", "backbone", "--label", f"owner={mark}")
+    login = objects.Registry(meta=objects.Meta(id=new_id(), name="registry.example", tenant=tenant), user=mark)
+    login.sealed_password = sealed_password(cluster.wait_leader().daemon.parts.identity, login.meta.name, b"hunter2")
+    put(cluster, login)
+    for port, (app, mark) in zip(ports, apps.items(), strict=True):
         (folder / "key.txt").write_text(mark)
         for version in ("first", mark):  # so that there is one to roll back to
-            text = APP.format(app=app, mark=mark).replace("LOG: ", f"LOG: {version}-")
+            text = APP.format(app=app, mark=mark, port=port).replace("LOG: ", f"LOG: {version}-")
             cluster.deploy(text, "--detach", "--tenant", tenant)
     cluster.poll(lambda: _is_settled(cluster, tenant, 2 * len(apps)), f"the apps of {tenant} run")
 

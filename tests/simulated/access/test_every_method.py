@@ -58,7 +58,7 @@ def test_the_table_keeps_what_the_roles_promise() -> None:
 
 
 @pytest.fixture
-def cluster(make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch) -> Cluster:
+def cluster(monkeypatch: pytest.MonkeyPatch, make_cluster: Callable[..., Cluster]) -> Cluster:
     stop_at_the_hosts(monkeypatch)
     return make_cluster(hosts=1)
 
@@ -91,8 +91,8 @@ def has_worked(answer: Answer) -> bool:
 
 
 def test_every_role_and_scope(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    populate(cluster, "red", {"own": "mark-own", "other": "mark-other"})
-    populate(cluster, "blue", {"own": "mark-blue"})
+    populate(cluster, "red", {"own": "mark-own", "other": "mark-other"}, 9000)
+    populate(cluster, "blue", {"own": "mark-blue"}, 9100)
     cluster.fairway("quota", "set", "default", "--calls", "100000")
     grants = {f"{role}-{scope}": grant(role, *SCOPES[scope]) for role, scope in itertools.product(ROLES, SCOPES)}
     stubs = {name: add_account(cluster, name, held).control() for name, held in grants.items()}

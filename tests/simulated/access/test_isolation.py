@@ -2,31 +2,50 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Callable
+from copy import deepcopy
 from typing import Any
 
 import pytest
 from google.protobuf.descriptor import FieldDescriptor
 
+from daemon.rpc.service import Method
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
+from proto.http_pb2 import Issuer
+from proto.maintenance_pb2 import MaintenanceSchedule
+from proto.packages_pb2 import Signer
 from proto.rules.callers import Scope
 from raft.schema import KINDS, Owner
 from spec.stored import WORDS
-from tests.simulated.access.accounts import add_account, grant
-from tests.simulated.access.examples import APP, METHODS, ask, examples, populate, stop_at_the_hosts
+from tests.simulated.access.accounts import add_account, grant, put
+from tests.simulated.access.examples import APP, METHODS, Answer, ask, examples, grants_for, populate, stop_at_the_hosts
 from tests.simulated.world.cluster import Cluster
-from tests.simulated.world.containerd.images import write_archive
+from tests.simulated.world.containerd.images import IMAGE, write_archive
 from tests.tiers import scaled
 
-CALLS = scaled(700, 3000)
+CALLS = scaled(500, 3000)
 OTHER, MARK = "zulu", "mark-of-the-other"
 NAMES = (
     "shop web db nightly data shared key settings counted chat shop/web shop/db shop/web.1 web.1 shop/data "
-    "shop_data shop_default shop_key default static-web:1 unused:1 registry.example host-1 sho we * / .. tcp"
+    "shop_data shop_default shop_key default backbone h9000.example h9100.example h9101.example "
+    "static-web:1 unused:1 registry.example host-1 sho we * / .. tcp"
 )
 DEPTH_MAX = 5
+OWN_PORT, HELD_PORT, FOREIGN_PORT = 9000, 9100, 9101  # the other tenant uses the second, and is granted the third
+# Reads whose answers must have something of the caller's, or else they would prove nothing.
+READS = {
+    "ListEvents": {},
+    "ListAudit": {},
+    "Logs": {"target": "shop", "tail_lines": -1},
+    "ReadUsage": {},
+    "ReadTraffic": {"log_lines": 100},
+    "ListRoutes": {},
+    "ListRegistries": {},
+    "Inspect": {"kind": "network"},
+}
 
 
 def objects_of(cluster: Cluster, tenant: str) -> dict[str, Any]:
@@ -39,10 +58,37 @@ def objects_of(cluster: Cluster, tenant: str) -> dict[str, Any]:
     return found
 
 
+def objects_elsewhere(cluster: Cluster) -> list[Any]:
+    """Of neither tenant, and changed only on request."""
+    kinds = (objects.Tenant, Issuer, Signer, objects.JoinToken, MaintenanceSchedule)
+    return [objects_of(cluster, "default"), *(list(cluster.store.table(kind)) for kind in kinds)]
+
+
 def handles_of(stored: dict[str, Any]) -> list[str]:
     """What names the objects of one tenant alone."""
     digests = (each.manifest_digest for each in stored.values() if isinstance(each, objects.Image))
     return sorted({*(name for name, each in stored.items() if not isinstance(each, objects.Lease)), *digests})
+
+
+def conflicts() -> list[dict[str, Any]]:
+    """Deploys that ask for what the other tenant has."""
+    wishes = [
+        wish
+        for port in (HELD_PORT, FOREIGN_PORT)
+        for wish in (
+            {"ports": [{"protocol": "tcp", "target": 8000, "published": port}]},
+            {"http": {"port": 8000, "routes": [{"hosts": [f"h{port}.example"]}]}},
+        )
+    ]
+    web = {"container": {"image": IMAGE, "init": True}, "networks": ["default"]}
+    return [{"app": {"name": "shop", "services": {"web": web | wish}}} for wish in wishes]
+
+
+def trespasses(tenant: str) -> dict[str, dict[str, Any]]:
+    """Changes that a planner makes without looking at anything hidden, so that only the check of writes stops them."""
+    policies = [{"meta": {"name": "new", "tenant": each}, "ingress": {}} for each in ("red", tenant)]
+    issuer = {"meta": {"name": "new"}, "directory": "https://acme.example/"}
+    return {"ApplyPolicies": {"policies": policies}, "CreateObject": {"object": {"issuers": [issuer]}}}
 
 
 class Requests:
@@ -55,7 +101,9 @@ class Requests:
 
     def next(self) -> tuple[Any, Any]:
         method = self._random.choice(self._methods)
-        request = method.request_class(**self._examples.get(method.descriptor.name, (None, {}))[1])
+        name = method.descriptor.name
+        others = conflicts() if name in ("PlanApp", "DeployApp") else [READS[name]] if name in READS else []
+        request = method.request_class(**self._random.choice([self._examples.get(name, (None, {}))[1], *others]))
         for _ in range(self._random.choice((0, 1, 1, 1, 2, 4))):
             self._change(request, DEPTH_MAX)
         return method, request
@@ -93,14 +141,16 @@ class Requests:
 
 @pytest.mark.parametrize("round_", range(scaled(2, 6)))
 def test_random_calls_learn_and_change_nothing_of_another_tenant(
-    make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch, seed: int, round_: int
+    monkeypatch: pytest.MonkeyPatch, make_cluster: Callable[..., Cluster], seed: int, round_: int
 ) -> None:
     passed_on = stop_at_the_hosts(monkeypatch)
     cluster = make_cluster(hosts=1)
-    populate(cluster, OTHER, {"shop": MARK})
-    populate(cluster, "red", {"shop": "mine"})
+    populate(cluster, OTHER, {"shop": MARK}, HELD_PORT)
+    populate(cluster, "red", {"shop": "mine"}, OWN_PORT)
+    regrant(cluster, OTHER, FOREIGN_PORT)
+    regrant(cluster, "red", OWN_PORT, HELD_PORT)  # so that a deploy gets past the grants, and meets the holder
     stub = add_account(cluster, "mallory", grant("admin", "red")).control()
-    before = objects_of(cluster, OTHER)
+    before, elsewhere = objects_of(cluster, OTHER), objects_elsewhere(cluster)
     containers = {name: cluster.container(each) for name, each in before.items() if is_running(each)}
     handles = handles_of(before)
     random.Random(seed).shuffle(handles)
@@ -111,18 +161,38 @@ def test_random_calls_learn_and_change_nothing_of_another_tenant(
         unknown.append(OTHER)
     requests = Requests(seed, known, write_archive(cluster.folder / "new.tar").read_bytes())
     tenants = ["", "", "", "red", "*", "default", *[OTHER] * (round_ % 2)]
+
+    def checked(method: Method, request: Any, tenant: str = "") -> Answer:
+        answer = cluster.simulation.call(ask, stub, method, request, tenant)
+        text = answer.text
+        assert not [each for each in unknown if each in text], f"{method.path}({request}) gave {text[:2000]}"
+        assert answer.status.name not in ("INTERNAL", "UNKNOWN"), f"{method.path}({request})"
+        return answer
+
+    own = ["mine", *handles_of(objects_of(cluster, "red"))]
+    for name, fields in READS.items():
+        method, request = METHODS[name], METHODS[name].request_class(**fields)
+        theirs = cluster.simulation.call(ask, cluster.control(), method, request, OTHER).text
+        assert any(each in theirs for each in (MARK, *handles)), name
+    passed_on.clear()
+    for name, tenant in itertools.product(READS, ("", "*")):
+        text = checked(METHODS[name], METHODS[name].request_class(**READS[name]), tenant).text
+        assert any(each in text for each in own), name
+    deploy = METHODS["DeployApp"]
+    statuses = [checked(deploy, deploy.request_class(**fields)).status.name for fields in conflicts()]
+    assert statuses == ["ALREADY_EXISTS"] * 2 + ["PERMISSION_DENIED"] * 2
+    for name, fields in trespasses(OTHER if round_ % 2 else "default").items():
+        checked(METHODS[name], METHODS[name].request_class(**fields))
+
     worked = set()
     for number in range(CALLS):
         method, request = requests.next()
-        answer = cluster.simulation.call(ask, stub, method, request, tenants[number % len(tenants)])
-        leaked = [each for each in unknown if each in answer.text]
-        assert not leaked, f"{method.path}({request}) gave {answer.text[:2000]}"
-        assert answer.status.name not in ("INTERNAL", "UNKNOWN"), f"{method.path}({request})"
-        worked.add(method.path if answer.replies else "")
+        worked.add(method.path if checked(method, request, tenants[number % len(tenants)]).replies else "")
         if number % 100 == 99:
             restore(cluster)
     cluster.sleep(5)
     assert objects_of(cluster, OTHER) == before
+    assert objects_elsewhere(cluster) == elsewhere
     assert all(cluster.container(before[name]) is each and each.running for name, each in containers.items())
     targets = {name for each in passed_on for name in ids_in(each)}
     assert targets
@@ -131,6 +201,13 @@ def test_random_calls_learn_and_change_nothing_of_another_tenant(
     for app in cluster.store.table(objects.App):  # what was deployed at random need not converge
         if app.meta.tenant == "red":
             cluster.fairway("rm", app.meta.name, "--tenant", "red")
+
+
+def regrant(cluster: Cluster, name: str, *ports: int) -> None:
+    tenant = deepcopy(cluster.store.table(objects.Tenant).unique("name", name))
+    for field, values in grants_for(*ports).items():
+        getattr(tenant, field)[:] = values
+    put(cluster, tenant)
 
 
 def ids_in(request: Any) -> list[str]:
@@ -146,5 +223,6 @@ def is_running(stored: Any) -> bool:
 def restore(cluster: Cluster) -> None:
     """Random calls soon remove the app, and later ones would find nothing."""
     cluster.fairway("image", "load", str(write_archive(cluster.folder / "image.tar")), "--tenant", "red", ok=False)
-    cluster.deploy(APP.format(app="shop", mark="mine"), "--detach", "--tenant", "red", ok=False)
+    cluster.fairway("network", "create", "backbone", "--tenant", "red", ok=False)
+    cluster.deploy(APP.format(app="shop", mark="mine", port=OWN_PORT), "--detach", "--tenant", "red", ok=False)
     cluster.sleep(2)

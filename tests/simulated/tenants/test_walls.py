@@ -16,7 +16,7 @@ from tests.simulated.world.cluster import Cluster
 
 
 def test_a_grant_for_one_app_imports_into_no_volume_of_another(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch, cluster: Cluster
 ) -> None:
     passed_on, red = stop_at_the_hosts(monkeypatch), team(cluster, "red")
     red.deploy(app("volumes: ['data:/data']", "blog", "volumes: {data: {}}"))
@@ -54,7 +54,7 @@ def test_a_rollback_keeps_to_the_registries_of_today(cluster: Cluster) -> None:
 
 
 def test_a_route_is_checked_with_a_config_that_its_deployer_may_only_use(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch, cluster: Cluster
 ) -> None:
     monkeypatch.setattr(validating, "refusal", lambda *_: "")
     red = team(cluster, "red", "--domain", "red.example")
