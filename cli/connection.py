@@ -27,7 +27,7 @@ from cli.transport.call_errors import explain, is_final, is_refused_by_tls, refu
 from cli.transport.targets import Target, choose_target, stored_target
 from proto import control_pb2_grpc
 from proto.contexts_pb2 import GetContextReply
-from proto.rules.addresses import place_text
+from proto.rules.addresses import API_NAME, place_text
 from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, TENANT, TOO_FAST
 from proto.tenants_api_pb2 import CheckTenantsRequest
 
@@ -38,8 +38,6 @@ CALL_SECONDS_MAX = 30.0
 RATE_LIMITED_SECONDS_MAX = 120.0  # for which a call is sent again while its caller is above the rate limit
 UNCHECKED_SECONDS_MAX = 2.0  # after which a voter is checked again before it is sent a change
 MESSAGE_BYTES_MAX = 64 << 20
-# The servers' certificates name node ids; this name is in every one of them.
-API_NAME = "api.fairway"
 OPTIONS = [
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),

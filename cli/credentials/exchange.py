@@ -20,7 +20,7 @@ from proto.accounts_api_pb2 import AccountProof, ExchangeReply, ExchangeRequest,
 from proto.formats import keys, tickets
 from proto.formats.authorities import issuer_among, verified
 from proto.host_pb2 import JoinGreeting, JoinReply, JoinRequest
-from proto.rules.addresses import place_text
+from proto.rules.addresses import API_NAME, place_text
 
 M = TypeVar("M", bound=Message)
 
@@ -176,9 +176,10 @@ def _verify(greeting: JoinGreeting, leaf_der: bytes, ca_sha256: bytes) -> None:
     leaf, uris = x509.load_der_x509_certificate(leaf_der), []
     if issuer_among(leaf, cas) is not None:
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+        if API_NAME in names.get_values_for_type(x509.DNSName):
+            uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     if not any(re.fullmatch(r"fairway://\w+/node/\w+", uri) for uri in uris):
-        raise _Unusable("did not prove to be a host of the cluster", exit_code=EXIT_FAILED)
+        raise _Unusable("did not prove to be a voter of the cluster", exit_code=EXIT_FAILED)
     if not leaf.not_valid_before_utc.timestamp() <= time.time_ns() / 1e9 <= leaf.not_valid_after_utc.timestamp():
         raise _Unusable("has a certificate that is not valid now; check this machine's clock")
 

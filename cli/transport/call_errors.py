@@ -45,7 +45,7 @@ def explain(asked: str, error: grpc.RpcError) -> CommandFailed:
         if is_refused_by_tls(status):
             details = (
                 "the host answers, but does not accept this context's certificate, or belongs to another "
-                f"cluster ({details.rsplit('last error: ', 1)[-1]})"
+                f"cluster, or is a worker ({details.rsplit('last error: ', 1)[-1]})"
             )
         return CommandFailed(asked, details or "the cluster does not answer", EXIT_UNREACHABLE)
     if code == grpc.StatusCode.CANCELLED:  # by a daemon that stops, as in an upgrade

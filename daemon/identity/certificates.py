@@ -27,12 +27,12 @@ from daemon.identity.keys import (
     private_key_pem,
     require_p256,
 )
+from proto.rules.addresses import API_NAME
 
 CA_LIFETIME_DAYS = 3650
 NODE_LIFETIME_DAYS = 90
 OPERATOR_LIFETIME_DAYS = 365
 CLOCK_SKEW_MS_MAX = 3_600_000  # certificates are valid from this long before they are signed
-API_SERVER_NAME = "api.fairway"  # in every node's certificate: what clients of the API expect
 CERTIFICATE_BYTES_MAX = 16 << 10
 
 _DAY_MS = 86_400_000
@@ -93,12 +93,12 @@ class CertificateAuthority:
             raise ValueError("the CA's private key does not belong to its certificate")
         return cls(certificate, key)
 
-    def sign_node(self, key: PublicKey, cluster_id: str, now_unix_ms: int) -> bytes:
+    def sign_node(self, key: PublicKey, cluster_id: str, now_unix_ms: int, api_name: bool = True) -> bytes:
         """PEM of a certificate for the node that holds `key`, as server and as client; 90 days."""
         node_id = node_id_of(key)
         names = (
             x509.DNSName(node_server_name(node_id)),
-            x509.DNSName(API_SERVER_NAME),
+            *([x509.DNSName(API_NAME)] if api_name else []),
             x509.UniformResourceIdentifier(f"fairway://{cluster_id}/node/{node_id}"),
         )
         usages = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)

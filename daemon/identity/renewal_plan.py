@@ -57,6 +57,12 @@ def urgency(begins_unix_ms: int, expires_unix_ms: int, now_unix_ms: int) -> Urge
     return Urgency.WARN if left_ms < lifetime_ms * WARN_LEFT_FRACTION else Urgency.CALM
 
 
+def has_api_name(cluster: objects.Cluster, role: objects.NodeRole.ValueType) -> bool:
+    """Whether clients take the node for the API. With that name, a worker that gets hold of a voter's address can pose
+    as the cluster. It keeps the name only where health checks may rely on it: until the CA is first replaced."""
+    return role == objects.NODE_ROLE_VOTER or not (cluster.strict or len(cluster.authorities) > 1)
+
+
 def sign_renewal(
     store: Store, cluster_key: bytes | None, node_id: str, request_pem: bytes, now_unix_ms: int
 ) -> tuple[TransactionBuilder, host_pb2.RenewCertificateReply]:
@@ -74,7 +80,9 @@ def sign_renewal(
         raise Refused(f"the certificate cannot be renewed: {error}") from error
     if node_id_of(key) != node_id or public_key_sha256(key) != node.public_key_sha256:
         raise Refused(f"the request is for another key than node {node.meta.name}'s", Kind.DENIED)
-    pem = open_authority(cluster, cluster_key).sign_node(key, cluster.meta.id, now_unix_ms)
+    pem = open_authority(cluster, cluster_key).sign_node(
+        key, cluster.meta.id, now_unix_ms, has_api_name(cluster, node.role)
+    )
     changed = objects.Node()
     changed.CopyFrom(node)
     changed.certificate_expires_unix_ms = validity_unix_ms(load_certificate(pem))[1]

@@ -14,6 +14,7 @@ import grpc
 
 from daemon.identity import certificates, keys
 from daemon.identity.identity import Identity
+from proto.rules.addresses import API_NAME
 
 
 class NodeTls:
@@ -77,7 +78,7 @@ class NodeTls:
     @staticmethod
     def channel_options(node_id: str | None = None) -> Sequence[tuple[str, str]]:
         """Options for a channel to just that node; None: to any node that serves the API."""
-        name = certificates.API_SERVER_NAME if node_id is None else certificates.node_server_name(node_id)
+        name = API_NAME if node_id is None else certificates.node_server_name(node_id)
         return (("grpc.ssl_target_name_override", name),)
 
     def _certificate_configuration(self) -> grpc.ServerCertificateConfiguration:

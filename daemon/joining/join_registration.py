@@ -14,7 +14,7 @@ from daemon.identity.identity import Identity
 from daemon.identity.key_wrapping import cluster_key_for
 from daemon.identity.keys import PublicKey, node_id_of, requested_key
 from daemon.identity.own_renewal import backdated
-from daemon.identity.renewal_plan import sign_renewal
+from daemon.identity.renewal_plan import has_api_name, sign_renewal
 from daemon.joining.join_plan import plan_join
 from daemon.rpc.errors import removal
 from daemon.state.leases import LeasePool
@@ -103,7 +103,9 @@ class Registration:
         def sign(public_key: PublicKey) -> tuple[bytes, int]:
             # Only now: a wrong token never gets as far as opening the CA's key.
             authority = open_authority(cluster, cluster_key)
-            pem = authority.sign_node(public_key, cluster.meta.id, now_unix_ms)
+            holders = store.get(objects.Node, node_id_of(public_key)), store.get(objects.JoinToken, request.token_id)
+            api_name = any(has_api_name(cluster, each.role) for each in holders if each is not None)
+            pem = authority.sign_node(public_key, cluster.meta.id, now_unix_ms, api_name)
             return pem, validity_unix_ms(load_certificate(pem))[1]
 
         return plan_join(store, request, key, now_unix_ms, LeasePool(store), self._tunnel_mac, sign, cluster_key)

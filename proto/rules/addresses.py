@@ -9,6 +9,7 @@ from typing import Any
 
 IpAddress = IPv4Address | IPv6Address
 
+API_NAME = "api.fairway"  # in the certificate of every voter: what clients of the API expect
 # AWS, Google, Azure, OpenStack and others; over IPv6 AWS and Google.
 METADATA_SERVICES = ("169.254.169.254", "fd00:ec2::254", "fd20:ce::254")
 _NAT64 = IPv6Network("64:ff9b::/96")

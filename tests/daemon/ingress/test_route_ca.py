@@ -13,7 +13,7 @@ from cryptography import x509
 from daemon.doctor.route_ca_findings_plan import route_ca_findings
 from daemon.errors import Refused
 from daemon.identity.authority import cluster_of, open_authority, sealed_ca_key
-from daemon.identity.certificates import API_SERVER_NAME, CertificateAuthority, certificate_der, parse_peer
+from daemon.identity.certificates import CertificateAuthority, certificate_der, parse_peer
 from daemon.ids import new_id
 from daemon.ingress import route_ca
 from daemon.ingress.certificates_plan import is_due
@@ -23,6 +23,7 @@ from proto.doctor_pb2 import FINDING_LEVEL_INFO, FINDING_LEVEL_WARNING
 from proto.http_pb2 import Certificate
 from proto.process import clock
 from proto.route_ca_pb2 import RotateRouteCaRequest as Request
+from proto.rules.addresses import API_NAME
 from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.ingress.apps import app_with
@@ -174,4 +175,4 @@ def test_what_the_cluster_ca_signs_for_proxies_is_no_host_and_no_operator(old, t
         with pytest.raises(ValueError, match="names no"):
             parse_peer(certificate_der(x509.load_pem_x509_certificate(pem)), cluster_id)
         with pytest.raises(ssl.SSLCertVerificationError, match="mismatch"):
-            handshake(tmp_path, pem, authority.certificate_pem().decode(), API_SERVER_NAME)
+            handshake(tmp_path, pem, authority.certificate_pem().decode(), API_NAME)

@@ -20,7 +20,6 @@ from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 
 from daemon.fairwayd import CONTROL, HOST, LOCAL, Fairwayd
-from daemon.identity.certificates import API_SERVER_NAME
 from daemon.identity.keys import new_private_key, node_id_of, private_key_pem
 from daemon.identity.tls import NodeTls
 from daemon.ids import new_id
@@ -33,6 +32,7 @@ from daemon.rpc.service import Method, service_handler
 from daemon.rpc.trust import Trust
 from proto import objects_pb2 as objects
 from proto.process.grpc_trio import Portal, call, run
+from proto.rules.addresses import API_NAME
 from proto.rules.callers import HOSTS, LOCAL_ROOT, METHODS, NOBODY, OPERATORS, VOTERS, Who, rule_of, undeclared
 from raft.transaction import TransactionBuilder
 from tests.daemon.small_cluster import SmallCluster, now_unix_ms
@@ -52,7 +52,7 @@ STREAMS_IN = frozenset(
     for method in service.methods
     if method.client_streaming
 )
-NAMED = [("grpc.ssl_target_name_override", API_SERVER_NAME)]
+NAMED = [("grpc.ssl_target_name_override", API_NAME)]
 Credentials = dict[str, grpc.ChannelCredentials | None]
 
 

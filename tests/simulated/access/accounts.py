@@ -20,6 +20,7 @@ from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Grant, Role
 from proto.control_pb2_grpc import ControlStub
 from proto.formats.keys import load_private_key
+from proto.rules.addresses import API_NAME
 from raft.transaction import TransactionBuilder
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -54,7 +55,7 @@ class Holder:
     def control(self, host: Host | None = None) -> ControlStub:
         """Over the API port; for trio tasks and `cluster.call`."""
         host = host or self.cluster.wait_leader()
-        options = [*connection.OPTIONS, ("grpc.ssl_target_name_override", connection.API_NAME)]
+        options = [*connection.OPTIONS, ("grpc.ssl_target_name_override", API_NAME)]
         place = f"{host.address}:{host.config.api.port}"
         return ControlStub(AsyncChannel(host.wires.owner(None), place, self.credentials, options))
 

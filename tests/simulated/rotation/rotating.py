@@ -15,6 +15,7 @@ from daemon.rotation.resealing import SEALED_KINDS, context_of
 from proto.control_pb2_grpc import ControlStub
 from proto.formats.authorities import issuer_among
 from proto.rotation_pb2 import Rotation, StartRotationReply, StartRotationRequest
+from proto.rules.addresses import API_NAME
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
 from tests.simulated.world.wires.channel import AsyncChannel
@@ -79,7 +80,7 @@ def operator_credentials(cluster: Cluster, name: str = "admin") -> Credentials:
 
 
 def api_channel(source: Host, target: Host, credentials: Credentials) -> AsyncChannel:
-    options = [*connection.OPTIONS, ("grpc.ssl_target_name_override", connection.API_NAME)]
+    options = [*connection.OPTIONS, ("grpc.ssl_target_name_override", API_NAME)]
     return AsyncChannel(source.wires.owner(None), f"{target.address}:{target.config.api.port}", credentials, options)
 
 

@@ -17,7 +17,16 @@ from proto.control_pb2_grpc import LocalStub
 from proto.process import durable
 from proto.rotation_pb2 import GetRotationRequest, Rotation
 from tests.simulated.access.accounts import put
-from tests.simulated.rotation.rotating import PHASES, assert_all_current, identity_of, rotate, start, wait_phase
+from tests.simulated.rotation.rotating import (
+    PHASES,
+    api,
+    assert_all_current,
+    identity_of,
+    operator_credentials,
+    rotate,
+    start,
+    wait_phase,
+)
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
 
@@ -188,3 +197,22 @@ def test_a_spare_voter_gets_the_key_with_its_vote(make_cluster: Callable[..., Cl
     cluster.fairway("node", "rm", "--force", gone.name)
     cluster.wait_stored(lambda: cluster.node(spare).voter, "the spare votes")
     assert_all_current(cluster, [spare])
+
+
+def test_after_a_rotation_clients_do_not_take_a_worker_for_the_api(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+
+    def answers() -> list[grpc.StatusCode]:
+        """The worker refuses a call only after the client has accepted its certificate."""
+        credentials, found = operator_credentials(cluster), []
+        for host in cluster.hosts[1:]:
+            with pytest.raises(grpc.aio.AioRpcError) as refusal:
+                cluster.call(api(host, credentials).ListApps, control.ListAppsRequest())
+            found.append(refusal.value.code())
+        return found
+
+    assert answers() == [grpc.StatusCode.PERMISSION_DENIED]
+    rotate(cluster)
+    cluster.add_host(worker=True)
+    cluster.wait_steady()
+    assert answers() == [grpc.StatusCode.UNAVAILABLE] * 2

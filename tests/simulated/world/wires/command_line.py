@@ -19,7 +19,7 @@ import cli.main
 from cli import connection
 from cli.credentials import exchange
 from cli.transport.addresses import probed
-from proto.rules.addresses import place_text
+from proto.rules.addresses import API_NAME, place_text
 from tests.simulated.world.wires.channel import BlockingChannel
 from tests.simulated.world.wires.http2 import Credentials
 from tests.simulated.world.wires.join_port import BlockingSocket
@@ -127,7 +127,7 @@ class Command:
         return answers[0]
 
     def _open(self, target: connection.Target, place: str) -> BlockingChannel:
-        options: list[tuple[str, Any]] = [*connection.OPTIONS, ("grpc.ssl_target_name_override", connection.API_NAME)]
+        options: list[tuple[str, Any]] = [*connection.OPTIONS, ("grpc.ssl_target_name_override", API_NAME)]
         if place.startswith("/"):
             channel = BlockingChannel(self._owner, f"unix:{place}", None, options)
         else:
