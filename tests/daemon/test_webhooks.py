@@ -17,8 +17,6 @@ import trio
 import trio.testing
 
 from daemon import webhooks
-from daemon.access.admission import Access
-from daemon.access.rights import Rights
 from daemon.api.control.objects import ControlObjects
 from daemon.api.event_log import EventLog
 from daemon.api.events_plan import events_of
@@ -29,7 +27,6 @@ from daemon.webhooks import Answer, WebhookSender, post, wants
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import clock
-from proto.rules.roles import Verb
 from proto.webhooks_pb2 import Webhook
 from raft.transaction import TransactionBuilder
 from spec.webhooks import WEBHOOK, address_problem
@@ -96,7 +93,7 @@ def voter(model: ClusterModel) -> Any:
         leadership=SimpleNamespace(current=leading),
         leading=lambda: leading,
         tenant="default",
-        access=Access(Rights("local/root"), Verb.MANAGE),
+        is_for_tenant=False,
         change=lambda plan: leading.writer.commit(lambda store, *_: (plan(store), None), "test"),
     )
 
