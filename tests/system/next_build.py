@@ -34,7 +34,7 @@ _EDITS = {
     "raft/schema.py": [
         (
             '    Kind(objects.Tenant, "tenants"',
-            f'    Kind(objects.Notice, "notices", level={LEVEL}),\n    Kind(objects.Tenant, "tenants"',
+            f'    Kind(objects.Notice, "notices", Owner.CLUSTER, level={LEVEL}),\n    Kind(objects.Tenant, "tenants"',
         )
     ],
     "daemon/commands/services.py": [
