@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from daemon.state.task_steps import HISTORY_PER_SLOT_MAX
 from net.firewall.rules import GONE_MAX
 from raft.settings import RaftSettings
+from spec import audit
 from tests.churn.inventory import (
     CONTAINERD_MEMORY,
     DATABASE_BYTES,
@@ -21,6 +22,7 @@ from tests.churn.inventory import (
 from tests.churn.kernel import GONE_ELEMENTS
 
 MEMORY_GROWTH_MAX = 0.10
+AUDIT_RECORDS_MAX = audit.BYTES_DEFAULT // 100  # of one voter; a record has more than 100 bytes
 DATABASE_BYTES_MAX = 96 << 20  # of one host: kept log, state, and what of the file is free again
 # Fewer of these than this are no leak: connections and threads come with what is under way, and go when they are idle.
 # containerd removes the folder of a snapshot a while after the snapshot. A chain that draws one of so many backends
@@ -58,6 +60,7 @@ def leaks(first: Inventory, now: Inventory, slots: int) -> list[str]:
     voters = sum(TASK_RECORDS in counts for counts in now.hosts.values())
     maxima = {
         TASK_RECORDS: voters * remembered_max,
+        "stored rows: audit": voters * AUDIT_RECORDS_MAX,
         LOG_FOLDERS: remembered_max,
         GONE_ELEMENTS: len(now.hosts) * 2 * GONE_MAX,  # for IPv4 and IPv6
         LOG_ENTRIES: voters * 2 * RaftSettings.log_entries_kept_max,
