@@ -9,7 +9,7 @@ from daemon.identity.certificates import PeerIdentity, PeerKind
 from daemon.ids import id_of
 from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant, Revocation
 from proto.rules.metadata import EXPIRED, MISSING_RIGHT, REVOKED
-from proto.rules.roles import ROLES, Verb, least_role, role_name, scope_text
+from proto.rules.roles import Verb, least_role, scope_text, verbs_of
 from raft.store import Store
 
 
@@ -25,7 +25,7 @@ class Rights:
         return self.has(Verb.ADMIN)
 
     def with_verb(self, verb: Verb) -> list[Grant]:
-        return [grant for grant in self.grants if verb in ROLES.get(role_name(grant.role), ())]
+        return [grant for grant in self.grants if verb in verbs_of(grant.role)]
 
     def has(self, verb: Verb, tenant: str = "", app: str = "") -> bool:
         """In that app; without `app`, in the whole tenant; without `tenant`, in the whole cluster."""
@@ -38,7 +38,7 @@ class Rights:
     def covers(self, other: Grant) -> bool:
         """Whether these rights include all that a grant gives."""
         return any(
-            set(ROLES.get(role_name(other.role), ())) <= set(ROLES.get(role_name(grant.role), ()))
+            verbs_of(other.role) <= verbs_of(grant.role)
             and grant.tenant in ("", other.tenant)
             and (not grant.app or (grant.app == other.app and set(other.uses) <= set(grant.uses)))
             for grant in self.grants

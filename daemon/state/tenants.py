@@ -10,7 +10,7 @@ from typing import Any
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant
 from proto.oidc_pb2 import OidcRule
-from proto.rules.roles import ROLES, Verb, role_name
+from proto.rules.roles import Verb, verbs_of
 from raft.store import Store
 from raft.view import whole
 from spec.app import DEFAULT_TENANT
@@ -57,7 +57,7 @@ def deployed_to(grants: Sequence[Grant]) -> set[str]:
     """Tenants in which a limited caller with these grants may deploy; "" stands for all."""
     if any(grant.role == ROLE_ADMIN and not grant.tenant for grant in grants):
         return set()
-    return {grant.tenant for grant in grants if Verb.DEPLOY in ROLES.get(role_name(grant.role), ())}
+    return {grant.tenant for grant in grants if Verb.DEPLOY in verbs_of(grant.role)}
 
 
 class Strictness:

@@ -24,11 +24,17 @@ ROLES: dict[str, frozenset[Verb]] = {
 }
 # In KIND/NAME of `auth can-i`: kinds whose objects may belong to a tenant rather than to one of its apps.
 SHARED_KINDS = ("secret", "config", "volume", "network", "registry", "policy", "webhook", "image")
+_NAMES = dict(enumerate(ROLES, start=1))
 
 
 def role_name(number: int) -> str:
     """Of a value of Role; empty for one that this build does not know, which may do nothing."""
-    return list(ROLES)[number - 1] if 0 < number <= len(ROLES) else ""
+    return _NAMES.get(number, "")
+
+
+def verbs_of(number: int) -> frozenset[Verb]:
+    """Of a value of Role."""
+    return ROLES.get(role_name(number), frozenset())
 
 
 def least_role(verb: Verb) -> str:
