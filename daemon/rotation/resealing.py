@@ -53,11 +53,12 @@ def check_seals(identity: Identity, store: Store, builder: TransactionBuilder) -
     """Raises Refused for a change that a slow call sealed under a key that has been dropped since."""
     if not any(cluster.rotation.key_replaced_unix_ms for cluster in store.table(objects.Cluster)):
         return
-    for change in builder.changes(store.get, _SEALED_BY_CALLS):
-        if change.after is not None and _unopened(change.after, identity.cluster_id, cluster_key_for(store, identity)):
-            raise Refused(
-                "the cluster key was replaced during this call; nothing was changed: try again", Kind.UNAVAILABLE
-            )
+    written = [change.after for change in builder.changes(store.get, _SEALED_BY_CALLS) if change.after is not None]
+    if not written:
+        return
+    key = cluster_key_for(store, identity)
+    if any(_unopened(each, identity.cluster_id, key) for each in written):
+        raise Refused("the cluster key was replaced during this call; nothing was changed: try again", Kind.UNAVAILABLE)
 
 
 def _unopened(stored: Any, cluster_id: str, key: bytes) -> list[str]:
