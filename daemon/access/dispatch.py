@@ -12,7 +12,6 @@ from daemon.access.filters import check_filter
 from daemon.access.limits import Limits, Meter
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
-from daemon.identity.certificates import PeerKind
 from daemon.ids import id_of
 from daemon.rpc.caller import Caller
 from daemon.rpc.service import CONTROL, Method, Receive, Send
@@ -78,7 +77,7 @@ async def _serve(
 def _qualify_request_id(request: Any, caller: Caller) -> None:
     """A known id marks a repeated request, so two accounts or tenants that both choose `build-1` must not share it.
     Calls that older builds take keep their ids, since a repeat may reach one of those."""
-    account = caller.peer.name if caller.peer is not None and caller.peer.kind is PeerKind.ACCOUNT else ""
+    account = caller.peer.name if caller.peer is not None and caller.has_account else ""
     if getattr(request, "request_id", "") and (account or caller.tenant):
         prefix = id_of(f"{account}/{caller.tenant}")
         request.request_id = prefix + request.request_id.removeprefix(prefix)  # it may be passed on to a new leader

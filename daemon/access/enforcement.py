@@ -54,14 +54,13 @@ class Enforcement:
             yield
             return
         self._memory.check(peer)
-        is_stream = call.method.descriptor.server_streaming or call.method.descriptor.client_streaming
-        if call.caller.has_account and (is_stream or not self._is_admin(peer)):
+        if call.caller.has_account and (call.method.is_stream or not self._is_admin(peer)):
             with trio.move_on_after(2 * CONFIRM_S_MAX):
                 await self._confirm(0 if _may_be_too_new(call) else ADMITTING_STALE_S_MAX)
             if trio.current_time() > self._confirmed_s + ADMITTING_STALE_S_MAX + CONFIRM_S_MAX:
                 may_pass_on = call.method.rule.runs is not Runs.ANY_VOTER
                 raise NotLeading(OUT_OF_TOUCH) if may_pass_on else Refused(OUT_OF_TOUCH, Kind.UNAVAILABLE)
-        if not is_stream:
+        if not call.method.is_stream:
             yield  # the writer checks the rights again for each change
             return
         stream = _Stream(call, call.access.rights)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from daemon.access.admission import Access
 from daemon.access.rights import actor_of
-from daemon.identity.certificates import PeerKind
 from daemon.rpc.caller import Caller
 from daemon.state.history import owner_of_event, predates_tenant
 from proto import objects_pb2 as objects
@@ -40,9 +39,9 @@ def filed_under(store: Store, caller: Caller, rule: Rule, asked: str) -> tuple[s
     """The actor and the tenant of a call's record, also where the caller was revoked. It is never a tenant in which
     the caller has no grant, so that nobody writes into the log of another."""
     peer = caller.peer
-    account = store.get(Account, peer.name) if peer is not None and peer.kind is PeerKind.ACCOUNT else None
+    account = store.get(Account, peer.name) if peer is not None and caller.has_account else None
     if account is None:
-        actor, tenants = caller.actor, set() if peer is not None and peer.kind is PeerKind.ACCOUNT else {""}
+        actor, tenants = caller.actor, set() if caller.has_account else {""}
     else:
         actor, tenants = actor_of(account), {grant.tenant for grant in account.grants}
     exists = asked == DEFAULT_TENANT or store.table(objects.Tenant).unique("name", asked) is not None

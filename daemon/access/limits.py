@@ -149,9 +149,7 @@ class Limits:
         meter = Meter(budgets)
         with contextlib.ExitStack() as stack:
             try:
-                stack.enter_context(
-                    meter.holding(method.descriptor.client_streaming or method.descriptor.server_streaming)
-                )
+                stack.enter_context(meter.holding(method.is_stream))
             except Refused:
                 await trio.sleep(REFUSAL_PAUSE_S)
                 raise

@@ -77,10 +77,15 @@ class Method:
     def reply_class(self) -> type[Message]:
         return GetMessageClass(self.descriptor.output_type)
 
+    @property
+    def is_stream(self) -> bool:
+        """In either direction."""
+        return self.descriptor.client_streaming or self.descriptor.server_streaming
+
     def is_repeatable(self, request: Any) -> bool:
         """Whether a second call does no harm."""
         changes_once = not self.rule.changes or bool(getattr(request, "request_id", ""))
-        return changes_once and not self.descriptor.server_streaming and not self.descriptor.client_streaming
+        return changes_once and not self.is_stream
 
 
 # Runs one rpc instead of the service class (to pass it on to the leader): returns False to run it here.
