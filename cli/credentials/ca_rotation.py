@@ -15,7 +15,7 @@ from cli.failure import EXIT_FAILED, CommandFailed
 from proto.contexts_pb2 import RenewContextRequest
 from proto.control_pb2_grpc import ControlStub
 from proto.process import durable
-from proto.rules.metadata import CA_REPLACED
+from proto.rules.metadata import CA_REPLACED, EXPIRED, REVOKED
 
 JOIN_PORT_DEFAULT = 7445
 _JOIN_PORT = "join-port"  # a file of the context, where the cluster uses another port
@@ -55,7 +55,7 @@ def traded(folder: Path, name: str, pem: Pem, hosts: Sequence[str]) -> Pem:
         ticket = Ticket(addresses=addresses, ca_sha256=fingerprints(pem["ca"])[-1])
         credential = exchange.exchange("", ticket, request).reply.credential
     except exchange.ExchangeRefused as refused:
-        if refused.reply.code not in (CA_REPLACED, "revoked", "expired"):
+        if refused.reply.code not in (CA_REPLACED, REVOKED, EXPIRED):
             return pem
         raise CommandFailed(f"context {name}", f"{refused}; {expiry.WAY_BACK}", EXIT_FAILED) from None
     except (CommandFailed, ValueError):

@@ -18,6 +18,7 @@ from cli.printing import output, words
 from proto.accounts_api_pb2 import CheckAccessRequest, GetCallerRequest
 from proto.formats import keys, tickets
 from proto.process import durable
+from proto.rules.metadata import EXPIRED, REVOKED
 
 _ACCEPT = "accept the invitation"
 
@@ -39,7 +40,7 @@ def accept(options: argparse.Namespace) -> int:
     try:
         answer = exchange.redeem(_ACCEPT, ticket, key)
     except exchange.ExchangeRefused as refused:
-        if refused.reply.code in ("denied", "revoked", "expired"):
+        if refused.reply.code in ("denied", REVOKED, EXPIRED):
             pending.unlink(missing_ok=True)
         raise
     caller = answer.reply.credential.caller

@@ -20,6 +20,7 @@ from proto.rules.metadata import ALL_TENANTS
 from spec.words import duration_text, names_text
 
 FILE_BYTES_MAX = 64 << 10
+_CONDITIONS = ("group", "repository", "branch", "tag", "environment")
 _RULE_HEADINGS = ("RULE", "PROVIDER", "MATCHES", "GRANTS")
 
 
@@ -131,7 +132,7 @@ def remove(options: argparse.Namespace) -> int:
 
 
 def create_rule(options: argparse.Namespace) -> int:
-    given = {name: getattr(options, name) for name in ("group", "repository", "branch", "tag", "environment")}
+    given = {name: getattr(options, name) for name in _CONDITIONS}
     for name, value in given.items():
         if value == "":  # an unset shell variable must not widen the rule
             raise CommandFailed(f"--{name}", "the value is empty", EXIT_USAGE)
@@ -184,7 +185,7 @@ def _type(provider: OidcProvider) -> str:
 
 
 def _rule_row(rule: OidcRule) -> tuple[str, ...]:
-    conditions = {name: getattr(rule, name) for name in ("group", "repository", "branch", "tag", "environment")}
+    conditions = {name: getattr(rule, name) for name in _CONDITIONS}
     pairs = [*conditions.items(), *sorted(rule.claims.items())]
     return (
         rule.meta.name,
