@@ -14,6 +14,7 @@ from proto.rules.roles import Verb, verbs_of
 from raft.store import Store
 from raft.view import whole
 from spec.app import DEFAULT_TENANT
+from spec.volumes.storage import full_name
 from spec.words import for_tenant, in_tenant
 
 
@@ -85,7 +86,7 @@ def host_refusal(node: objects.Node, tenant: str) -> str:
 
 def name_in_cluster(stored: Any) -> str:
     """Of a service, task or volume, for those who look at all tenants."""
-    return in_tenant(f"{stored.app}/{stored.meta.name}".lstrip("/"), stored.meta.tenant)
+    return in_tenant(full_name(stored), stored.meta.tenant)
 
 
 def name_for(tenant: str, task: objects.Task) -> str:

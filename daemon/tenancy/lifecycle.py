@@ -31,6 +31,7 @@ from spec.kinds import Texts
 from spec.problems import At, Findings
 from spec.table import Field
 from spec.tenants import FIRST_QUOTA, OF_ISOLATED, SETTINGS, holder_of
+from spec.volumes.storage import full_name
 from spec.words import names_text, plural
 
 TENANTS_MAX = 1_000
@@ -194,7 +195,7 @@ def _still_there(held: Holdings, name: str) -> Iterator[str]:
     if apps := sorted(app.meta.name for app in held.all(objects.App)):
         listed = names_text(apps, "apps", NAMES_SHOWN_MAX)
         yield f"tenant {name} still has apps ({listed}); remove each with `fairway rm APP --volumes --tenant {name}`"
-    if volumes := sorted(f"{each.app}/{each.meta.name}".lstrip("/") for each in held.all(objects.Volume)):
+    if volumes := sorted(full_name(each) for each in held.all(objects.Volume)):
         listed = names_text(volumes, "volumes", NAMES_SHOWN_MAX)
         yield f"tenant {name} still has volumes ({listed}); remove each with `fairway volume rm NAME --tenant {name}`"
     if len(held.all(objects.Service)) + len(held.all(objects.Task)):
