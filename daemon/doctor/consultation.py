@@ -15,13 +15,13 @@ from daemon.doctor.route_ca_findings_plan import route_ca_findings
 from daemon.identity.certificates import load_certificate, validity_unix_ms
 from daemon.ingress.route_ca import describe
 from daemon.rpc.asking import ask_each
-from daemon.rpc.peers import target
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
 from proto.process import clock
 from proto.process.grpc_trio import call
+from proto.rules.addresses import place_text
 from proto.webhooks_pb2 import Webhook
 
 HOST_S_MAX = 5.0
@@ -108,7 +108,7 @@ class Consultation:
 def why(node: objects.Node, error: grpc.aio.AioRpcError) -> str:
     """Why a host did not answer, to be put behind its name."""
     if error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE):
-        return f"does not answer at {target(node.address, node.api_port)}"
+        return f"does not answer at {place_text(node.address, node.api_port)}"
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
         return "runs a fairwayd that cannot be asked this; is it of an older version?"
     return f"answers: {error.details() or error.code().name.lower()}"

@@ -10,6 +10,7 @@ from daemon.doctor.trace_ends_plan import NAME, OUTSIDE, SERVICE, Source, Target
 from daemon.doctor.trace_walk import REPAIRED, Walk, filters_in_words, milliseconds
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, TaskEnd
+from proto.rules.addresses import place_text
 
 _ANY_ADDRESS = ("0.0.0.0", "[::]")  # noqa: S104 - what a process may listen on
 
@@ -190,7 +191,7 @@ def process(walk: Walk, where: str, target: Target, task: objects.Task, there: P
 def connection(walk: Walk, where: str, target: Target, here: PathObservation, filters_there: Collection[str]) -> None:
     """What a real connection attempt says, which sees everything that was not looked at."""
     for result in here.connects:
-        place = f"[{result.address}]:{result.port}" if ":" in result.address else f"{result.address}:{result.port}"
+        place = place_text(result.address, result.port)
         if result.connected:
             accepts = f"accepts in {milliseconds(result.seconds)}"
             walk.ok("connection", where, f"{place} {'does not refuse' if target.protocol == 'udp' else accepts}")

@@ -9,6 +9,7 @@ import grpc
 
 from proto.host_pb2_grpc import HostStub
 from proto.process.grpc_trio import call
+from proto.rules.addresses import place_text
 from proto.rules.callers import METHODS
 
 MESSAGE_BYTES_MAX = 64 << 20
@@ -49,11 +50,6 @@ OPTIONS: list[tuple[str, int | str]] = [
 ]
 
 
-def target(address: str, port: int) -> str:
-    """gRPC target of an IP address, v6 in brackets."""
-    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
-
-
 def channel_options(node_id: str) -> list[tuple[str, int | str]]:
     return [*OPTIONS, ("grpc.ssl_target_name_override", f"{node_id}.node.fairway")]
 
@@ -69,7 +65,7 @@ class Peers:
 
     def channel(self, node_id: str, address: str, port: int) -> grpc.aio.Channel:
         """The channel to a host; it connects when it is first used. Only from the gRPC thread."""
-        where = target(address, port)
+        where = place_text(address, port)
         known = self._channels.get(node_id)
         if known is not None and known[0] == where:
             return known[1]
@@ -82,7 +78,7 @@ class Peers:
 
     def blocking_channel(self, node_id: str, address: str, port: int) -> grpc.Channel:
         """A new channel for another thread, which closes it. Good for the present `generation`."""
-        return grpc.secure_channel(target(address, port), self._credentials(), options=channel_options(node_id))
+        return grpc.secure_channel(place_text(address, port), self._credentials(), options=channel_options(node_id))
 
     def host(self, node_id: str, address: str, port: int) -> HostStub:
         """The host-to-host service of a host."""

@@ -18,8 +18,9 @@ from grpc_reflection.v1alpha import reflection
 
 from daemon.errors import Kind, Refused
 from daemon.rpc.access import Gate
-from daemon.rpc.peers import MESSAGE_BYTES_MAX, target
+from daemon.rpc.peers import MESSAGE_BYTES_MAX
 from proto.process.grpc_trio import call
+from proto.rules.addresses import place_text
 
 STREAMS_MAX = 4_096  # calls under way at once
 STOP_GRACE_S = 0.5
@@ -74,7 +75,7 @@ async def port_server(
 ) -> AsyncIterator[None]:
     """Serves on a TCP port by mutual TLS. Raises Refused where the port is taken."""
     server = await _server(gate, handlers, names)
-    where = target(address, port)
+    where = place_text(address, port)
     try:
         if server.add_secure_port(where, credentials) == 0:
             raise RuntimeError("the port is taken, or the address is not this host's")

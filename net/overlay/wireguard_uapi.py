@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from net.overlay.wireguard_plan import Observed, Peer
+from proto.rules.addresses import place_text
 
 GET = b"get=1\n\n"
 
@@ -70,7 +71,3 @@ def read_device(answer: bytes) -> Observed:
         elif name == "allowed_ip" and not peers[key].inner:
             peers[key] = peers[key]._replace(inner=value.partition("/")[0])
     return Observed(private_key, port, peers)
-
-
-def place_text(address: str, port: int) -> str:
-    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"

@@ -15,8 +15,9 @@ from daemon.errors import Kind, Refused
 from daemon.identity.certificates import certificate_pem
 from daemon.identity.tls import NodeTls
 from daemon.rpc.access import Gate
-from daemon.rpc.peers import MESSAGE_BYTES_MAX, Peers, channel_options, target
+from daemon.rpc.peers import MESSAGE_BYTES_MAX, Peers, channel_options
 from net.probes.socket import OnNote
+from proto.rules.addresses import place_text
 from tests.simulated.world.simulation import Process, current_process
 from tests.simulated.world.wires.channel import AsyncChannel, BlockingChannel
 from tests.simulated.world.wires.command_line import BackgroundCommand, Command
@@ -115,7 +116,7 @@ class DaemonWires:
         if port in self._owner.host.wires.listeners or not (
             address in ANY_ADDRESS or self.sockets.is_own_address(address)
         ):
-            raise Refused(f"cannot listen on {target(address, port)}", Kind.NOT_POSSIBLE)
+            raise Refused(f"cannot listen on {place_text(address, port)}", Kind.NOT_POSSIBLE)
         async with Server(self._owner, self._nursery, gate, handlers, lambda: _credentials(tls)).serving(port):
             yield
 
@@ -130,7 +131,7 @@ class SimulatedPeers(Peers):
 
     def blocking_channel(self, node_id: str, address: str, port: int) -> BlockingChannel:
         thread = Owner(self._owner.host, current_process())  # it gets its answers while the main loop is stalled
-        return BlockingChannel(thread, target(address, port), self._credentials(), channel_options(node_id))
+        return BlockingChannel(thread, place_text(address, port), self._credentials(), channel_options(node_id))
 
 
 def _credentials(tls: NodeTls) -> Credentials:
