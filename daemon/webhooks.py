@@ -19,13 +19,13 @@ from dataclasses import dataclass
 import certifi
 import trio
 
-from daemon.api.event_log import EventLog, EventQueue
-from daemon.api.events_plan import RECOVERED
 from daemon.audit.index import PAGE_RECORDS, AuditIndex
 from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.identity.field_sealing import opened_field
 from daemon.leader.loops import Loop, changes_to
+from daemon.observe.event_log import EventLog, EventQueue
+from daemon.observe.events_plan import RECOVERED
 from daemon.state import permissions
 from daemon.state.history import owner_of_event
 from daemon.state.tenants import tenant_of

@@ -67,7 +67,6 @@ from daemon.audit.retention import Retention
 from daemon.chaos.experiment import ControlChaos
 from daemon.chaos.on_host import HostFaults
 from daemon.doctor.host_metrics import HostMetrics
-from daemon.doctor.http_metrics import http_metrics
 from daemon.doctor.raft_status import ControlRaft
 from daemon.ingress.leading import IngressKeeper
 from daemon.joining.join_registration import Registration, is_genuine
@@ -76,6 +75,7 @@ from daemon.known_peers import keep_peers_known
 from daemon.leader.loops import Loop, changes_to
 from daemon.maintenance.leading import Maintainer
 from daemon.maintenance.on_host import HostMaintenance
+from daemon.observe.http_metrics import http_metrics
 from daemon.oidc.exchange import OidcExchange
 from daemon.pulling.blob_sending import BlobSending
 from daemon.pulling.wanted_pulls import WantedPulls

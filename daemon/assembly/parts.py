@@ -23,7 +23,6 @@ from daemon.agent.task_files import TaskFolders
 from daemon.agent.task_host import ContainerHost
 from daemon.agent.task_notes import TaskNotes
 from daemon.agent.volume_agent import VolumeAgent
-from daemon.api.event_log import EventLog
 from daemon.api.task_file_contents import read_contents
 from daemon.assembly.leader_link import LeaderLink
 from daemon.assembly.places import Places
@@ -34,7 +33,6 @@ from daemon.config.sections import Config
 from daemon.config.settings import proxy_settings
 from daemon.context import VoterContext, require_voter
 from daemon.doctor.host_doctor import HostDoctor
-from daemon.doctor.metrics import Registry
 from daemon.doctor.subject import Subject
 from daemon.garbage.collector import Collector
 from daemon.garbage.observation import INCOMING
@@ -49,6 +47,8 @@ from daemon.ingress.proxy_agent import ProxyAgent
 from daemon.joining.join_client import renew_by_join_port
 from daemon.joining.join_server import Exchange
 from daemon.machine import Machine
+from daemon.observe.event_log import EventLog
+from daemon.observe.metrics import Registry
 from daemon.pulling.intake import Intake
 from daemon.pulling.pulls import ImagePulls
 from daemon.rpc.peers import Peers

@@ -8,10 +8,10 @@ import trio
 
 from daemon.agent.reports import Reports
 from daemon.doctor.examination import Examiner
-from daemon.doctor.metrics import Registry
 from daemon.doctor.prober import Prober
 from daemon.doctor.subject import Subject
 from daemon.errors import Kind, Refused
+from daemon.observe.metrics import Registry
 from net.errors import NetworkError
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import ExamineReply, ObservePathRequest, PathObservation, ReadMetricsReply

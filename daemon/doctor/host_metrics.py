@@ -7,11 +7,11 @@ import os
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from daemon.doctor.metrics import Family, Sample
 from daemon.doctor.subject import Subject
 from daemon.host.description import fairway_version
 from daemon.host.system import Usage
 from daemon.identity.certificates import validity_unix_ms
+from daemon.observe.metrics import Family, Sample
 from net.differences import KINDS
 from net.errors import NetworkError
 from proto import objects_pb2 as objects

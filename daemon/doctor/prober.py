@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.doctor.metrics import Registry
+from daemon.observe.metrics import Registry
 from net.model import DesiredNetwork, Host
 from net.network import Network
 from net.probes.plan import PEERS_PER_PERIOD_MAX, PERIOD_SECONDS, PathState, ring, sample

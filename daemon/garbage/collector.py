@@ -13,13 +13,13 @@ import trio
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.reports import Reports
 from daemon.config.sections import Config
-from daemon.doctor.metrics import Registry
 from daemon.doctor.subject import Subject
 from daemon.errors import Kind, Refused
 from daemon.garbage import garbage_plan, items_plan
 from daemon.garbage.garbage_plan import FileSystem, GarbagePlan, Going, Item
 from daemon.garbage.observation import INCOMING, Need, Observer
 from daemon.host.disk_space import CONDITION
+from daemon.observe.metrics import Registry
 from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
 from proto.process import beat, durable

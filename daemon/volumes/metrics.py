@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from daemon.doctor.metrics import Family, Sample
+from daemon.observe.metrics import Family, Sample
 from daemon.state.claims import live_copies
 from daemon.volumes.primary import Primary
 from daemon.volumes.role import Host

@@ -18,10 +18,10 @@ import trio.testing
 
 from daemon import webhooks
 from daemon.api.control.objects import ControlObjects
-from daemon.api.event_log import EventLog
-from daemon.api.events_plan import events_of
 from daemon.api.inspecting import inspect
 from daemon.errors import Refused
+from daemon.observe.event_log import EventLog
+from daemon.observe.events_plan import events_of
 from daemon.state.webhooks import confined_problem
 from daemon.webhooks import Answer, WebhookSender, post, wants
 from proto import control_pb2 as control

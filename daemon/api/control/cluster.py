@@ -10,7 +10,6 @@ from daemon import lookup
 from daemon.access.call import Call
 from daemon.access.history import may_see_event
 from daemon.api.control import views
-from daemon.api.event_log import EventLog
 from daemon.commands.nodes import plan_remove_node, plan_update_node
 from daemon.commands.tokens import token_terms
 from daemon.context import VoterContext
@@ -20,6 +19,7 @@ from daemon.identity import tokens
 from daemon.identity.certificates import load_certificate
 from daemon.ids import new_id
 from daemon.leader.writer import Author, swapped
+from daemon.observe.event_log import EventLog
 from daemon.rpc.service import Send
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.api.event_log import EventQueue
+from daemon.observe.event_log import EventQueue
 from proto.objects_pb2 import Event
 
 

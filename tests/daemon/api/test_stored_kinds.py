@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.api.events_plan import events_of
 from daemon.api.inspecting import inspect
+from daemon.observe.events_plan import events_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.schema import KINDS, kind_of_table

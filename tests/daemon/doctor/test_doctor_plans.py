@@ -10,11 +10,11 @@ import pytest
 
 from daemon.doctor.cluster_findings_plan import Answer, ClusterFacts, cluster_findings
 from daemon.doctor.host_findings_plan import HostFacts, drift_in_words, host_findings
-from daemon.doctor.metrics import LABEL_SETS_MAX, Registry
 from daemon.host.facts import Disk
 from daemon.host.neighbours import Neighbours
 from daemon.leader.conditions_plan import CONDITIONS_MAX, merged
 from daemon.leader.report_plan import plan_reports
+from daemon.observe.metrics import LABEL_SETS_MAX, Registry
 from net.differences import DEVICE, Difference
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftMemberView, RaftStatusReply

@@ -8,8 +8,8 @@ import trio
 import trio.testing
 
 from daemon.agent.reports import Reports
-from daemon.doctor.metrics import Registry
 from daemon.doctor.prober import LARGE, OVERLAY, UNDERLAY, Prober
+from daemon.observe.metrics import Registry
 from net.model import DesiredNetwork, Host, NetworkConfig
 from net.network import Network
 from proto import objects_pb2 as objects

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from daemon.api.events_plan import events_of
 from daemon.commands.nodes import plan_remove_node, plan_update_node
 from daemon.identity.authority import cluster_of
 from daemon.ingress import certificates_plan as plan
+from daemon.observe.events_plan import events_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate, Issuer

@@ -5,9 +5,9 @@ from __future__ import annotations
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from daemon.api.events_plan import events_of
 from daemon.commands.services import plan_remove_app, plan_scale
 from daemon.leader.host_state_plan import HostStates
+from daemon.observe.events_plan import events_of
 from daemon.state.endpoints import endpoints, frontends
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects

@@ -7,13 +7,13 @@ import random
 
 import pytest
 
-from daemon.api.events_plan import events_of
 from daemon.commands.rebalance import plan_rebalance
 from daemon.errors import Refused
 from daemon.maintenance import steps_plan as steps
 from daemon.maintenance.forecast_plan import Forecast, Forecaster
 from daemon.maintenance.runs_plan import chosen_nodes, open_runs
 from daemon.maintenance.turns_plan import in_progress
+from daemon.observe.events_plan import events_of
 from daemon.orchestration.balancing.rebalance import Round, plan_rebalancing
 from daemon.state.tasks import alive, gone
 from proto import control_pb2 as control

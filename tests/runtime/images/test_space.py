@@ -14,12 +14,12 @@ import trio
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.reports import Reports
 from daemon.config.sections import Config, ContainerdConfig, GarbageConfig, HostConfig, LogsConfig, StorageConfig
-from daemon.doctor.metrics import Registry
 from daemon.garbage import collector as collecting
 from daemon.garbage.collector import Collector
 from daemon.host.disk_space import Room
 from daemon.host.system import System
 from daemon.host.view import HostView
+from daemon.observe.metrics import Registry
 from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState

@@ -6,11 +6,11 @@ import os
 
 import pytest
 
-from daemon.api.events_plan import events_of
 from daemon.commands.volumes import explain
 from daemon.doctor.cluster_findings_plan import ClusterFacts, cluster_findings
 from daemon.leader.status_plan import StatusMerge
 from daemon.leader.volume_problems import VolumeProblems
+from daemon.observe.events_plan import events_of
 from daemon.orchestration.placement.volume_problems import EXAMINED_MAX, FENCED_MS
 from daemon.volumes.space import is_full
 from daemon.webhooks import wants

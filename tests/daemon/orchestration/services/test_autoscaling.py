@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.api.events_plan import events_of
 from daemon.deploying.deploy import plan_scale
 from daemon.errors import Refused
 from daemon.leader.autoscaler import look, plan_autoscale
+from daemon.observe.events_plan import events_of
 from daemon.orchestration.placement.explain import why
 from daemon.orchestration.services.autoscale import History
 from daemon.orchestration.services.revisions import find_revision, plan_revert

@@ -12,7 +12,7 @@ from itertools import islice, takewhile
 
 import trio
 
-from daemon.api.events_plan import events_of
+from daemon.observe.events_plan import events_of
 from daemon.state.history import owner_of_event
 from proto import objects_pb2 as objects
 from raft.schema import Owner

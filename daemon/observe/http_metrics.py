@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from daemon.doctor.metrics import LABEL_SETS_MAX, Family, Sample
+from daemon.observe.metrics import LABEL_SETS_MAX, Family, Sample
 from net.proxy.traffic import Counts, Flow
 
 

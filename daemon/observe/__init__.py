@@ -1,0 +1,1 @@
+"""Metrics, their history, events and alerts."""
