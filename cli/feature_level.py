@@ -12,6 +12,7 @@ SHIPPING_LEVEL = HTTP_LEVEL = TOKEN_LIMITS_LEVEL = 3
 STORAGE_LEVEL = 4
 DATA_LEVEL = 5
 ACCESS_LEVEL = 6
+MONITORING_LEVEL = 7
 
 
 def level_of(cluster: Cluster, asked: str) -> int:

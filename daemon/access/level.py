@@ -1,4 +1,4 @@
-"""Accounts, tenants, the audit log and rotations wait until no host runs a build without them. Pure."""
+"""A feature waits until no host runs a build without it. Pure."""
 
 from __future__ import annotations
 
@@ -9,10 +9,15 @@ from raft.store import Store
 
 
 def require_access_level(store: Store, what: str) -> None:
-    """`what`: a plural. Older builds take every caller for an admin, and ignore tenants. Raises Refused."""
-    if (level := level_of(store)) < ACCESS_LEVEL:
+    """Older builds take every caller for an admin, and ignore tenants."""
+    require_level(store, ACCESS_LEVEL, what)
+
+
+def require_level(store: Store, needed: int, what: str) -> None:
+    """`what`: a plural. Raises Refused."""
+    if (level := level_of(store)) < needed:
         raise Refused(
-            f"{what} need feature level {ACCESS_LEVEL}, the cluster is at {level}: upgrade or remove the hosts that "
+            f"{what} need feature level {needed}, the cluster is at {level}: upgrade or remove the hosts that "
             "run an older build (`fairway node ls -o wide` shows them)",
             Kind.NOT_POSSIBLE,
         )
