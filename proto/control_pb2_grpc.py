@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
+from proto import alerts_pb2 as proto_dot_alerts__pb2
 from proto import audit_pb2 as proto_dot_audit__pb2
 from proto import budgets_api_pb2 as proto_dot_budgets__api__pb2
 from proto import chaos_pb2 as proto_dot_chaos__pb2
@@ -1138,6 +1139,21 @@ class ControlStub:
                 request_serializer=proto_dot_budgets__api__pb2.RebalanceRequest.SerializeToString,
                 response_deserializer=proto_dot_budgets__api__pb2.RebalanceReply.FromString,
                 _registered_method=True)
+        self.ListAlerts = channel.unary_unary(
+                '/fairway.v1.Control/ListAlerts',
+                request_serializer=proto_dot_alerts__pb2.ListAlertsRequest.SerializeToString,
+                response_deserializer=proto_dot_alerts__pb2.ListAlertsReply.FromString,
+                _registered_method=True)
+        self.CreateSilence = channel.unary_unary(
+                '/fairway.v1.Control/CreateSilence',
+                request_serializer=proto_dot_alerts__pb2.CreateSilenceRequest.SerializeToString,
+                response_deserializer=proto_dot_alerts__pb2.CreateSilenceReply.FromString,
+                _registered_method=True)
+        self.RemoveSilence = channel.unary_unary(
+                '/fairway.v1.Control/RemoveSilence',
+                request_serializer=proto_dot_alerts__pb2.RemoveSilenceRequest.SerializeToString,
+                response_deserializer=proto_dot_alerts__pb2.RemoveSilenceReply.FromString,
+                _registered_method=True)
         self.StartMaintenance = channel.unary_unary(
                 '/fairway.v1.Control/StartMaintenance',
                 request_serializer=proto_dot_maintenance__pb2.StartMaintenanceRequest.SerializeToString,
@@ -1828,6 +1844,24 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListAlerts(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateSilence(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveSilence(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def StartMaintenance(self, request, context):
         """Rolling maintenance of hosts. Inspect lists runs and schedules.
         """
@@ -2381,6 +2415,21 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.Rebalance,
                     request_deserializer=proto_dot_budgets__api__pb2.RebalanceRequest.FromString,
                     response_serializer=proto_dot_budgets__api__pb2.RebalanceReply.SerializeToString,
+            ),
+            'ListAlerts': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListAlerts,
+                    request_deserializer=proto_dot_alerts__pb2.ListAlertsRequest.FromString,
+                    response_serializer=proto_dot_alerts__pb2.ListAlertsReply.SerializeToString,
+            ),
+            'CreateSilence': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateSilence,
+                    request_deserializer=proto_dot_alerts__pb2.CreateSilenceRequest.FromString,
+                    response_serializer=proto_dot_alerts__pb2.CreateSilenceReply.SerializeToString,
+            ),
+            'RemoveSilence': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveSilence,
+                    request_deserializer=proto_dot_alerts__pb2.RemoveSilenceRequest.FromString,
+                    response_serializer=proto_dot_alerts__pb2.RemoveSilenceReply.SerializeToString,
             ),
             'StartMaintenance': grpc.unary_unary_rpc_method_handler(
                     servicer.StartMaintenance,
@@ -5216,6 +5265,87 @@ class Control:
             '/fairway.v1.Control/Rebalance',
             proto_dot_budgets__api__pb2.RebalanceRequest.SerializeToString,
             proto_dot_budgets__api__pb2.RebalanceReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListAlerts(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ListAlerts',
+            proto_dot_alerts__pb2.ListAlertsRequest.SerializeToString,
+            proto_dot_alerts__pb2.ListAlertsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateSilence(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/CreateSilence',
+            proto_dot_alerts__pb2.CreateSilenceRequest.SerializeToString,
+            proto_dot_alerts__pb2.CreateSilenceReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveSilence(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RemoveSilence',
+            proto_dot_alerts__pb2.RemoveSilenceRequest.SerializeToString,
+            proto_dot_alerts__pb2.RemoveSilenceReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -9,6 +9,7 @@ proto/rules/callers.py lists the right that each method needs.
 from collections import abc as _abc
 from grpc import aio as _aio
 from proto import accounts_api_pb2 as _accounts_api_pb2
+from proto import alerts_pb2 as _alerts_pb2
 from proto import audit_pb2 as _audit_pb2
 from proto import budgets_api_pb2 as _budgets_api_pb2
 from proto import chaos_pb2 as _chaos_pb2
@@ -498,6 +499,9 @@ class ControlStub:
     Disallow: _grpc.UnaryUnaryMultiCallable[_permissions_pb2.DisallowRequest, _permissions_pb2.DisallowReply]
     Rebalance: _grpc.UnaryUnaryMultiCallable[_budgets_api_pb2.RebalanceRequest, _budgets_api_pb2.RebalanceReply]
     """Moves tasks from fuller hosts to emptier ones, or says which it would move."""
+    ListAlerts: _grpc.UnaryUnaryMultiCallable[_alerts_pb2.ListAlertsRequest, _alerts_pb2.ListAlertsReply]
+    CreateSilence: _grpc.UnaryUnaryMultiCallable[_alerts_pb2.CreateSilenceRequest, _alerts_pb2.CreateSilenceReply]
+    RemoveSilence: _grpc.UnaryUnaryMultiCallable[_alerts_pb2.RemoveSilenceRequest, _alerts_pb2.RemoveSilenceReply]
     StartMaintenance: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.StartMaintenanceRequest, _maintenance_pb2.StartMaintenanceReply]
     """Rolling maintenance of hosts. Inspect lists runs and schedules."""
     SteerMaintenance: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.SteerMaintenanceRequest, _maintenance_pb2.SteerMaintenanceReply]
@@ -649,6 +653,9 @@ class ControlAsyncStub(ControlStub):
     Disallow: _aio.UnaryUnaryMultiCallable[_permissions_pb2.DisallowRequest, _permissions_pb2.DisallowReply]  # type: ignore[assignment]
     Rebalance: _aio.UnaryUnaryMultiCallable[_budgets_api_pb2.RebalanceRequest, _budgets_api_pb2.RebalanceReply]  # type: ignore[assignment]
     """Moves tasks from fuller hosts to emptier ones, or says which it would move."""
+    ListAlerts: _aio.UnaryUnaryMultiCallable[_alerts_pb2.ListAlertsRequest, _alerts_pb2.ListAlertsReply]  # type: ignore[assignment]
+    CreateSilence: _aio.UnaryUnaryMultiCallable[_alerts_pb2.CreateSilenceRequest, _alerts_pb2.CreateSilenceReply]  # type: ignore[assignment]
+    RemoveSilence: _aio.UnaryUnaryMultiCallable[_alerts_pb2.RemoveSilenceRequest, _alerts_pb2.RemoveSilenceReply]  # type: ignore[assignment]
     StartMaintenance: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.StartMaintenanceRequest, _maintenance_pb2.StartMaintenanceReply]  # type: ignore[assignment]
     """Rolling maintenance of hosts. Inspect lists runs and schedules."""
     SteerMaintenance: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.SteerMaintenanceRequest, _maintenance_pb2.SteerMaintenanceReply]  # type: ignore[assignment]
@@ -1421,6 +1428,27 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_budgets_api_pb2.RebalanceReply, _abc.Awaitable[_budgets_api_pb2.RebalanceReply]]:
         """Moves tasks from fuller hosts to emptier ones, or says which it would move."""
+
+    @_abc_1.abstractmethod
+    def ListAlerts(
+        self,
+        request: _alerts_pb2.ListAlertsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_alerts_pb2.ListAlertsReply, _abc.Awaitable[_alerts_pb2.ListAlertsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def CreateSilence(
+        self,
+        request: _alerts_pb2.CreateSilenceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_alerts_pb2.CreateSilenceReply, _abc.Awaitable[_alerts_pb2.CreateSilenceReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveSilence(
+        self,
+        request: _alerts_pb2.RemoveSilenceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_alerts_pb2.RemoveSilenceReply, _abc.Awaitable[_alerts_pb2.RemoveSilenceReply]]: ...
 
     @_abc_1.abstractmethod
     def StartMaintenance(

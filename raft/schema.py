@@ -17,6 +17,7 @@ from google.protobuf.message import Message
 
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Revocation
+from proto.alerts_pb2 import Alert, Silence
 from proto.audit_pb2 import AuditRecord
 from proto.http_pb2 import Certificate, Fault, Issuer
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
@@ -24,7 +25,7 @@ from proto.oidc_pb2 import OidcProvider, OidcRule
 from proto.packages_pb2 import Signer
 from proto.route_ca_pb2 import RouteAuthority
 from proto.webhooks_pb2 import Webhook
-from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, WORKLOADS_LEVEL
+from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, MONITORING_LEVEL, WORKLOADS_LEVEL
 
 Key = Hashable
 KeysOf = Callable[[Any], tuple[Key, ...]]
@@ -46,7 +47,8 @@ class Kind:
 
     `level`: the feature level (raft/features.py) that a transaction which writes it needs. `secret`: fields that leave
     the voters in no form. `told`: the changes that are events as they are. `for_hosts`: all hosts know all of them, as
-    the item of this name in HostState. What operators call it: spec/stored.py."""
+    the item of this name in HostState. `or_cluster`: those that name no tenant are the cluster's. What operators call
+    it: spec/stored.py."""
 
     message: type[Message]
     table: str
@@ -57,6 +59,15 @@ class Kind:
     secret: tuple[str, ...] = ()
     told: tuple[str, ...] = ()
     for_hosts: str = ""
+    or_cluster: bool = False
+
+    def owner_with(self, tenant: str) -> Owner:
+        """Of an object that names this tenant."""
+        return Owner.CLUSTER if self.or_cluster and not tenant else self.owner
+
+
+def owner_of(stored: Message) -> Owner:
+    return kind_of_message(type(stored)).owner_with(meta_of(stored).tenant)
 
 
 def meta_of(stored: Message) -> objects.Meta:
@@ -281,6 +292,8 @@ KINDS: tuple[Kind, ...] = (
         level=ACCESS_LEVEL,
         secret=("sealed_key", "sealed_next_key"),
     ),
+    Kind(Alert, "alerts", Owner.TENANT, level=MONITORING_LEVEL, or_cluster=True),
+    Kind(Silence, "silences", Owner.TENANT, level=MONITORING_LEVEL, told=(CREATED, REMOVED), or_cluster=True),
     Kind(AuditRecord, "audit", Owner.ADMINS, level=ACCESS_LEVEL),  # never walk it: see daemon/audit/index.py
     Kind(
         objects.Lease,

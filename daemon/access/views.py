@@ -12,7 +12,7 @@ from daemon.state.services import called
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
 from proto.rules.roles import Verb
-from raft.schema import Owner, kind_of_message
+from raft.schema import Owner, owner_of
 from raft.store import Store
 from raft.view import StoreView
 
@@ -46,13 +46,13 @@ def may_use(access: Access, stored: Any) -> bool:
 
 
 def _in_tenants(access: Access, stored: Any) -> Any:
-    if kind_of_message(type(stored)).owner is not Owner.TENANT:
+    if owner_of(stored) is not Owner.TENANT:
         return stored
     return stored if access.reaches(access.tenant_of(stored)) else None
 
 
 def _readable(store: Store, access: Access, stored: Any) -> Any:
-    rights, owner = access.rights, kind_of_message(type(stored)).owner
+    rights, owner = access.rights, owner_of(stored)
     if owner is Owner.TENANT:
         if _in_tenants(access, stored) is None or not may_use(access, stored):
             return None

@@ -14,7 +14,7 @@ from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
 from proto.rules.roles import Verb
 from proto.webhooks_pb2 import Webhook
-from raft.schema import Owner, kind_of_message
+from raft.schema import Owner, owner_of
 from raft.store import Change, Store
 from spec.webhooks import AUDIT
 
@@ -52,7 +52,7 @@ def _check_rights(store: Store, access: Access, changes: Iterable[Change]) -> No
 def _check(access: Access, stored: Any, verb: Verb) -> None:
     rights = access.rights
     of_cluster = isinstance(stored, objects.Tenant) or (isinstance(stored, Webhook) and not stored.confined)
-    if of_cluster or kind_of_message(type(stored)).owner is not Owner.TENANT:
+    if of_cluster or owner_of(stored) is not Owner.TENANT:
         if not rights.is_admin:
             raise rights.refusal(Verb.ADMIN)
         return

@@ -7,7 +7,7 @@ from typing import Any
 
 from daemon.state.files import kind_word
 from proto import objects_pb2 as objects
-from raft.schema import CREATED, REMOVED, UPDATED, Owner, kind_of_message, kind_of_table
+from raft.schema import CREATED, REMOVED, UPDATED, Kind, Owner, kind_of_message, kind_of_table
 from raft.store import Change, Store
 from raft.view import whole
 from spec.stored import WORD_OF, WORDS
@@ -30,7 +30,10 @@ def change_word(change: Change) -> str:
 
 
 def owner_of_event(event: objects.Event) -> Owner:
-    return _owner_of_word(event.kind)
+    if event.kind == "certificate":  # shared with all hosts, and that of the tenant whose route it serves
+        return Owner.TENANT
+    kind = _kind_of_word(event.kind)
+    return kind.owner_with(event.tenant) if kind is not None else Owner.ADMINS
 
 
 def predates_tenant(store: Store, name: str, unix_ms: int) -> bool:
@@ -40,9 +43,6 @@ def predates_tenant(store: Store, name: str, unix_ms: int) -> bool:
 
 
 @cache
-def _owner_of_word(word: str) -> Owner:
-    if word == "certificate":  # shared with all hosts, and that of the tenant whose route it serves
-        return Owner.TENANT
+def _kind_of_word(word: str) -> Kind | None:
     table = WORDS[word].plural if word in WORDS else f"{word.replace('-', '_')}s"
-    kind = kind_of_table("task_files" if table == "files" else table)
-    return kind.owner if kind is not None else Owner.ADMINS
+    return kind_of_table("task_files" if table == "files" else table)

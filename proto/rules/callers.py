@@ -84,7 +84,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         # Viewers
         **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks WatchTasks Why Inspect ListEvents"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListImages InspectImage ListRegistries ListFiles ExplainVolume"),
-        **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes ReadTraffic"),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes ReadTraffic ListAlerts"),
         **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "TracePath", Runs.ANY_VOTER),
         **_reads(Verb.VIEW, Scope.CLUSTER, "ReadSpace GetEncryption"),
@@ -95,6 +95,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.DEPLOY, Scope.TENANT, "DeployApp RemoveApp ScaleService RemoveService SteerRollout"),
         **_changes(Verb.DEPLOY, Scope.TENANT, "RestartTasks TriggerJob LoadImage PullImage TagImage"),
         **_changes(Verb.DEPLOY, Scope.TENANT, "StopTask SignalTasks", Runs.CURRENT_VOTER),
+        **_changes(Verb.DEPLOY, Scope.TENANT, "CreateSilence RemoveSilence"),
         # Developers
         **_reads(Verb.EXEC, Scope.TENANT, "CopyFrom", Runs.CURRENT_VOTER),
         **_changes(Verb.EXEC, Scope.TENANT, "Exec CopyTo Forward", Runs.CURRENT_VOTER),

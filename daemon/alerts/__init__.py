@@ -1,0 +1,1 @@
+"""Alerts: which problems have lasted long enough to tell somebody, and silences."""

@@ -1,0 +1,43 @@
+"""What the fields of alerts and silences mean. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from proto.alerts_pb2 import Alert, Silence
+
+_RANKS = {Alert.STATE_FIRING: 0, Alert.STATE_PENDING: 1}
+
+
+def is_open(alert: Alert) -> bool:
+    return alert.state != Alert.STATE_RESOLVED
+
+
+def is_news(alert: Alert) -> bool:
+    """Whether receivers should hear of it."""
+    return alert.state == Alert.STATE_FIRING and not alert.silenced_by and not alert.explained_by
+
+
+def in_order(alerts: Iterable[Alert]) -> list[Alert]:
+    """Firing, pending, resolved; causes before what they explain; the worst first; the newest first."""
+    return sorted(
+        alerts,
+        key=lambda each: (
+            _RANKS.get(each.state, len(_RANKS)),
+            -each.resolved_unix_ms,
+            bool(each.explained_by),
+            -each.severity,
+            -each.since_unix_ms,
+            each.subject,
+            each.meta.name,
+        ),
+    )
+
+
+def matches(silence: Silence, alert: Alert) -> bool:
+    return (
+        silence.meta.tenant in ("", alert.meta.tenant)
+        and silence.app in ("", alert.app)
+        and silence.alert in ("", alert.meta.name)
+        and silence.subject in ("", alert.subject)
+    )
