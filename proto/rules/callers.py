@@ -86,7 +86,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.TENANT, "ListImages InspectImage ListRegistries ListFiles ExplainVolume"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes ReadTraffic ListAlerts"),
         **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage", Runs.CURRENT_VOTER),
-        **_reads(Verb.VIEW, Scope.TENANT, "TracePath", Runs.ANY_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "TracePath ReadHistory", Runs.ANY_VOTER),
         **_reads(Verb.VIEW, Scope.CLUSTER, "ReadSpace GetEncryption"),
         **_reads(Verb.VIEW, Scope.CLUSTER, "RaftStatus Doctor ReadMetrics", Runs.ANY_VOTER),
         # Deployers
@@ -119,12 +119,12 @@ METHODS: dict[str, dict[str, Rule]] = {
     "fairway.v1.Host": {
         **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy ReturnRevocations"),
         **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets ListPoints", changes=False),
-        **_each(HOSTS, "RenewClaims Promise", changes=False),
+        **_each(HOSTS, "RenewClaims Promise KeepSummary", changes=False),
         **_each(
             VOTERS,
             """
             ReadRaft Examine ObservePath ReadPolicyCounts ReadMetrics ReadSpace ReadLog ReadUsage ListProcesses CopyFrom
-            CheckRotation CompareVolume ReadMaintenanceLog VerifyHost ReadTraffic ExportVolume
+            CheckRotation CompareVolume ReadMaintenanceLog VerifyHost ReadTraffic ExportVolume ReadHostHistory
             """,
             changes=False,
         ),
