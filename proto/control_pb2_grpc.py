@@ -16,6 +16,7 @@ from proto import encryption_pb2 as proto_dot_encryption__pb2
 from proto import files_pb2 as proto_dot_files__pb2
 from proto import garbage_pb2 as proto_dot_garbage__pb2
 from proto import hands_pb2 as proto_dot_hands__pb2
+from proto import history_pb2 as proto_dot_history__pb2
 from proto import host_pb2 as proto_dot_host__pb2
 from proto import http_pb2 as proto_dot_http__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
@@ -834,6 +835,11 @@ class ControlStub:
                 request_serializer=proto_dot_hands__pb2.ReadUsageRequest.SerializeToString,
                 response_deserializer=proto_dot_hands__pb2.ReadUsageReply.FromString,
                 _registered_method=True)
+        self.ReadHistory = channel.unary_unary(
+                '/fairway.v1.Control/ReadHistory',
+                request_serializer=proto_dot_history__pb2.ReadHistoryRequest.SerializeToString,
+                response_deserializer=proto_dot_history__pb2.ReadHistoryReply.FromString,
+                _registered_method=True)
         self.ListProcesses = channel.unary_unary(
                 '/fairway.v1.Control/ListProcesses',
                 request_serializer=proto_dot_hands__pb2.ListProcessesRequest.SerializeToString,
@@ -1452,6 +1458,12 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReadUsage(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadHistory(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2110,6 +2122,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ReadUsage,
                     request_deserializer=proto_dot_hands__pb2.ReadUsageRequest.FromString,
                     response_serializer=proto_dot_hands__pb2.ReadUsageReply.SerializeToString,
+            ),
+            'ReadHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadHistory,
+                    request_deserializer=proto_dot_history__pb2.ReadHistoryRequest.FromString,
+                    response_serializer=proto_dot_history__pb2.ReadHistoryReply.SerializeToString,
             ),
             'ListProcesses': grpc.unary_unary_rpc_method_handler(
                     servicer.ListProcesses,
@@ -3618,6 +3635,33 @@ class Control:
             '/fairway.v1.Control/ReadUsage',
             proto_dot_hands__pb2.ReadUsageRequest.SerializeToString,
             proto_dot_hands__pb2.ReadUsageReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ReadHistory',
+            proto_dot_history__pb2.ReadHistoryRequest.SerializeToString,
+            proto_dot_history__pb2.ReadHistoryReply.FromString,
             options,
             channel_credentials,
             insecure,

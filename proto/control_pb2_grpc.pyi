@@ -21,6 +21,7 @@ from proto import encryption_pb2 as _encryption_pb2
 from proto import files_pb2 as _files_pb2
 from proto import garbage_pb2 as _garbage_pb2
 from proto import hands_pb2 as _hands_pb2
+from proto import history_pb2 as _history_pb2
 from proto import host_pb2 as _host_pb2
 from proto import http_pb2 as _http_pb2
 from proto import leaving_pb2 as _leaving_pb2
@@ -417,6 +418,7 @@ class ControlStub:
     RunChaos: _grpc.UnaryStreamMultiCallable[_chaos_pb2.RunChaosRequest, _chaos_pb2.ChaosReport]
     Inspect: _grpc.UnaryUnaryMultiCallable[_hands_pb2.InspectRequest, _hands_pb2.InspectReply]
     ReadUsage: _grpc.UnaryUnaryMultiCallable[_hands_pb2.ReadUsageRequest, _hands_pb2.ReadUsageReply]
+    ReadHistory: _grpc.UnaryUnaryMultiCallable[_history_pb2.ReadHistoryRequest, _history_pb2.ReadHistoryReply]
     ListProcesses: _grpc.UnaryUnaryMultiCallable[_hands_pb2.ListProcessesRequest, _hands_pb2.ListProcessesReply]
     CopyFrom: _grpc.UnaryStreamMultiCallable[_hands_pb2.CopyFromRequest, _hands_pb2.CopyFromReply]
     CopyTo: _grpc.StreamUnaryMultiCallable[_hands_pb2.CopyToRequest, _hands_pb2.CopyToReply]
@@ -571,6 +573,7 @@ class ControlAsyncStub(ControlStub):
     RunChaos: _aio.UnaryStreamMultiCallable[_chaos_pb2.RunChaosRequest, _chaos_pb2.ChaosReport]  # type: ignore[assignment]
     Inspect: _aio.UnaryUnaryMultiCallable[_hands_pb2.InspectRequest, _hands_pb2.InspectReply]  # type: ignore[assignment]
     ReadUsage: _aio.UnaryUnaryMultiCallable[_hands_pb2.ReadUsageRequest, _hands_pb2.ReadUsageReply]  # type: ignore[assignment]
+    ReadHistory: _aio.UnaryUnaryMultiCallable[_history_pb2.ReadHistoryRequest, _history_pb2.ReadHistoryReply]  # type: ignore[assignment]
     ListProcesses: _aio.UnaryUnaryMultiCallable[_hands_pb2.ListProcessesRequest, _hands_pb2.ListProcessesReply]  # type: ignore[assignment]
     CopyFrom: _aio.UnaryStreamMultiCallable[_hands_pb2.CopyFromRequest, _hands_pb2.CopyFromReply]  # type: ignore[assignment]
     CopyTo: _aio.StreamUnaryMultiCallable[_hands_pb2.CopyToRequest, _hands_pb2.CopyToReply]  # type: ignore[assignment]
@@ -980,6 +983,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _hands_pb2.ReadUsageRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_hands_pb2.ReadUsageReply, _abc.Awaitable[_hands_pb2.ReadUsageReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ReadHistory(
+        self,
+        request: _history_pb2.ReadHistoryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_history_pb2.ReadHistoryReply, _abc.Awaitable[_history_pb2.ReadHistoryReply]]: ...
 
     @_abc_1.abstractmethod
     def ListProcesses(

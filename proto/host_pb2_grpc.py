@@ -9,6 +9,7 @@ from proto import chaos_pb2 as proto_dot_chaos__pb2
 from proto import doctor_pb2 as proto_dot_doctor__pb2
 from proto import garbage_pb2 as proto_dot_garbage__pb2
 from proto import hands_pb2 as proto_dot_hands__pb2
+from proto import history_pb2 as proto_dot_history__pb2
 from proto import host_pb2 as proto_dot_host__pb2
 from proto import http_pb2 as proto_dot_http__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
@@ -131,6 +132,16 @@ class HostStub:
                 '/fairway.v1.Host/ReadUsage',
                 request_serializer=proto_dot_hands__pb2.ReadUsageRequest.SerializeToString,
                 response_deserializer=proto_dot_hands__pb2.ReadUsageReply.FromString,
+                _registered_method=True)
+        self.ReadHostHistory = channel.unary_unary(
+                '/fairway.v1.Host/ReadHostHistory',
+                request_serializer=proto_dot_history__pb2.ReadHostHistoryRequest.SerializeToString,
+                response_deserializer=proto_dot_history__pb2.ReadHostHistoryReply.FromString,
+                _registered_method=True)
+        self.KeepSummary = channel.unary_unary(
+                '/fairway.v1.Host/KeepSummary',
+                request_serializer=proto_dot_history__pb2.KeepSummaryRequest.SerializeToString,
+                response_deserializer=proto_dot_history__pb2.KeepSummaryReply.FromString,
                 _registered_method=True)
         self.ListProcesses = channel.unary_unary(
                 '/fairway.v1.Host/ListProcesses',
@@ -371,6 +382,19 @@ class HostServicer:
 
     def ReadUsage(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadHostHistory(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def KeepSummary(self, request, context):
+        """The callee keeps a summary of the history of the caller.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -621,6 +645,16 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.ReadUsage,
                     request_deserializer=proto_dot_hands__pb2.ReadUsageRequest.FromString,
                     response_serializer=proto_dot_hands__pb2.ReadUsageReply.SerializeToString,
+            ),
+            'ReadHostHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadHostHistory,
+                    request_deserializer=proto_dot_history__pb2.ReadHostHistoryRequest.FromString,
+                    response_serializer=proto_dot_history__pb2.ReadHostHistoryReply.SerializeToString,
+            ),
+            'KeepSummary': grpc.unary_unary_rpc_method_handler(
+                    servicer.KeepSummary,
+                    request_deserializer=proto_dot_history__pb2.KeepSummaryRequest.FromString,
+                    response_serializer=proto_dot_history__pb2.KeepSummaryReply.SerializeToString,
             ),
             'ListProcesses': grpc.unary_unary_rpc_method_handler(
                     servicer.ListProcesses,
@@ -1202,6 +1236,60 @@ class Host:
             '/fairway.v1.Host/ReadUsage',
             proto_dot_hands__pb2.ReadUsageRequest.SerializeToString,
             proto_dot_hands__pb2.ReadUsageReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadHostHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/ReadHostHistory',
+            proto_dot_history__pb2.ReadHostHistoryRequest.SerializeToString,
+            proto_dot_history__pb2.ReadHostHistoryReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def KeepSummary(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/KeepSummary',
+            proto_dot_history__pb2.KeepSummaryRequest.SerializeToString,
+            proto_dot_history__pb2.KeepSummaryReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -13,6 +13,7 @@ from proto import chaos_pb2 as _chaos_pb2
 from proto import doctor_pb2 as _doctor_pb2
 from proto import garbage_pb2 as _garbage_pb2
 from proto import hands_pb2 as _hands_pb2
+from proto import history_pb2 as _history_pb2
 from proto import host_pb2 as _host_pb2
 from proto import http_pb2 as _http_pb2
 from proto import leaving_pb2 as _leaving_pb2
@@ -120,6 +121,9 @@ class HostStub:
     SignalTask: _grpc.UnaryUnaryMultiCallable[_hands_pb2.SignalTasksRequest, _hands_pb2.SignalTasksReply]
     HoldFault: _grpc.UnaryStreamMultiCallable[_chaos_pb2.HoldFaultRequest, _chaos_pb2.HoldFaultReply]
     ReadUsage: _grpc.UnaryUnaryMultiCallable[_hands_pb2.ReadUsageRequest, _hands_pb2.ReadUsageReply]
+    ReadHostHistory: _grpc.UnaryUnaryMultiCallable[_history_pb2.ReadHostHistoryRequest, _history_pb2.ReadHostHistoryReply]
+    KeepSummary: _grpc.UnaryUnaryMultiCallable[_history_pb2.KeepSummaryRequest, _history_pb2.KeepSummaryReply]
+    """The callee keeps a summary of the history of the caller."""
     ListProcesses: _grpc.UnaryUnaryMultiCallable[_hands_pb2.ListProcessesRequest, _hands_pb2.ListProcessesReply]
     CopyFrom: _grpc.UnaryStreamMultiCallable[_hands_pb2.CopyFromRequest, _hands_pb2.CopyFromReply]
     CopyTo: _grpc.StreamUnaryMultiCallable[_hands_pb2.CopyToRequest, _hands_pb2.CopyToReply]
@@ -198,6 +202,9 @@ class HostAsyncStub(HostStub):
     SignalTask: _aio.UnaryUnaryMultiCallable[_hands_pb2.SignalTasksRequest, _hands_pb2.SignalTasksReply]  # type: ignore[assignment]
     HoldFault: _aio.UnaryStreamMultiCallable[_chaos_pb2.HoldFaultRequest, _chaos_pb2.HoldFaultReply]  # type: ignore[assignment]
     ReadUsage: _aio.UnaryUnaryMultiCallable[_hands_pb2.ReadUsageRequest, _hands_pb2.ReadUsageReply]  # type: ignore[assignment]
+    ReadHostHistory: _aio.UnaryUnaryMultiCallable[_history_pb2.ReadHostHistoryRequest, _history_pb2.ReadHostHistoryReply]  # type: ignore[assignment]
+    KeepSummary: _aio.UnaryUnaryMultiCallable[_history_pb2.KeepSummaryRequest, _history_pb2.KeepSummaryReply]  # type: ignore[assignment]
+    """The callee keeps a summary of the history of the caller."""
     ListProcesses: _aio.UnaryUnaryMultiCallable[_hands_pb2.ListProcessesRequest, _hands_pb2.ListProcessesReply]  # type: ignore[assignment]
     CopyFrom: _aio.UnaryStreamMultiCallable[_hands_pb2.CopyFromRequest, _hands_pb2.CopyFromReply]  # type: ignore[assignment]
     CopyTo: _aio.StreamUnaryMultiCallable[_hands_pb2.CopyToRequest, _hands_pb2.CopyToReply]  # type: ignore[assignment]
@@ -375,6 +382,21 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         request: _hands_pb2.ReadUsageRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_hands_pb2.ReadUsageReply, _abc.Awaitable[_hands_pb2.ReadUsageReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ReadHostHistory(
+        self,
+        request: _history_pb2.ReadHostHistoryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_history_pb2.ReadHostHistoryReply, _abc.Awaitable[_history_pb2.ReadHostHistoryReply]]: ...
+
+    @_abc_1.abstractmethod
+    def KeepSummary(
+        self,
+        request: _history_pb2.KeepSummaryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_history_pb2.KeepSummaryReply, _abc.Awaitable[_history_pb2.KeepSummaryReply]]:
+        """The callee keeps a summary of the history of the caller."""
 
     @_abc_1.abstractmethod
     def ListProcesses(
