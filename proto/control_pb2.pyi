@@ -1788,19 +1788,24 @@ class ListEventsRequest(_message.Message):
     FOLLOW_FIELD_NUMBER: _builtins.int
     APP_FIELD_NUMBER: _builtins.int
     SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
+    UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     follow: _builtins.bool
     app: _builtins.str
     since_unix_ms: _builtins.int
+    """0: the newest 10,000"""
+    until_unix_ms: _builtins.int
+    """0: no end"""
     def __init__(
         self,
         *,
         follow: _builtins.bool = ...,
         app: _builtins.str = ...,
         since_unix_ms: _builtins.int = ...,
+        until_unix_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "follow", b"follow", "since_unix_ms", b"since_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "follow", b"follow", "since_unix_ms", b"since_unix_ms", "until_unix_ms", b"until_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2626,7 +2626,7 @@ Global___Lease: _TypeAlias = Lease  # noqa: Y015
 
 @_typing.final
 class Event(_message.Message):
-    """derived from changes by every voter; not stored"""
+    """derived from changes by every voter, and kept outside the store"""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -41,6 +41,7 @@ from daemon.api.control.rotation import ControlRotation
 from daemon.api.control.routes import ControlRoutes
 from daemon.api.control.secrets import ControlFiles
 from daemon.api.control.standalone import ControlStandalone
+from daemon.api.control.summaries import ControlSummaries
 from daemon.api.control.task_access import ControlTaskAccess
 from daemon.api.control.tasks import ControlTasks
 from daemon.api.control.tenants import ControlTenants
@@ -362,6 +363,7 @@ def chaos(parts: Parts) -> Iterator[Feature]:
 def events(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is not None:
         log = parts.events
+        yield Feature(control_handlers=[ControlSummaries()])
         yield Feature(side_loops={"events": partial(log.run, voter.store), "webhooks": WebhookSender(voter, log).run})
 
 

@@ -87,6 +87,8 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes ReadTraffic ListAlerts"),
         **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "TracePath ReadHistory", Runs.ANY_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListSummaries GetOverview Watch", Runs.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "TracePath", Runs.ANY_VOTER),
         **_reads(Verb.VIEW, Scope.CLUSTER, "ReadSpace GetEncryption"),
         **_reads(Verb.VIEW, Scope.CLUSTER, "RaftStatus Doctor ReadMetrics", Runs.ANY_VOTER),
         # Deployers
