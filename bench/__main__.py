@@ -28,6 +28,7 @@ from bench import (
     tenants,
 )
 from bench.ingress import measure as ingress
+from bench.observe import measure as observe
 from bench.raft import measure as raft
 from bench.table import Report
 from bench.volume import measure as volume
@@ -67,6 +68,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "busy": ("CPU and memory for 50 tasks with health checks and logs, beside Docker", busy.measure),
     "volume": ("starts with volumes; fio in a task beside the bare file system", volume.measure),
     "tenants": ("a deploy while another tenant floods the API, beside the same deploy alone", tenants.measure),
+    "observe": (f"monitoring beside its peers; parts: {', '.join(observe.PARTS)}", observe.measure),
     "idle": ("memory and CPU of fairwayd, idle and with 50 tasks, beside dockerd", idle.measure),
 }
 SIDES = ("fairway", "swarm", "containerd", "runc", "etcd", "dnsmasq", "unbound", "haproxy", "nginx", "caddy", "envoy")
@@ -75,6 +77,9 @@ SIDES = ("fairway", "swarm", "containerd", "runc", "etcd", "dnsmasq", "unbound",
 def main() -> int:
     parser = argparse.ArgumentParser(prog="./run bench", description=__doc__)
     parser.add_argument("name", nargs="?", choices=sorted(BENCHMARKS), metavar="NAME")
+    parser.add_argument(
+        "part", nargs="?", choices=list(observe.PARTS), metavar="PART", help="only this part of observe"
+    )
     parser.add_argument("--all", action="store_true", help="all goals in one table; takes about ten minutes")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the result there")
     parser.add_argument("--bar", action="store_true", help="exit with 1 where a bar is missed")
@@ -82,13 +87,20 @@ def main() -> int:
     arguments = parser.parse_args()
     if arguments.all and (arguments.name or arguments.only):
         parser.error("--all chooses benchmarks and sides by itself: leave out NAME and --only")
+    if arguments.part and arguments.name != "observe":
+        parser.error("only observe has parts")
     if arguments.name is None and not arguments.all:
         for name, (text, _) in sorted(BENCHMARKS.items()):
             print(f"{name:12} {text}")
         return 0
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that all that was started is ended
     try:
-        report = goals.measure() if arguments.all else BENCHMARKS[arguments.name][1](arguments.only or list(SIDES))
+        if arguments.all:
+            report = goals.measure()
+        elif arguments.part:
+            report = observe.PARTS[arguments.part]()
+        else:
+            report = BENCHMARKS[arguments.name][1](arguments.only or list(SIDES))
     except LabError as error:
         print(f"bench {arguments.name}: {error}", file=sys.stderr)
         return 2

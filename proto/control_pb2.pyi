@@ -1565,6 +1565,7 @@ class LogsRequest(_message.Message):
     UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     STREAM_FIELD_NUMBER: _builtins.int
     TARGETS_FIELD_NUMBER: _builtins.int
+    SEARCH_FIELD_NUMBER: _builtins.int
     target: _builtins.str
     """task, service or app: NAME, APP/NAME, id"""
     follow: _builtins.bool
@@ -1578,6 +1579,8 @@ class LogsRequest(_message.Message):
     def targets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """besides `target`"""
 
+    @_builtins.property
+    def search(self) -> _host_pb2.LogSearch: ...
     def __init__(
         self,
         *,
@@ -1588,10 +1591,11 @@ class LogsRequest(_message.Message):
         until_unix_ms: _builtins.int = ...,
         stream: _host_pb2.LogStream.ValueType = ...,
         targets: _abc.Iterable[_builtins.str] | None = ...,
+        search: _host_pb2.LogSearch | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["search", b"search"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow", b"follow", "since_unix_ms", b"since_unix_ms", "stream", b"stream", "tail_lines", b"tail_lines", "target", b"target", "targets", b"targets", "until_unix_ms", b"until_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow", b"follow", "search", b"search", "since_unix_ms", b"since_unix_ms", "stream", b"stream", "tail_lines", b"tail_lines", "target", b"target", "targets", b"targets", "until_unix_ms", b"until_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -32,6 +32,7 @@ from proto import route_ca_pb2 as proto_dot_route__ca__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
 from proto import standalone_pb2 as proto_dot_standalone__pb2
 from proto import storage_pb2 as proto_dot_storage__pb2
+from proto import summaries_pb2 as proto_dot_summaries__pb2
 from proto import tenants_api_pb2 as proto_dot_tenants__api__pb2
 from proto import volume_data_pb2 as proto_dot_volume__data__pb2
 from proto import why_pb2 as proto_dot_why__pb2
@@ -940,6 +941,21 @@ class ControlStub:
                 request_serializer=proto_dot_registries__pb2.RemoveRegistryRequest.SerializeToString,
                 response_deserializer=proto_dot_registries__pb2.RemoveRegistryReply.FromString,
                 _registered_method=True)
+        self.ListSummaries = channel.unary_unary(
+                '/fairway.v1.Control/ListSummaries',
+                request_serializer=proto_dot_summaries__pb2.SummaryQuery.SerializeToString,
+                response_deserializer=proto_dot_summaries__pb2.SummaryPage.FromString,
+                _registered_method=True)
+        self.GetOverview = channel.unary_unary(
+                '/fairway.v1.Control/GetOverview',
+                request_serializer=proto_dot_summaries__pb2.GetOverviewRequest.SerializeToString,
+                response_deserializer=proto_dot_summaries__pb2.Overview.FromString,
+                _registered_method=True)
+        self.Watch = channel.unary_stream(
+                '/fairway.v1.Control/Watch',
+                request_serializer=proto_dot_summaries__pb2.WatchRequest.SerializeToString,
+                response_deserializer=proto_dot_summaries__pb2.WatchReply.FromString,
+                _registered_method=True)
         self.ListEvents = channel.unary_stream(
                 '/fairway.v1.Control/ListEvents',
                 request_serializer=proto_dot_control__pb2.ListEventsRequest.SerializeToString,
@@ -1593,6 +1609,25 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListSummaries(self, request, context):
+        """For large clusters and live views; any voter that is up to date answers. See docs/api-lists.md.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetOverview(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Watch(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListEvents(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -2227,6 +2262,21 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RemoveRegistry,
                     request_deserializer=proto_dot_registries__pb2.RemoveRegistryRequest.FromString,
                     response_serializer=proto_dot_registries__pb2.RemoveRegistryReply.SerializeToString,
+            ),
+            'ListSummaries': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListSummaries,
+                    request_deserializer=proto_dot_summaries__pb2.SummaryQuery.FromString,
+                    response_serializer=proto_dot_summaries__pb2.SummaryPage.SerializeToString,
+            ),
+            'GetOverview': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetOverview,
+                    request_deserializer=proto_dot_summaries__pb2.GetOverviewRequest.FromString,
+                    response_serializer=proto_dot_summaries__pb2.Overview.SerializeToString,
+            ),
+            'Watch': grpc.unary_stream_rpc_method_handler(
+                    servicer.Watch,
+                    request_deserializer=proto_dot_summaries__pb2.WatchRequest.FromString,
+                    response_serializer=proto_dot_summaries__pb2.WatchReply.SerializeToString,
             ),
             'ListEvents': grpc.unary_stream_rpc_method_handler(
                     servicer.ListEvents,
@@ -4202,6 +4252,87 @@ class Control:
             '/fairway.v1.Control/RemoveRegistry',
             proto_dot_registries__pb2.RemoveRegistryRequest.SerializeToString,
             proto_dot_registries__pb2.RemoveRegistryReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListSummaries(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ListSummaries',
+            proto_dot_summaries__pb2.SummaryQuery.SerializeToString,
+            proto_dot_summaries__pb2.SummaryPage.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetOverview(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/GetOverview',
+            proto_dot_summaries__pb2.GetOverviewRequest.SerializeToString,
+            proto_dot_summaries__pb2.Overview.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Watch(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/fairway.v1.Control/Watch',
+            proto_dot_summaries__pb2.WatchRequest.SerializeToString,
+            proto_dot_summaries__pb2.WatchReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -37,6 +37,7 @@ from proto import route_ca_pb2 as _route_ca_pb2
 from proto import shipped_pb2 as _shipped_pb2
 from proto import standalone_pb2 as _standalone_pb2
 from proto import storage_pb2 as _storage_pb2
+from proto import summaries_pb2 as _summaries_pb2
 from proto import tenants_api_pb2 as _tenants_api_pb2
 from proto import volume_data_pb2 as _volume_data_pb2
 from proto import why_pb2 as _why_pb2
@@ -443,6 +444,10 @@ class ControlStub:
     UpdateRegistry: _grpc.UnaryUnaryMultiCallable[_registries_pb2.UpdateRegistryRequest, _registries_pb2.UpdateRegistryReply]
     ListRegistries: _grpc.UnaryUnaryMultiCallable[_registries_pb2.ListRegistriesRequest, _registries_pb2.ListRegistriesReply]
     RemoveRegistry: _grpc.UnaryUnaryMultiCallable[_registries_pb2.RemoveRegistryRequest, _registries_pb2.RemoveRegistryReply]
+    ListSummaries: _grpc.UnaryUnaryMultiCallable[_summaries_pb2.SummaryQuery, _summaries_pb2.SummaryPage]
+    """For large clusters and live views; any voter that is up to date answers. See docs/api-lists.md."""
+    GetOverview: _grpc.UnaryUnaryMultiCallable[_summaries_pb2.GetOverviewRequest, _summaries_pb2.Overview]
+    Watch: _grpc.UnaryStreamMultiCallable[_summaries_pb2.WatchRequest, _summaries_pb2.WatchReply]
     ListEvents: _grpc.UnaryStreamMultiCallable[_control_pb2.ListEventsRequest, _objects_pb2.Event]
     ListAudit: _grpc.UnaryStreamMultiCallable[_audit_pb2.ListAuditRequest, _audit_pb2.AuditPage]
     GetAuditRetention: _grpc.UnaryUnaryMultiCallable[_audit_pb2.GetAuditRetentionRequest, _audit_pb2.AuditRetentionReply]
@@ -598,6 +603,10 @@ class ControlAsyncStub(ControlStub):
     UpdateRegistry: _aio.UnaryUnaryMultiCallable[_registries_pb2.UpdateRegistryRequest, _registries_pb2.UpdateRegistryReply]  # type: ignore[assignment]
     ListRegistries: _aio.UnaryUnaryMultiCallable[_registries_pb2.ListRegistriesRequest, _registries_pb2.ListRegistriesReply]  # type: ignore[assignment]
     RemoveRegistry: _aio.UnaryUnaryMultiCallable[_registries_pb2.RemoveRegistryRequest, _registries_pb2.RemoveRegistryReply]  # type: ignore[assignment]
+    ListSummaries: _aio.UnaryUnaryMultiCallable[_summaries_pb2.SummaryQuery, _summaries_pb2.SummaryPage]  # type: ignore[assignment]
+    """For large clusters and live views; any voter that is up to date answers. See docs/api-lists.md."""
+    GetOverview: _aio.UnaryUnaryMultiCallable[_summaries_pb2.GetOverviewRequest, _summaries_pb2.Overview]  # type: ignore[assignment]
+    Watch: _aio.UnaryStreamMultiCallable[_summaries_pb2.WatchRequest, _summaries_pb2.WatchReply]  # type: ignore[assignment]
     ListEvents: _aio.UnaryStreamMultiCallable[_control_pb2.ListEventsRequest, _objects_pb2.Event]  # type: ignore[assignment]
     ListAudit: _aio.UnaryStreamMultiCallable[_audit_pb2.ListAuditRequest, _audit_pb2.AuditPage]  # type: ignore[assignment]
     GetAuditRetention: _aio.UnaryUnaryMultiCallable[_audit_pb2.GetAuditRetentionRequest, _audit_pb2.AuditRetentionReply]  # type: ignore[assignment]
@@ -1134,6 +1143,28 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _registries_pb2.RemoveRegistryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_registries_pb2.RemoveRegistryReply, _abc.Awaitable[_registries_pb2.RemoveRegistryReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListSummaries(
+        self,
+        request: _summaries_pb2.SummaryQuery,
+        context: _ServicerContext,
+    ) -> _typing.Union[_summaries_pb2.SummaryPage, _abc.Awaitable[_summaries_pb2.SummaryPage]]:
+        """For large clusters and live views; any voter that is up to date answers. See docs/api-lists.md."""
+
+    @_abc_1.abstractmethod
+    def GetOverview(
+        self,
+        request: _summaries_pb2.GetOverviewRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_summaries_pb2.Overview, _abc.Awaitable[_summaries_pb2.Overview]]: ...
+
+    @_abc_1.abstractmethod
+    def Watch(
+        self,
+        request: _summaries_pb2.WatchRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_summaries_pb2.WatchReply], _abc.AsyncIterator[_summaries_pb2.WatchReply]]: ...
 
     @_abc_1.abstractmethod
     def ListEvents(

@@ -1014,6 +1014,7 @@ class ReadLogRequest(_message.Message):
     UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     STREAM_FIELD_NUMBER: _builtins.int
     SHARE_FIELD_NUMBER: _builtins.int
+    SEARCH_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     follow: _builtins.bool
     tail_lines: _builtins.int
@@ -1025,6 +1026,8 @@ class ReadLogRequest(_message.Message):
     stream: Global___LogStream.ValueType
     share: _builtins.str
     """of a limited caller: requests with the same one share a rate of reads"""
+    @_builtins.property
+    def search(self) -> Global___LogSearch: ...
     def __init__(
         self,
         *,
@@ -1035,14 +1038,58 @@ class ReadLogRequest(_message.Message):
         until_unix_ms: _builtins.int = ...,
         stream: Global___LogStream.ValueType = ...,
         share: _builtins.str = ...,
+        search: Global___LogSearch | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["search", b"search"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow", b"follow", "share", b"share", "since_unix_ms", b"since_unix_ms", "stream", b"stream", "tail_lines", b"tail_lines", "task_id", b"task_id", "until_unix_ms", b"until_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow", b"follow", "search", b"search", "share", b"share", "since_unix_ms", b"since_unix_ms", "stream", b"stream", "tail_lines", b"tail_lines", "task_id", b"task_id", "until_unix_ms", b"until_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReadLogRequest: _TypeAlias = ReadLogRequest  # noqa: Y015
+
+@_typing.final
+class LogSearch(_message.Message):
+    """Selects lines on the host. Builds before 0.6.0 ignore it: check `LogChunk.searched`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATTERN_FIELD_NUMBER: _builtins.int
+    IGNORE_CASE_FIELD_NUMBER: _builtins.int
+    FIXED_STRING_FIELD_NUMBER: _builtins.int
+    CONTEXT_LINES_FIELD_NUMBER: _builtins.int
+    WHERE_FIELD_NUMBER: _builtins.int
+    NEWEST_FIRST_FIELD_NUMBER: _builtins.int
+    pattern: _builtins.str
+    """RE2, matched against a line without its colour codes; with it, `tail_lines` counts hits"""
+    ignore_case: _builtins.bool
+    fixed_string: _builtins.bool
+    """the pattern is plain text"""
+    context_lines: _builtins.int
+    """before and after each hit; needs a pattern"""
+    newest_first: _builtins.bool
+    """needs a pattern, and no `follow`. The lines of a group stay in their order"""
+    @_builtins.property
+    def where(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """"FIELD=VALUE" or "FIELD!=VALUE" of JSON lines; all must hold"""
+
+    def __init__(
+        self,
+        *,
+        pattern: _builtins.str = ...,
+        ignore_case: _builtins.bool = ...,
+        fixed_string: _builtins.bool = ...,
+        context_lines: _builtins.int = ...,
+        where: _abc.Iterable[_builtins.str] | None = ...,
+        newest_first: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["context_lines", b"context_lines", "fixed_string", b"fixed_string", "ignore_case", b"ignore_case", "newest_first", b"newest_first", "pattern", b"pattern", "where", b"where"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogSearch: _TypeAlias = LogSearch  # noqa: Y015
 
 @_typing.final
 class LogChunk(_message.Message):
@@ -1053,11 +1100,20 @@ class LogChunk(_message.Message):
     LINES_FIELD_NUMBER: _builtins.int
     APP_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
+    SEARCHED_FIELD_NUMBER: _builtins.int
+    INCOMPLETE_FIELD_NUMBER: _builtins.int
+    SCANNED_UNIX_NS_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     task_name: _builtins.str
     app: _builtins.str
     node: _builtins.str
     """name"""
+    searched: _builtins.bool
+    """the request's `search` was applied"""
+    incomplete: _builtins.bool
+    """a part of this task's log was not searched; the line, which has no time, says why"""
+    scanned_unix_ns: _builtins.int
+    """from a host, in a chunk without lines: the search has come this far"""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogLine]: ...
     def __init__(
@@ -1068,10 +1124,13 @@ class LogChunk(_message.Message):
         lines: _abc.Iterable[Global___LogLine] | None = ...,
         app: _builtins.str = ...,
         node: _builtins.str = ...,
+        searched: _builtins.bool = ...,
+        incomplete: _builtins.bool = ...,
+        scanned_unix_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "lines", b"lines", "node", b"node", "task_id", b"task_id", "task_name", b"task_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "incomplete", b"incomplete", "lines", b"lines", "node", b"node", "scanned_unix_ns", b"scanned_unix_ns", "searched", b"searched", "task_id", b"task_id", "task_name", b"task_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1084,20 +1143,34 @@ class LogLine(_message.Message):
     UNIX_NS_FIELD_NUMBER: _builtins.int
     STANDARD_ERROR_FIELD_NUMBER: _builtins.int
     TEXT_FIELD_NUMBER: _builtins.int
+    MATCHES_FIELD_NUMBER: _builtins.int
+    CONTEXT_FIELD_NUMBER: _builtins.int
+    BEGINS_GROUP_FIELD_NUMBER: _builtins.int
     unix_ns: _builtins.int
     standard_error: _builtins.bool
     text: _builtins.bytes
     """without its line end"""
+    context: _builtins.bool
+    """no hit, but near one"""
+    begins_group: _builtins.bool
+    """with context: the first of a run of adjacent lines"""
+    @_builtins.property
+    def matches(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """start and end of each of the first matches, as byte offsets in `text`"""
+
     def __init__(
         self,
         *,
         unix_ns: _builtins.int = ...,
         standard_error: _builtins.bool = ...,
         text: _builtins.bytes = ...,
+        matches: _abc.Iterable[_builtins.int] | None = ...,
+        context: _builtins.bool = ...,
+        begins_group: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["standard_error", b"standard_error", "text", b"text", "unix_ns", b"unix_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begins_group", b"begins_group", "context", b"context", "matches", b"matches", "standard_error", b"standard_error", "text", b"text", "unix_ns", b"unix_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

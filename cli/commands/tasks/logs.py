@@ -12,10 +12,11 @@ from collections.abc import Iterator
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.moments import since_unix_ms
-from cli.printing import log_fields, output, words
+from cli.printing import output, words
 from cli.progress.streams import follow
 from cli.targets import or_app_here
 from proto import control_pb2, control_pb2_grpc, host_pb2
+from proto.rules import log_fields
 from proto.rules.log_place import LogPlace
 
 _COLOURS = ("cyan", "green", "yellow", "magenta", "blue")

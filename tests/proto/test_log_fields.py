@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cli.printing import log_fields
+from proto.rules import log_fields
 
 LINE = b'{"level": "error", "http": {"status": 500}, "a.b": true, "msg": "it broke"}'
 

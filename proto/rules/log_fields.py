@@ -33,7 +33,7 @@ def object_of(text: bytes) -> dict[str, Any] | None:
         return None
     try:
         found = json.loads(text)
-    except ValueError:  # also of bytes that are no UTF-8
+    except (ValueError, RecursionError):  # also of bytes that are no UTF-8
         return None
     return found if isinstance(found, dict) else None
 

@@ -1,0 +1,1 @@
+"""Benchmarks of monitoring: one module for each part."""

@@ -1,0 +1,18 @@
+"""`./run bench observe [PART]`: all parts in one table."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from bench.table import Report
+
+PARTS: dict[str, Callable[[], Report]] = {}
+
+
+def measure(_sides: Sequence[str]) -> Report:
+    report = Report("observe", "Monitoring")
+    for measure_part in PARTS.values():
+        part = measure_part()
+        report.rows += part.rows
+        report.notes += [f"{part.title}.", *part.notes]
+    return report

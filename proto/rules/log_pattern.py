@@ -1,0 +1,110 @@
+"""Regular expressions for log lines. They see a line as a terminal shows it, and take linear time (RE2). Pure."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from typing import Any
+
+PATTERN_BYTES_MAX = 4096
+PROGRAM_INSTRUCTIONS_MAX = 10_000  # the worst case costs this much for each byte of text
+PROGRAM_BYTES_MAX = 2 << 20
+MATCHES_MAX = 32  # in one line; finding all of them can take quadratic time
+
+INVALID = "\x1a"  # stands for a byte that is not UTF-8, so that offsets stay the same
+# Colours and other escape sequences (ECMA-48: CSI, OSC, character sets), and carriage returns.
+_ESCAPE = rb"\x1b(?:\[[0-?]*+[ -/]*+[@-~]|\][^\x07\x1b\n]*+(?:\x07|\x1b\\)|[()][0-~])"
+_ESCAPES = re.compile(_ESCAPE)
+_HIDDEN = re.compile(_ESCAPE + rb"|\r")
+_SURROGATES = re.compile("[\udc80-\udcff]")
+_TOKEN = re.compile(
+    r"""\\Q.*?(?:\\E|\Z) | \\[pPx]\{[^}]*\} | \\[pP]. | \\x.. | \\[0-7]{1,3} | \\.
+    | \[\^?\]?(?:\[:\^?[a-z]+:\]|\\.|[^\]])*+\] | \{\d+,?\d*\} | \(\?P?<\w+> | .""",
+    re.VERBOSE | re.DOTALL,
+)
+
+
+class LogPattern:
+    """May be shared between threads."""
+
+    def __init__(self, pattern: str, *, ignore_case: bool = False, fixed_string: bool = False) -> None:
+        """Raises ValueError, with a message for the user."""
+        if _SURROGATES.search(pattern):
+            raise ValueError("the pattern is not valid UTF-8; write . for any other byte")
+        if len(pattern.encode()) > PATTERN_BYTES_MAX:
+            raise ValueError(f"the pattern is longer than {PATTERN_BYTES_MAX} bytes")
+        if "\n" in pattern:
+            raise ValueError("a pattern matches within one line; write A|B for either of two")
+        pattern = pattern.replace("\ufffd", INVALID)
+        self.source = re.sub(r"[\\.+*?()|\[\]{}^$]", r"\\\g<0>", pattern) if fixed_string else pattern
+        self.ignore_case = ignore_case
+        self._regex = compile_regex(self.source, ignore_case)
+        self.tokens: list[str] = _TOKEN.findall(self.source)  # escapes, classes, counts and single characters
+        if r"\C" in self.tokens:
+            raise ValueError(r"\C is not supported; write . for any character")
+        if self._regex.programsize > PROGRAM_INSTRUCTIONS_MAX:
+            raise ValueError("the pattern is too complex; use smaller counts in {}")
+
+    def matches(self, text: bytes) -> bool:
+        """`text`: one line, without its end."""
+        return self._regex.search(visible(text)) is not None
+
+    def spans(self, text: bytes) -> list[int] | None:
+        """Start and end of the first matches that are not empty, as offsets in `text`. None: it does not match."""
+        shown = visible(text)
+        found = [match.span() for match in itertools.islice(self._regex.finditer(shown), MATCHES_MAX)]
+        if not found:
+            return None
+        offsets = [offset for span in found if span[0] < span[1] for offset in span]
+        return offsets if len(shown) == len(text) else _with_hidden(text, offsets)
+
+
+def compile_regex(source: str, ignore_case: bool) -> Any:
+    """For bytes; never matches a line end. Raises ValueError."""
+    import re2  # an idle daemon does not need it
+
+    options = re2.Options()
+    options.case_sensitive = not ignore_case
+    options.never_nl = options.never_capture = True
+    options.log_errors = False
+    options.max_mem = PROGRAM_BYTES_MAX
+    try:
+        return re2.compile(source.encode(), options)
+    except re2.error as error:
+        reason = error.args[0].decode(errors="replace")
+        raise ValueError(f"not a regular expression in RE2 syntax: {reason}") from None
+    finally:
+        re2.purge()  # its cache would keep 128 programs for ever
+
+
+def visible(text: bytes) -> bytes:
+    """What a pattern is matched against; also of many lines at once."""
+    return without_escapes(as_utf8(text))
+
+
+def without_escapes(text: bytes) -> bytes:
+    if b"\x1b" in text:
+        text = _ESCAPES.sub(b"", text)
+    return text.replace(b"\r", b"") if b"\r" in text else text
+
+
+def as_utf8(text: bytes) -> bytes:
+    """Of the same length."""
+    if not text.isascii():
+        try:
+            text.decode()
+        except UnicodeDecodeError:
+            return _SURROGATES.sub(INVALID, text.decode(errors="surrogateescape")).encode()
+    return text
+
+
+def _with_hidden(text: bytes, offsets: list[int]) -> list[int]:
+    """From offsets in the visible text, starts and ends in turn, to those in `text`."""
+    hidden = _HIDDEN.finditer(text)
+    moved, shift, ahead = [], 0, next(hidden, None)
+    for index, offset in enumerate(offsets):
+        while ahead is not None and ahead.start() + index % 2 <= offset + shift:
+            shift += ahead.end() - ahead.start()
+            ahead = next(hidden, None)
+        moved.append(offset + shift)
+    return moved
