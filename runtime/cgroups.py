@@ -6,7 +6,7 @@ import logging
 import os
 import signal
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,6 +17,9 @@ CGROUP_FOLDER = Path("/sys/fs/cgroup")
 ONLINE_CORES = Path("/sys/devices/system/cpu/online")
 NEEDED_CONTROLLERS = ("cpu", "memory", "pids")
 _SUMMING = threading.Lock()  # or an older sum could be written last
+_READ_BYTES = 1 << 16
+
+Read = Callable[[str], str]  # the content of a group's file by its name; "" where there is none
 
 
 @dataclass(frozen=True)
@@ -37,6 +40,22 @@ class Groups:
     def of(self, container_id: str) -> list[Path]:
         """Folders of one of them; they need not exist."""
         return container_folders(self.host, self.parent, container_id)
+
+    def reader(self, container_id: str) -> Read:
+        relative = f"{self.parent.strip('/')}/{container_id}"
+        if self.host.version == "v2":
+            return lambda name: kernel_text(f"{CGROUP_FOLDER}/{relative}/{name}")
+
+        def read(name: str) -> str:
+            """Where controllers share a hierarchy, as in cpu,cpuacct, each has a link of its own name."""
+            hierarchy = "unified" if name.endswith(".pressure") else name.partition(".")[0]
+            return kernel_text(f"{CGROUP_FOLDER}/{hierarchy}/{relative}/{name}")
+
+        return read
+
+    def interfaces(self, process_id: int) -> str:
+        """The table of interfaces in the network namespace of a container's process; "" where it has ended."""
+        return kernel_text(f"/proc/{process_id}/net/dev")
 
     def holding(self, container_id: str, process_id: int) -> list[Path]:
         """The groups that a process of the container is in, one in each hierarchy. A container that makes groups of
@@ -83,6 +102,23 @@ class Groups:
                 (parent / "memory.low").write_text(str(total))
             except OSError as error:
                 log.warning("reserved memory of tasks is not protected: %s: %s", parent, error)
+
+
+def kernel_text(path: str) -> str:
+    """A file of /proc or /sys, without the overhead of a file object; "" where it cannot be read."""
+    try:
+        descriptor = os.open(path, os.O_RDONLY)
+    except OSError:
+        return ""
+    try:
+        data = b""
+        while block := os.read(descriptor, _READ_BYTES):
+            data += block
+        return data.decode(errors="replace")
+    except OSError:
+        return ""
+    finally:
+        os.close(descriptor)
 
 
 def _protected_bytes(group: Path) -> int:

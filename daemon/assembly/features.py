@@ -348,6 +348,10 @@ def doctor(parts: Parts) -> Iterator[Feature]:
         yield Feature(control_handlers=[ControlDoctor(parts.doctor)])
 
 
+def metrics(parts: Parts) -> Iterator[Feature]:
+    yield Feature(side_loops={"usage": parts.usage.run})
+
+
 def garbage(parts: Parts) -> Iterator[Feature]:
     yield Feature(side_loops={"garbage collection": parts.garbage.run}, host_handlers=[GarbageApi(parts.garbage)])
     if parts.voter is not None:
@@ -389,6 +393,7 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     routes,
     maintenance,
     doctor,
+    metrics,
     garbage,
     chaos,
     events,

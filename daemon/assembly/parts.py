@@ -53,9 +53,11 @@ from daemon.pulling.intake import Intake
 from daemon.pulling.pulls import ImagePulls
 from daemon.rpc.peers import Peers
 from daemon.rpc.trust import Trust
+from daemon.usage.collector import UsageCollector
 from daemon.volumes.keeper import VolumeKeeper
 from daemon.volumes.presence import Presence
 from daemon.volumes.role import Host
+from daemon.volumes.usage import sample_volumes
 from proto.host_pb2 import ReadTaskFilesReply, RenewCertificateReply, RenewCertificateRequest
 from proto.objects_pb2 import Cluster
 from proto.process import clock
@@ -154,6 +156,7 @@ class Parts:
         host = Host(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)
         self.keeper = keeper = VolumeKeeper(host, link.leader, machine.renewal_thread())
         self.presence = Presence(keeper.host, volumes, keeper.open)
+        self.usage = UsageCollector(view, runtime.groups, machine.system, partial(sample_volumes, keeper.host))
 
     def container_host(self) -> ContainerHost:
         """What the agent starts and stops containers by."""

@@ -33,7 +33,7 @@ _TIME_ERROR = 5
 _FULL = frozenset({errno.ENOSPC, errno.EDQUOT})  # another condition
 
 
-def disks(config: Config) -> list[Disk]:
+def disks(config: Config, pools: bool = False) -> list[Disk]:
     """The file systems that fairwayd and containerd write to, each once."""
     places = (
         (config.host.state_folder, "state"),
@@ -41,6 +41,7 @@ def disks(config: Config) -> list[Disk]:
         (config.logs.folder, "logs"),
         (CONTAINERD_FOLDER, "images"),
         (config.host.run_folder, "sockets"),
+        *((pool.path, f"pool {pool.name}") for pool in config.storage.pools if pools),
     )
     found: dict[int, Disk] = {}
     for path, what in places:

@@ -14,6 +14,7 @@ import trio
 from daemon.config.sections import Config
 from daemon.host import facts, neighbours, updates
 from daemon.host.conditions import Readings
+from daemon.host.counters import HostCounters, read_host
 from daemon.host.description import describe_host
 from daemon.host.facts import Disk
 from daemon.host.listeners import HostListeners
@@ -127,6 +128,9 @@ class System:
             *facts.descriptors(),
             *connection_count(),
         )
+
+    def counters(self) -> HostCounters:
+        return read_host(self._config)
 
     def survey(self, address: str, pools: Collection[str]) -> Survey:
         """The host's address and the cluster's pools are empty on a host without a cluster."""

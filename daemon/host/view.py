@@ -8,7 +8,7 @@ the time until the leader is heard.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
@@ -28,6 +28,7 @@ class HostView:
         self.revision = 0
         self.complete = False  # a leader's complete state was seen since this daemon started
         self.names_logs = False  # and it names all logs that are to be kept: an older leader's does not
+        self.status_watchers: list[Callable[[Task, TaskStatus], None]] = []  # get a task as it was, and its new status
         self._items: dict[str, dict[str, HostItem]] = {}  # kind -> key -> item
         self._versions: dict[str, int] = {}  # kind -> counts its changes
         self._withdrawn_at: dict[str, int] = {}  # task id -> revision without a ready endpoint of it
@@ -71,6 +72,8 @@ class HostView:
         """What this host itself knows of a task; the leader does not send it back."""
         before = self._get(f"task/{task_id}")
         if before is not None:
+            for watcher in self.status_watchers:
+                watcher(before.task, status)
             after = HostItem(key=before.key, task=before.task)
             after.task.status.CopyFrom(status)
             self._put(after)

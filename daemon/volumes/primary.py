@@ -59,6 +59,10 @@ class Primary(Role):
         return volume.claim.state == Claim.STATE_ACTIVE and self.report.active and self.leased and not busy
 
     @property
+    def mounted(self) -> bool:
+        return self._used_s is not None
+
+    @property
     def clean(self) -> bool:
         return not self._dirty
 

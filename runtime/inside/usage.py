@@ -1,22 +1,64 @@
 """What a container uses, from its control groups and its network namespace.
 
-Sources: the kernel's Documentation/admin-guide/cgroup-v2.rst and cgroup-v1/{cpuacct,memory,pids,blkio-controller}.rst;
-proc_pid_net(5) for the interfaces' counters, whose first two columns of bytes are received and sent.
+Sources: the kernel's Documentation/admin-guide/cgroup-v2.rst, accounting/psi.rst, scheduler/sched-bwc.rst and
+cgroup-v1/{cpuacct,memory,pids,blkio-controller}.rst; proc_pid_net(5) for the interfaces' counters.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from pathlib import Path
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
 
 import trio
 
 from proto.hands_pb2 import TaskUsage
-from runtime.cgroups import Groups
+from runtime.cgroups import Groups, Read, kernel_text
 from runtime.runtime import Runtime
 
 UNLIMITED_BYTES_MIN = 1 << 60  # version 1 says a number near 2^63 where there is no limit
+
+
+class Traffic(NamedTuple):
+    """Counters of network interfaces."""
+
+    received_bytes: int = 0
+    received_packets: int = 0
+    received_errors: int = 0
+    received_drops: int = 0
+    sent_bytes: int = 0
+    sent_packets: int = 0
+    sent_errors: int = 0
+    sent_drops: int = 0
+
+
+class Pressure(NamedTuple):
+    """Seconds for which at least one process waited for the resource."""
+
+    cpu: float
+    memory: float
+    io: float
+
+
+@dataclass(frozen=True, slots=True)
+class Counters:
+    """Totals since the container was created, and what it holds now. A limit of 0 is none."""
+
+    cpu_s: float = 0.0
+    cpu_periods: int = 0  # in which it wanted to run; counted only with a CPU limit
+    throttled_periods: int = 0
+    throttled_s: float = 0.0
+    memory_bytes: int = 0  # the working set, as in `memory_bytes`
+    memory_anonymous_bytes: int = 0
+    memory_cache_bytes: int = 0
+    memory_limit_bytes: int = 0
+    oom_kills: int = 0  # of any of its processes
+    processes: int = 0  # threads too
+    read_bytes: int = 0
+    written_bytes: int = 0
+    network: Traffic | None = None  # None: not known, or not asked for
+    pressure: Pressure | None = None  # None: the kernel does not count it
 
 
 async def usage_of(runtime: Runtime, container_ids: Collection[str]) -> list[TaskUsage]:
@@ -28,81 +70,104 @@ async def usage_of(runtime: Runtime, container_ids: Collection[str]) -> list[Tas
 
 def read_usage(groups: Groups, container_id: str, process_id: int) -> TaskUsage:
     """Of a running container whose first process is `process_id`; what the kernel does not tell is 0."""
-    folders = [folder for folder in groups.of(container_id) if folder.is_dir()]
-    usage = TaskUsage(task_id=container_id, sampled_ns=time.monotonic_ns())
-    usage.cpu_ns, usage.memory_bytes = cpu_ns(groups, container_id), memory_bytes(groups, container_id)
-    read = _read_v2 if groups.host.version == "v2" else _read_v1
-    read(folders, usage)
-    usage.received_bytes, usage.sent_bytes = network_bytes(_text([Path(f"/proc/{process_id}/net")], "dev"))
-    return usage
+    counters = read_counters(groups, container_id, process_id) or Counters()
+    network = counters.network or Traffic()
+    return TaskUsage(
+        task_id=container_id,
+        sampled_ns=time.monotonic_ns(),
+        cpu_ns=round(counters.cpu_s * 1e9),
+        memory_bytes=counters.memory_bytes,
+        memory_limit_bytes=counters.memory_limit_bytes,
+        processes=counters.processes,
+        received_bytes=network.received_bytes,
+        sent_bytes=network.sent_bytes,
+        read_bytes=counters.read_bytes,
+        written_bytes=counters.written_bytes,
+    )
+
+
+def read_counters(groups: Groups, container_id: str, process_id: int) -> Counters | None:
+    """None where its groups are gone, also halfway: a counter must never fall to 0. Without the network where
+    `process_id` is 0."""
+    read, v2 = groups.reader(container_id), groups.host.version == "v2"
+    cpu, memory = read("cpu.stat"), read("memory.stat")
+    limit = _number(read("memory.max" if v2 else "memory.limit_in_bytes"))
+    read_bytes, written_bytes = _disk_v2(read) if v2 else _disk_v1(read)
+    interfaces = dict(interfaces_of(groups.interfaces(process_id))) if process_id else {}
+    own = [traffic for name, traffic in interfaces.items() if name != "lo"]
+    counters = Counters(
+        cpu_s=(_field(cpu, "usage_usec") * 1000 if v2 else _number(read("cpuacct.usage"))) / 1e9,
+        cpu_periods=_field(cpu, "nr_periods"),
+        throttled_periods=_field(cpu, "nr_throttled"),
+        throttled_s=_field(cpu, "throttled_usec") / 1e6 if v2 else _field(cpu, "throttled_time") / 1e9,
+        memory_bytes=_working_set(read, memory, v2),
+        memory_anonymous_bytes=_field(memory, "anon" if v2 else "total_rss"),
+        memory_cache_bytes=_field(memory, "file" if v2 else "total_cache"),
+        memory_limit_bytes=limit if limit < UNLIMITED_BYTES_MIN else 0,
+        oom_kills=_field(read("memory.events" if v2 else "memory.oom_control"), "oom_kill"),
+        read_bytes=read_bytes,
+        written_bytes=written_bytes,
+        network=Traffic(*map(sum, zip(*own, strict=True))) if interfaces else None,
+        pressure=pressure_of(read("cpu.pressure"), read("memory.pressure"), read("io.pressure")),
+        processes=_number(read("pids.current")),
+    )
+    return counters if counters.cpu_s and memory and read("cpu.stat" if v2 else "cpuacct.usage") else None
 
 
 def cpu_ns(groups: Groups, container_id: str) -> int:
     """CPU time that the container has used since it was made; 0: not known."""
-    folders = groups.of(container_id)
+    read = groups.reader(container_id)
     if groups.host.version == "v2":
-        return _field(_text(folders, "cpu.stat"), "usage_usec") * 1000
-    return _number(_text(folders, "cpuacct.usage"))
+        return _field(read("cpu.stat"), "usage_usec") * 1000
+    return _number(read("cpuacct.usage"))
 
 
 def memory_bytes(groups: Groups, container_id: str) -> int:
     """Without file pages that were not used lately, which the kernel can drop at once; 0: not known."""
-    folders = groups.of(container_id)
-    if groups.host.version == "v2":
-        used, idle = "memory.current", "inactive_file"
-    else:
-        used, idle = "memory.usage_in_bytes", "total_inactive_file"
-    return max(_number(_text(folders, used)) - _field(_text(folders, "memory.stat"), idle), 0)
+    read = groups.reader(container_id)
+    return _working_set(read, read("memory.stat"), groups.host.version == "v2")
 
 
-def network_bytes(text: str) -> tuple[int, int]:
-    """(received, sent) of all interfaces but the loopback, from the content of /proc/PID/net/dev."""
-    received = sent = 0
+def interfaces_of(text: str) -> Iterator[tuple[str, Traffic]]:
+    """From the content of /proc/PID/net/dev."""
     for line in text.splitlines()[2:]:
-        name, _, numbers = line.partition(":")
+        name, _, numbers = line.rpartition(":")
         fields = numbers.split()
-        if name.strip() != "lo" and len(fields) >= 9:
-            received, sent = received + int(fields[0]), sent + int(fields[8])
-    return received, sent
+        if len(fields) >= 12:
+            yield name.strip(), Traffic(*map(int, fields[:4] + fields[8:12]))
 
 
-def _read_v2(folders: Sequence[Path], usage: TaskUsage) -> None:
-    usage.memory_limit_bytes = _number(_text(folders, "memory.max"))
-    usage.processes = _number(_text(folders, "pids.current"))
-    for line in _text(folders, "io.stat").splitlines():
-        fields = dict(each.split("=", 1) for each in line.split()[1:] if "=" in each)
-        usage.read_bytes += int(fields.get("rbytes", 0))
-        usage.written_bytes += int(fields.get("wbytes", 0))
+def pressure_of(cpu: str, memory: str, io: str) -> Pressure | None:
+    """From the three files of a group or of /proc/pressure, whose first line is "some ... total=MICROSECONDS"."""
+    totals = [text.partition("\n")[0].partition("total=")[2] for text in (cpu, memory, io)]
+    return Pressure(*(int(total) / 1e6 for total in totals)) if all(map(str.isdigit, totals)) else None
 
 
-def _read_v1(folders: Sequence[Path], usage: TaskUsage) -> None:
-    limit = _number(_text(folders, "memory.limit_in_bytes"))
-    usage.memory_limit_bytes = limit if limit < UNLIMITED_BYTES_MIN else 0
-    usage.processes = _number(_text(folders, "pids.current"))
-    names = ("blkio.throttle.io_service_bytes_recursive", "blkio.throttle.io_service_bytes")
-    for fields in _rows(next(filter(None, (_text(folders, name) for name in names)), "")):
-        if len(fields) == 3 and fields[1] == "Read":
-            usage.read_bytes += int(fields[2])
-        elif len(fields) == 3 and fields[1] == "Write":
-            usage.written_bytes += int(fields[2])
+def host_pressure() -> Pressure | None:
+    return pressure_of(*(kernel_text(f"/proc/pressure/{name}") for name in Pressure._fields))
 
 
-def _text(folders: Iterable[Path], name: str) -> str:
-    """The first that there is; "" where it is gone."""
-    for folder in folders:
-        try:
-            return (folder / name).read_text()
-        except OSError:
-            continue
-    return ""
+def _working_set(read: Read, statistics: str, v2: bool) -> int:
+    used, idle = ("memory.current", "inactive_file") if v2 else ("memory.usage_in_bytes", "total_inactive_file")
+    return max(_number(read(used)) - _field(statistics, idle), 0)
 
 
-def _rows(text: str) -> Iterator[list[str]]:
-    return (line.split() for line in text.splitlines())
+def _disk_v2(read: Read) -> tuple[int, int]:
+    pairs = [word.partition("=") for word in read("io.stat").split()]
+    read_bytes, written = (sum(int(n) for key, _, n in pairs if key == wanted) for wanted in ("rbytes", "wbytes"))
+    return read_bytes, written
+
+
+def _disk_v1(read: Read) -> tuple[int, int]:
+    text = read("blkio.throttle.io_service_bytes_recursive") or read("blkio.throttle.io_service_bytes")
+    rows = [fields for fields in map(str.split, text.splitlines()) if len(fields) == 3]
+    read_bytes, written = (sum(int(n) for _, kind, n in rows if kind == wanted) for wanted in ("Read", "Write"))
+    return read_bytes, written
 
 
 def _field(text: str, name: str) -> int:
-    return next((int(fields[1]) for fields in _rows(text) if len(fields) == 2 and fields[0] == name), 0)
+    """Of a file with lines of NAME NUMBER."""
+    return _number(f"\n{text}".partition(f"\n{name} ")[2].partition("\n")[0])
 
 
 def _number(text: str) -> int:

@@ -12,7 +12,7 @@ from proto.objects_pb2 import ContainerSpec, Resources
 from runtime import cgroups as cgroup
 from runtime.errors import NotFound
 from runtime.inside.processes import processes_of
-from runtime.inside.usage import network_bytes, read_usage, usage_of
+from runtime.inside.usage import read_counters, read_usage, usage_of
 from runtime.model import LoadedImage, RuntimeSettings
 from runtime.runtime import Runtime
 from tests.runtime.conftest import drive, request_for
@@ -25,9 +25,16 @@ INTERFACES = """Inter-|   Receive                                        |  Tran
 """
 
 
-def test_interfaces_are_added_up_without_the_loopback() -> None:
-    assert network_bytes(INTERFACES) == (12345700, 780)
-    assert network_bytes("") == (0, 0)
+def test_interfaces_are_added_up_without_the_loopback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cgroup, "CGROUP_FOLDER", tmp_path)
+    monkeypatch.setattr(cgroup.Groups, "interfaces", lambda _, process_id: INTERFACES if process_id == 1 else "")
+    (tmp_path / "fairway/id1").mkdir(parents=True)
+    (tmp_path / "fairway/id1/cpu.stat").write_text("usage_usec 1\n")
+    (tmp_path / "fairway/id1/memory.stat").write_text("anon 1\n")
+    groups = cgroup.Groups(cgroup.CgroupHost("v2", (), False), "/fairway")
+    usage, ended = read_usage(groups, "id1", 1), read_counters(groups, "id1", 2)
+    assert (usage.received_bytes, usage.sent_bytes) == (12345700, 780)
+    assert ended is not None and ended.network is None
 
 
 def test_version_2_of_control_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

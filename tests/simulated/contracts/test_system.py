@@ -62,6 +62,10 @@ def test_a_host_describes_itself_within_its_configuration(
     assert usage.disks[0].what == "state" and 0 < usage.disks[0].free_bytes <= usage.disks[0].size_bytes
     assert description.memory_bytes <= usage.memory_bytes and 0 < usage.memory_available_bytes <= usage.memory_bytes
     assert 0 < readings.memory_available <= 1 and not readings.file_systems
+    counters = system.counters()
+    assert counters.cores >= 1 and 0 <= counters.busy_s <= sum(counters.cpu_s.values()) and "idle" in counters.cpu_s
+    assert counters.memory_bytes == usage.memory_bytes and 0 < counters.memory_available_bytes <= usage.memory_bytes
+    assert counters.disks[0].size_bytes == usage.disks[0].size_bytes and "lo" not in counters.interfaces
     used, whole = used_and_whole_bytes(system.statvfs(tmp_path))
     assert 0 < used < whole and system.write_error(tmp_path) == ""
 

@@ -19,7 +19,7 @@ KILLED = 128 + signal.SIGKILL
 
 
 class Container:
-    """Tests may set `cpu_millis`, `memory_bytes` and `connections`, change its files, and `kill` it."""
+    """Tests may set `cpu_millis`, `memory_bytes`, `connections` and the counters, change its files, and `kill` it."""
 
     def __init__(self, containerd: Containerd, request: ContainerRequest, process: Mapping[str, Any]) -> None:
         """`process`: of the OCI specification."""
@@ -42,6 +42,8 @@ class Container:
         self.loopback_only = False
         self.connections = 0
         self.memory_bytes = 1 << 20
+        self.oom_kills = 0  # of processes other than the first
+        self.received_bytes = self.sent_bytes = self.read_bytes = self.written_bytes = 0
         self.files: dict[str, bytes] = {}  # outside its bind mounts
         self.programs: list[Program] = []
         self._containerd = containerd

@@ -18,7 +18,7 @@ from proto import objects_pb2 as objects
 from proto.process.fair_slots import FairSlots
 from runtime import signals
 from runtime.cdi.folders import CdiFolders
-from runtime.cgroups import NEEDED_CONTROLLERS, CgroupHost, Groups
+from runtime.cgroups import NEEDED_CONTROLLERS, CgroupHost, Groups, Read
 from runtime.containerd import connection
 from runtime.containerd.containers import Containers
 from runtime.containerd.events import EventFan
@@ -144,15 +144,29 @@ class SimulatedGroups(Groups):
     containerd: Containerd
 
     def of(self, container_id: str) -> list[Path]:
-        """Writes the container's figures as cgroup v2 has them, for the caller to read."""
+        return []
+
+    def reader(self, container_id: str) -> Read:
+        """The container's figures as cgroup v2 has them."""
         container = self.containerd.containers.get(container_id)
         if container is None or not container.has_task:
-            return []
-        folder = self.containerd.host.folder / "cgroup" / container_id
-        folder.mkdir(parents=True, exist_ok=True)
-        (folder / "cpu.stat").write_text(f"usage_usec {round(container.cpu_s * 1e6)}\n")
-        (folder / "memory.current").write_text(f"{container.memory_bytes}\n")
-        return [folder]
+            return lambda name: ""
+        files = {
+            "cpu.stat": f"usage_usec {round(container.cpu_s * 1e6)}\n",
+            "memory.current": f"{container.memory_bytes}\n",
+            "memory.stat": f"anon {container.memory_bytes}\n",
+            "memory.max": f"{container.request.resources.memory_limit_bytes or 'max'}\n",
+            "memory.events": f"oom 0\noom_kill {container.oom_kills + container.out_of_memory}\n",
+            "pids.current": f"{len(container.programs)}\n",
+            "io.stat": f"8:0 rbytes={container.read_bytes} wbytes={container.written_bytes}\n",
+        }
+        return lambda name: files.get(name, "")
+
+    def interfaces(self, process_id: int) -> str:
+        for each in self.containerd.containers.values():
+            if each.pid == process_id and each.running:
+                return f"\n\neth0: {each.received_bytes} 0 0 0 0 0 0 0 {each.sent_bytes} 0 0 0\n"
+        return ""
 
     def holding(self, container_id: str, process_id: int) -> list[Path]:
         raise NotImplementedError("no process can join the control group of a simulated container")

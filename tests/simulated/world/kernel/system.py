@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from daemon.host.conditions import Readings
+from daemon.host.counters import HostCounters
 from daemon.host.description import capacity, fairway_version, own_permissions
 from daemon.host.facts import Disk
 from daemon.host.neighbours import Neighbours, own_ports
@@ -36,6 +37,7 @@ class SimulatedSystem:
     def __init__(self, host: Host) -> None:
         self.cpu_millis = 4000
         self.memory_bytes = 8 << 30
+        self.busy_millis = 100  # of `cpu_millis`, whatever its containers use
         self.architecture = "amd64"
         self.version = _version()
         self.feature_level = FEATURE_LEVEL
@@ -51,6 +53,7 @@ class SimulatedSystem:
         self.shutting_down = False
         self.containerd_folder = host.folder / "containerd"
         self._host = host
+        self._busy_s, self._counted_s = 0.0, 0.0
         host.on_power_cut.append(self._reset)
 
     def hostname(self) -> str:
@@ -117,6 +120,13 @@ class SimulatedSystem:
         state, free_bytes = self._host.config.host.state_folder, self.disk_bytes - self.disk_used_bytes
         disk = Disk(str(state), "state", free_bytes, self.disk_bytes, INODES, INODES, state.stat().st_dev)
         return Usage([disk], round(self.readings.memory_available * self.memory_bytes), self.memory_bytes)
+
+    def counters(self) -> HostCounters:
+        now_s, usage, cores = self._host.simulation.now_s, self.usage(), self.cpu_millis // 1000
+        self._busy_s += (now_s - self._counted_s) * self.busy_millis / 1000
+        self._counted_s = now_s
+        cpu_s = {"user": self._busy_s, "idle": now_s * cores - self._busy_s}
+        return HostCounters(cores, cpu_s, usage.memory_bytes, usage.memory_available_bytes, usage.disks)
 
     def survey(self, address: str, pools: Collection[str]) -> Survey:
         return Survey(
