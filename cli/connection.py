@@ -142,6 +142,32 @@ class Cluster:
         """Connects now, which also brings a stored context up to date."""
         self._connect(asked)
 
+    def channel(self) -> grpc.Channel:
+        """For a caller that makes its own calls, and names the tenant in them. Raises CommandFailed."""
+        if self._channel is None:
+            self._reload()
+        return self._connect("")
+
+    def successor(self, *, failed: bool) -> Cluster:
+        """A new connection, while the calls on this one go on. After a failure it tries this voter last."""
+        following = Cluster(self.target, for_people=self._for_people, tenant=self.tenant, prompts=self._prompts)
+        following._given_up = self._without_place() if failed else self._given_up
+        return following
+
+    def has_leader(self) -> bool | None:
+        """Whether the voter is still of use, as far as there is a choice. None: it does not answer."""
+        channel, target = self._channel, self.target
+        if channel is None or (self._tunnel is not None and not self._tunnel.is_open):
+            return None
+        if not target.pem:
+            return True
+        try:
+            return _get_context(replace(target, folder=None), self._place, channel).has_leader
+        except grpc.RpcError as error:
+            return is_final(error) or (False if refusal_code(error) else None)
+        except ValueError:  # another thread has closed the channel
+            return None
+
     def ask(self, asked: str, *, repeatable: bool = False) -> control_pb2_grpc.ControlStub:
         """`call` for one request and one reply: `cluster.ask("remove the app").RemoveApp(request)`."""
         return cast("control_pb2_grpc.ControlStub", _Methods(partial(self._ask, asked, repeatable)))
@@ -190,8 +216,11 @@ class Cluster:
     def reconnect(self) -> None:
         """The next call connects anew, to the next address."""
         self.close()
-        self._given_up = [*(each for each in self._given_up if each != self._place), self._place]
+        self._given_up = self._without_place()
         self._reload()
+
+    def _without_place(self) -> list[str]:
+        return [*(each for each in self._given_up if each != self._place), self._place]
 
     def _reload(self) -> None:
         """A command may run for days, while others renew its context."""
@@ -246,10 +275,7 @@ class Cluster:
             return
         if time.monotonic() - self._checked_s < UNCHECKED_SECONDS_MAX:
             return
-        try:
-            usable = _get_context(replace(target, folder=None), self._place, channel).has_leader
-        except grpc.RpcError as error:
-            usable = is_final(error)
+        usable = self.has_leader()
         self._checked_s = time.monotonic()
         if not usable:
             self.reconnect()

@@ -24,6 +24,7 @@ from cli.catalogue.state import STATE
 from cli.catalogue.stored import STORED
 from cli.catalogue.tasks import HANDS
 from cli.catalogue.tenants import TENANTS
+from cli.catalogue.ui import UI
 
 # The headings of `fairway --help`: the commands under each, and the families. What none has is under OTHERS.
 OTHERS = "services, images, secrets and other objects"
@@ -33,7 +34,7 @@ GROUPS = {
         "",
     ),
     "monitoring and debugging": (
-        "ls ps why show logs events audit stats top inspect doctor check metrics status",
+        "ls ps why show logs events audit stats top inspect doctor check metrics status ui",
         "chaos",
     ),
     OTHERS: ("", ""),
@@ -89,6 +90,7 @@ COMMANDS: tuple[Command, ...] = (
     *DOCTOR,
     *POLICY,
     *ROUTES,
+    *UI,
     *TENANTS,
     *BUDGETS,
     *PERMISSIONS,

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from cli import contexts
 from cli.credentials import ca_rotation
@@ -13,6 +14,9 @@ from cli.failure import CommandFailed
 from cli.oidc import sessions
 from cli.transport import ssh
 from cli.transport.addresses import SOCKET_DEFAULT, host_port
+
+if TYPE_CHECKING:
+    from cli.credentials.token_session import TokenSession
 
 
 @dataclass(frozen=True)
@@ -66,7 +70,10 @@ def _token_target(environment: Mapping[str, str]) -> Target:
     if _has_token(environment) and "FAIRWAY_LOGIN" in environment:
         raise CommandFailed("", "FAIRWAY_TOKEN and FAIRWAY_LOGIN are both set; unset one")
     session = TokenSession(environment) if _has_token(environment) else PipelineSession(environment)
+    return session_target(session)
 
+
+def session_target(session: TokenSession) -> Target:
     def refresh(target: Target, outdated: bool = False) -> Target:
         addresses, pem = session.current(outdated=outdated)
         return replace(target, addresses=addresses, pem=pem)

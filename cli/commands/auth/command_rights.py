@@ -16,7 +16,7 @@ _COMMANDS_OF = {
     "config ls, config inspect, net policy ls, net policy show, net policy test, route ls, route test, route logs,"
     "webhook ls, webhook inspect, fault ls, fault inspect",
     "GetCluster": "status, node ls, node show, quota ls, quota show, allow ls, tenant ls, tenant show, volume pools,"
-    "issuer ls, issuer inspect, auth whoami, auth can-i, auth accept, auth login, auth logout, route ca",
+    "ui, issuer ls, issuer inspect, auth whoami, auth can-i, auth accept, auth login, auth logout, route ca",
     "Logs": "logs",
     "ReadUsage": "stats",
     "ListProcesses": "top",

@@ -1,0 +1,66 @@
+"""Connections for the gateway: of a context, a token or a login."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+
+import grpc
+
+from cli.connection import Cluster
+from cli.credentials.token_session import TokenSession
+from cli.failure import EXIT_UNREACHABLE, CommandFailed
+from cli.transport.targets import session_target
+from proto.accounts_api_pb2 import VoterAddress
+from proto.formats import tickets
+from web.failure import Failure, unauthenticated
+
+
+@contextlib.contextmanager
+def as_failures() -> Iterator[None]:
+    """Whatever keeps a reachable cluster from giving a connection is a fault of the credential."""
+    try:
+        yield
+    except CommandFailed as failure:
+        if failure.exit_code == EXIT_UNREACHABLE:
+            raise Failure(grpc.StatusCode.UNAVAILABLE, str(failure)) from None
+        raise unauthenticated(str(failure)) from None
+
+
+class ClusterConnection:
+    """A web.upstream.Connection."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    @property
+    def is_tunnel(self) -> bool:
+        return self._cluster.target.is_ssh
+
+    def open(self) -> grpc.Channel:
+        with as_failures():
+            return self._cluster.channel()
+
+    def has_leader(self) -> bool | None:
+        return self._cluster.has_leader()
+
+    def successor(self, *, failed: bool) -> ClusterConnection:
+        return ClusterConnection(self._cluster.successor(failed=failed))
+
+    def close(self) -> None:
+        self._cluster.close()
+
+
+def with_token(voters: Sequence[VoterAddress], text: str) -> ClusterConnection:
+    """The addresses in a token are ignored: whoever sends one must not choose where this process connects."""
+    try:
+        ticket = tickets.decode(tickets.TOKEN, text)
+    except ValueError as error:
+        raise unauthenticated(str(error)) from None
+    del ticket.addresses[:]
+    ticket.addresses.extend(voters)
+    return ClusterConnection(Cluster(session_target(_SentToken({"token": tickets.encode(tickets.TOKEN, ticket)}))))
+
+
+class _SentToken(TokenSession):
+    variable = "token"

@@ -1,0 +1,98 @@
+"""`fairway ui`: serves the page on this machine, as the context's user."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import signal
+import socket
+import sys
+import threading
+import webbrowser
+from functools import partial
+
+import trio
+
+from cli.commands.ui.connections import ClusterConnection, with_token
+from cli.connection import Cluster, connect
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.transport.addresses import host_port
+from proto.accounts_api_pb2 import GetCallerRequest, VoterAddress
+from proto.contexts_pb2 import GetContextRequest
+from web import server
+from web.files import Files
+from web.loopback import ADDRESS, LoopbackSite
+from web.upstream import Upstream
+
+PORT_DEFAULT = 7480  # a fixed port keeps bookmarks and the page's settings
+_ASKED = "open the web page"
+
+
+def serve(options: argparse.Namespace) -> int:
+    with _listener(options.port) as listener, contextlib.closing(connect(options)) as cluster:
+        about = cluster.read(_ASKED).GetContext(GetContextRequest())
+        caller = cluster.read(_ASKED).GetCaller(GetCallerRequest()).actor if about.has_leader else "the context's user"
+        places = dict.fromkeys([*(cluster.target.addresses if cluster.target.pem else ()), *about.voter_addresses])
+        voters = [
+            VoterAddress(host=host, api_port=port, join_port=about.join_port) for host, port in map(host_port, places)
+        ]
+        unused = [cluster]  # the first session spares an SSH context its second login
+
+        def upstream() -> Upstream:
+            own: Cluster = unused.pop() if unused else cluster.successor(failed=False)
+            return Upstream(ClusterConnection(own), cluster.tenant)
+
+        site = LoopbackSite(listener.getsockname()[1], cluster.target.context, upstream, partial(with_token, voters))
+        trio.run(_serve, site, listener, caller, not options.no_browser)
+    return EXIT_OK
+
+
+def _listener(port: int | None) -> socket.socket:
+    if port is None:
+        with contextlib.suppress(OSError):
+            return socket.create_server((ADDRESS, PORT_DEFAULT))
+    if not 0 <= (port or 0) < 1 << 16:
+        raise CommandFailed("--port", "a port is a number from 1 to 65535, or 0 for any", EXIT_USAGE)
+    try:
+        return socket.create_server((ADDRESS, port or 0))
+    except OSError as error:
+        raise CommandFailed(
+            f"listen on {ADDRESS}:{port}", f"{os.strerror(error.errno or 0)}; choose another --port"
+        ) from None
+
+
+async def _serve(site: LoopbackSite, listener: socket.socket, caller: str, opens_browser: bool) -> None:
+    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(server.serve, site, Files(), listener)
+            print(
+                f"Serving the web page as {caller}. A link works once; Enter prints another, Ctrl-C stops.",
+                file=sys.stderr,
+            )
+            print(site.new_link(), flush=True)
+            if opens_browser:
+                _open_browser(site)
+            token = trio.lowlevel.current_trio_token()
+            threading.Thread(target=_print_links, args=(site, token), daemon=True).start()
+            await anext(signals)
+            nursery.cancel_scope.cancel()
+
+
+def _open_browser(site: LoopbackSite) -> None:
+    if sys.platform != "linux":
+        link = site.new_link()
+    elif any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")):
+        link = site.new_link({os.getuid(), int(os.environ.get("SUDO_UID") or os.getuid())})
+    else:  # a text browser would take the terminal
+        return
+    threading.Thread(target=webbrowser.open, args=(link,), daemon=True).start()
+
+
+def _print_links(site: LoopbackSite, token: trio.lowlevel.TrioToken) -> None:
+    # In the background of a shell, reading the terminal then fails instead of stopping the process.
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTIN])
+    with contextlib.suppress(OSError, trio.RunFinishedError):
+        while typed := os.read(0, 4096):
+            for _ in range(typed.count(b"\n")):
+                trio.from_thread.run_sync(lambda: print(site.new_link(), flush=True), trio_token=token)

@@ -1,0 +1,67 @@
+"""The built files of the page."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+
+from web.failure import not_found
+from web.request import COMPRESSED_BYTES_MIN, Headers, Request, compressed
+
+FOLDER = Path(__file__).with_name("static")
+HTML, CSS = "text/html; charset=utf-8", "text/css; charset=utf-8"
+# Not the module mimetypes, which takes them from the machine.
+_TYPES = {
+    ".html": HTML,
+    ".css": CSS,
+    ".js": "text/javascript; charset=utf-8",
+    ".json": "application/json",
+    ".txt": "text/plain; charset=utf-8",
+    ".svg": "image/svg+xml",
+    ".png": "image/png",
+    ".ico": "image/x-icon",
+    ".woff2": "font/woff2",
+}
+
+
+@dataclass(frozen=True)
+class _File:
+    content: bytes
+    compressed: bytes
+    tag: str
+
+
+class Files:
+    """A request only chooses among the files that were found; it never names a path."""
+
+    def __init__(self, folder: Path = FOLDER) -> None:
+        self._folder = folder
+        self._files: dict[str, _File] = {}
+        self._stamps: dict[Path, int] = {}
+        self._load()
+
+    async def serve(self, request: Request, name: str, headers: Headers | None = None) -> None:
+        """Raises Failure."""
+        self._load()
+        if (file := self._files.get(name)) is None:
+            raise not_found("there is no such file")
+        kind = _TYPES.get(PurePosixPath(name).suffix, "application/octet-stream")
+        headers = {**(headers or {}), "etag": file.tag, "cache-control": "no-cache", "vary": "accept-encoding"}
+        if file.tag in request.header("if-none-match"):
+            await request.respond(304, headers)
+        elif request.accepts_gzip() and len(file.content) >= COMPRESSED_BYTES_MIN:
+            await request.respond(200, {**headers, "content-type": kind, "content-encoding": "gzip"}, file.compressed)
+        else:
+            await request.respond(200, {**headers, "content-type": kind}, file.content)
+
+    def _load(self) -> None:
+        """Follows a new build. Files stay when an upgrade removes them, or the process may no longer read them."""
+        with contextlib.suppress(OSError):
+            for path in self._folder.rglob("*"):
+                if path.is_file() and (stamp := path.stat().st_mtime_ns) != self._stamps.get(path):
+                    content = path.read_bytes()
+                    tag = f'W/"{hashlib.sha256(content).hexdigest()[:32]}"'
+                    self._files[path.relative_to(self._folder).as_posix()] = _File(content, compressed(content, 6), tag)
+                    self._stamps[path] = stamp

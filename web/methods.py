@@ -1,0 +1,57 @@
+"""The methods that the gateway serves: those of Control, from its descriptor. Pure."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+
+from google.protobuf import json_format, message_factory
+from google.protobuf.descriptor import MethodDescriptor
+from grpc import StatusCode
+
+from proto import control_pb2
+from proto.rules.callers import rule_of
+from web.failure import Failure, invalid
+
+PREFIX = "/fairway.v1."
+REQUEST_BYTES_MAX = 16 << 20
+PROBLEM_CHARACTERS_MAX = 1000
+
+
+@dataclass(frozen=True)
+class Method:
+    path: str
+    descriptor: MethodDescriptor
+
+    @property
+    def changes(self) -> bool:
+        return rule_of(self.path).changes
+
+    def request_from_json(self, text: bytes) -> bytes:
+        """An unknown field is an error: a misspelt filter or `dryRun` must not be ignored. Raises Failure."""
+        message = message_factory.GetMessageClass(self.descriptor.input_type)()
+        try:
+            fields = json.loads(text.strip() or b"{}")  # also finds a BOM and UTF-16
+            if not isinstance(fields, dict):
+                raise invalid("the request must be a JSON object")
+            return json_format.ParseDict(fields, message).SerializeToString()
+        except (ValueError, TypeError, RecursionError, json_format.ParseError) as error:
+            problem = str(error)[:PROBLEM_CHARACTERS_MAX]
+            raise invalid(f"the request is not a valid {self.descriptor.input_type.name}: {problem}") from None
+
+    def reply_as_json(self, data: bytes) -> bytes:
+        """On one line."""
+        message = message_factory.GetMessageClass(self.descriptor.output_type).FromString(data)
+        return json.dumps(json_format.MessageToDict(message, always_print_fields_with_no_presence=True)).encode()
+
+
+_CONTROL = control_pb2.DESCRIPTOR.services_by_name["Control"]
+METHODS = {path: Method(path, each) for each in _CONTROL.methods for path in [f"/{_CONTROL.full_name}/{each.name}"]}
+
+
+def method_at(path: str) -> Method:
+    """Raises Failure."""
+    if path not in METHODS:
+        problem = f"there is no such method; the API is at /{_CONTROL.full_name}/METHOD"
+        raise Failure(StatusCode.UNIMPLEMENTED, problem, status=404)
+    return METHODS[path]

@@ -1,0 +1,82 @@
+"""Who is signed in. Sessions exist only in this process's memory, and each calls the cluster as its own user."""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from web.failure import exhausted
+from web.upstream import Upstream
+
+SESSIONS_MAX = 1000
+OWNER_SESSIONS_MAX = 20
+
+
+def now_s() -> float:
+    """Unlike the monotonic clock, it runs while the machine sleeps."""
+    return time.time_ns() / 1e9
+
+
+@dataclass
+class Session:
+    upstream: Upstream
+    owner: str = ""  # the account
+    key: str = field(default="", repr=False)  # that the page must send beside the cookie
+    on_end: Callable[[], None] = lambda: None
+    began_s: float = field(default_factory=now_s)
+    used_s: float = field(default_factory=now_s)
+
+
+class Sessions:
+    """By a secret, of which only the hash is kept."""
+
+    def __init__(self, age_s_max: float, idle_s_max: float) -> None:
+        self.age_s_max, self._idle_s_max = age_s_max, idle_s_max
+        self._sessions: dict[bytes, Session] = {}
+
+    def add(self, secret: str, session: Session) -> None:
+        """An owner with too many sessions loses the one that was unused for longest. Raises Failure."""
+        self.expire()
+        self.end(secret)
+        own = {digest: each for digest, each in self._sessions.items() if each.owner == session.owner}
+        if len(own) >= OWNER_SESSIONS_MAX:
+            self._end(min(own, key=lambda digest: own[digest].used_s))
+        if len(self._sessions) >= SESSIONS_MAX:
+            session.upstream.close()
+            raise exhausted(f"{SESSIONS_MAX} sessions are open; try again later")
+        self._sessions[_digest(secret)] = session
+
+    def find(self, secret: str) -> Session | None:
+        session = self._sessions.get(_digest(secret))
+        if session is None or self._is_over(session):
+            self.end(secret)
+            return None
+        session.used_s = now_s()
+        return session
+
+    def end(self, secret: str) -> None:
+        self._end(_digest(secret))
+
+    def expire(self) -> None:
+        for digest in [digest for digest, each in self._sessions.items() if self._is_over(each)]:
+            self._end(digest)
+
+    def close(self) -> None:
+        for digest in list(self._sessions):
+            self._end(digest)
+
+    def _is_over(self, session: Session) -> bool:
+        if session.upstream.is_busy:
+            session.used_s = now_s()
+        return now_s() - session.began_s > self.age_s_max or now_s() - session.used_s > self._idle_s_max
+
+    def _end(self, digest: bytes) -> None:
+        if (session := self._sessions.pop(digest, None)) is not None:
+            session.upstream.close()
+            session.on_end()
+
+
+def _digest(secret: str) -> bytes:
+    return hashlib.sha256(secret.encode()).digest()

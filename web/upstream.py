@@ -1,0 +1,235 @@
+"""The calls of one identity to the cluster. They share a connection, which moves on when its voter fails."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeVar
+from urllib.parse import quote
+
+import grpc
+import trio
+from grpc import StatusCode
+
+from proto.rules.metadata import CA_REPLACED, EXPIRED, TENANT, TOO_FAST
+from web.failure import Failure, exhausted, unauthenticated
+from web.methods import Method
+
+T = TypeVar("T")
+
+CALLS_MAX = 100  # of one identity at once
+THREADS_MAX = 2000  # each stream has one
+ATTEMPTS_MAX = 3
+RATE_LIMITED_S_MAX = 30.0  # for which a call is sent again while its caller is above the rate limit
+UNCHECKED_S_MAX = 2.0  # after which the voter is checked before a call
+WATCH_INTERVAL_S = 5.0  # between checks while calls are open: a host without power closes no connection
+CONNECTION_S_MAX = 120.0  # for new calls; connecting renews the certificate and the list of voters
+
+_threads = trio.CapacityLimiter(THREADS_MAX)
+
+
+class Connection(Protocol):
+    """To one voter. The methods block."""
+
+    @property
+    def is_tunnel(self) -> bool:
+        """Whether connecting again would be another SSH login."""
+
+    def open(self) -> grpc.Channel:
+        """Raises Failure."""
+
+    def has_leader(self) -> bool | None:
+        """None: the voter does not answer."""
+
+    def successor(self, *, failed: bool) -> Connection:
+        """Not yet open. After a failure it prefers the other voters."""
+
+    def close(self) -> None: ...
+
+
+@dataclass(frozen=True)
+class Call:
+    method: Method
+    tenant: str = ""
+    timeout_s: float | None = None
+
+
+@dataclass
+class _Opened:
+    connection: Connection
+    channel: grpc.Channel
+    opened_s: float
+    checked_s: float
+    calls: int = 0
+    failed: bool = False
+
+
+async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
+    """A cancellation leaves the thread to end by itself."""
+    return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True, limiter=_threads)
+
+
+class Upstream:
+    def __init__(self, connection: Connection, tenant: str = "") -> None:
+        """`tenant`: of the calls that name none."""
+        self._connection, self._tenant = connection, tenant
+        self._opened: _Opened | None = None
+        self._connecting = trio.Lock()
+        self._failure: tuple[float, Failure] | None = None  # the latest to connect
+        self._calls: set[trio.CancelScope] = set()
+        self._closed = False
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._calls)
+
+    def close(self) -> None:
+        """Also ends the open calls."""
+        self._closed = True
+        for scope in self._calls:
+            scope.cancel()
+        self._retire()
+
+    async def connect(self) -> None:
+        """Raises Failure."""
+        await self._current()
+
+    async def call(
+        self, call: Call, request: bytes | Iterator[bytes], deliver: Callable[[bytes], Awaitable[None]]
+    ) -> None:
+        """Passes each reply to `deliver`. Repeats a call that did not begin, and a read that has had no reply yet.
+        Raises Failure."""
+        delivered = False
+
+        async def noted(reply: bytes) -> None:
+            nonlocal delivered
+            delivered = True
+            await deliver(reply)
+
+        attempts, patient_until_s = 0, trio.current_time() + RATE_LIMITED_S_MAX
+        with self._counted(call):
+            while True:
+                async with self._using() as opened:
+                    failure = await self._attempt(opened, call, request, noted)
+                if failure is None:
+                    return
+                lost, outdated = failure.code == StatusCode.UNAVAILABLE, failure.refusal in (EXPIRED, CA_REPLACED)
+                if outdated or (lost and not (failure.refusal and opened.connection.is_tunnel)):
+                    opened.failed = True
+                if failure.refusal == TOO_FAST:  # the daemon pauses before this refusal
+                    again = trio.current_time() < patient_until_s
+                else:
+                    attempts += 1
+                    again = attempts < ATTEMPTS_MAX and (outdated or (lost and not call.method.changes))
+                if not again or delivered or not isinstance(request, bytes):
+                    raise failure
+
+    @contextlib.contextmanager
+    def _counted(self, call: Call) -> Iterator[None]:
+        if len(self._calls) >= CALLS_MAX or not _threads.available_tokens:
+            raise exhausted("too many calls are open; close some tabs or streams")
+        with trio.move_on_after(call.timeout_s or math.inf) as scope:
+            self._calls.add(scope)
+            try:
+                yield
+            finally:
+                self._calls.remove(scope)
+        if scope.cancelled_caught:
+            raise _ended() if self._closed else Failure(StatusCode.DEADLINE_EXCEEDED, "no answer in time")
+
+    async def _attempt(
+        self, opened: _Opened, call: Call, request: bytes | Iterator[bytes], deliver: Callable[[bytes], Awaitable[None]]
+    ) -> Failure | None:
+        tenant = call.tenant or self._tenant
+        try:
+            # On the wire every method is a stream in both directions.
+            method: grpc.StreamStreamMultiCallable[bytes, bytes] = opened.channel.stream_stream(call.method.path)
+            replies = method(
+                iter([request]) if isinstance(request, bytes) else request,
+                timeout=call.timeout_s,
+                metadata=((TENANT, quote(tenant, safe="*")),) if tenant else (),
+            )
+        except ValueError:  # the channel was closed
+            return Failure(StatusCode.UNAVAILABLE, "the connection to the cluster was lost")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch, opened)
+            try:
+                while (reply := await in_thread(next, replies, None)) is not None:
+                    await deliver(reply)
+            except grpc.RpcError as error:
+                return Failure.of(error)
+            finally:
+                replies.cancel()
+                nursery.cancel_scope.cancel()
+        return None
+
+    async def _watch(self, opened: _Opened) -> None:
+        while True:
+            await trio.sleep(WATCH_INTERVAL_S)
+            await self._check(opened, WATCH_INTERVAL_S)
+            if opened is not self._opened or self._is_old(opened):
+                with contextlib.suppress(Failure):
+                    await self._current()  # a login that is not refreshed ends its streams
+
+    async def _check(self, opened: _Opened, unchecked_s_max: float) -> None:
+        if trio.current_time() - opened.checked_s < unchecked_s_max:
+            return
+        opened.checked_s = trio.current_time()
+        has_leader = await in_thread(opened.connection.has_leader)
+        opened.failed |= not has_leader
+        if has_leader is None:  # a voter that only lacks a leader still serves shells and logs
+            opened.connection.close()
+
+    @contextlib.asynccontextmanager
+    async def _using(self) -> AsyncIterator[_Opened]:
+        opened = await self._current()
+        opened.calls += 1
+        try:
+            yield opened
+        finally:
+            opened.calls -= 1
+            if opened is not self._opened and not opened.calls:
+                opened.connection.close()
+
+    async def _current(self) -> _Opened:
+        asked_s = trio.current_time()
+        async with self._connecting:
+            if self._failure is not None and self._failure[0] > asked_s:  # those who waited do not try in turn
+                raise self._failure[1]
+            if (opened := self._opened) is not None and not opened.failed:
+                await self._check(opened, UNCHECKED_S_MAX)
+            if opened is not None and (opened.failed or self._is_old(opened)):
+                self._retire()
+            if self._opened is None and not self._closed:
+                await self._open()
+            if self._closed:
+                self._retire()
+            if self._opened is None:
+                raise _ended()
+            return self._opened
+
+    async def _open(self) -> None:
+        try:
+            with trio.CancelScope(shield=True):  # or the channel would be left open
+                channel = await in_thread(self._connection.open)
+        except Failure as failure:
+            self._failure = trio.current_time(), failure
+            raise
+        self._opened = _Opened(self._connection, channel, trio.current_time(), trio.current_time())
+
+    def _is_old(self, opened: _Opened) -> bool:
+        return not opened.connection.is_tunnel and trio.current_time() - opened.opened_s > CONNECTION_S_MAX
+
+    def _retire(self) -> None:
+        """Its open calls go on."""
+        opened, self._opened = self._opened, None
+        if opened is not None:
+            self._connection = opened.connection.successor(failed=opened.failed)
+            if not opened.calls:
+                opened.connection.close()
+
+
+def _ended() -> Failure:
+    return unauthenticated("the session has ended")

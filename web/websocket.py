@@ -1,0 +1,76 @@
+"""Calls through a WebSocket, for methods that take a stream: browsers cannot send one by HTTP.
+
+Each binary message is one serialized message of the call. A text message from the client ends its stream. The server's
+last message is text, the same JSON that ends a stream of the Connect protocol.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+import trio
+
+from web.connect import end_of_stream
+from web.failure import Failure
+from web.methods import Method
+from web.request import Request
+from web.upstream import Call, Upstream
+
+PROTOCOL = "fairway.v1"
+MESSAGE_BYTES_MAX = 4 << 20
+QUEUED_MESSAGES_MAX = 8
+
+
+async def serve_websocket(request: Request, method: Method, upstream: Upstream) -> None:
+    await _accept(request)
+    sending, receiving = trio.open_memory_channel[bytes](QUEUED_MESSAGES_MAX)
+    token = trio.lowlevel.current_trio_token()
+
+    def messages() -> Iterator[bytes]:
+        """In a thread of gRPC."""
+        with contextlib.suppress(trio.EndOfChannel, trio.ClosedResourceError, trio.RunFinishedError, trio.Cancelled):
+            while True:
+                yield trio.from_thread.run(receiving.receive, trio_token=token)
+
+    async def read() -> None:
+        while (event := await request.receive())["type"] == "websocket.receive":
+            if event.get("bytes") is None:
+                sending.close()
+                continue
+            with contextlib.suppress(trio.ClosedResourceError):
+                await sending.send(event["bytes"])
+        nursery.cancel_scope.cancel()
+
+    async def deliver(reply: bytes) -> None:
+        await request.send({"type": "websocket.send", "bytes": reply})
+
+    with receiving:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(read)
+            try:
+                await upstream.call(Call(method, request.query.get("tenant", "")), messages(), deliver)
+            except Failure as failure:
+                await _end(request, failure)
+            else:
+                await _end(request, None)
+            nursery.cancel_scope.cancel()
+
+
+async def refuse_websocket(request: Request, failure: Failure) -> None:
+    """After the handshake, since a page cannot read the status of one that failed."""
+    if not request.has_begun:
+        await _accept(request)
+    await _end(request, failure)
+
+
+async def _accept(request: Request) -> None:
+    request.has_begun = True
+    await request.receive()
+    offered = PROTOCOL in request.scope["subprotocols"]
+    await request.send({"type": "websocket.accept", "subprotocol": PROTOCOL if offered else None})
+
+
+async def _end(request: Request, failure: Failure | None) -> None:
+    await request.send({"type": "websocket.send", "text": end_of_stream(failure)})
+    await request.send({"type": "websocket.close", "code": 1000})
