@@ -253,7 +253,7 @@ KINDS: tuple[Kind, ...] = (
         Owner.TENANT,
         unique={"name": lambda webhook: _name_in_tenant(webhook) if webhook.confined else _name(webhook)},
         level=COMPOSE_LEVEL,
-        secret=("sealed_url", "sealed_secret"),
+        secret=("sealed_url", "sealed_secret", "sealed_template", "sealed_headers", "sealed_password"),
         told=(CREATED, REMOVED),
     ),
     Kind(

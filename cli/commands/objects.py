@@ -20,7 +20,7 @@ from spec.stored import WORDS
 from spec.table import Field
 
 STDIN_BYTES_MAX = 64 << 10
-_ONLY_IN_JSON = ("confined", "audit_revision")
+_ONLY_IN_JSON = ("confined", "audit_revision", "user", "recipients", "sender", "interval_ms")
 
 
 def create(options: argparse.Namespace) -> int:

@@ -21,7 +21,10 @@ NAMES_MAX = 1_000  # of each kind
 SEALED = {
     "task_files": ("secrets", "change each value where it is used, then `fairway secret rotate NAME FILE`"),
     "registries": ("registry logins", "change the password at the registry, then `fairway registry login`"),
-    "webhooks": ("webhook URLs and secrets", "get a new URL and secret, then remove the webhook and create it again"),
+    "webhooks": (
+        "webhook URLs and secrets",
+        "get a new URL, secret, key or mail password, then remove the webhook and create it again",
+    ),
     "issuers": (
         "ACME account keys",
         "deactivate the account at its server, then remove the issuer and create it again",

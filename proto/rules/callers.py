@@ -106,6 +106,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.MANAGE, Scope.TENANT, "CreateFile RemoveFile CreatePart RemovePart ImportVolume ChangeVolume"),
         **_changes(Verb.MANAGE, Scope.TENANT, "RemoveImage PruneImages UpdateRegistry RemoveRegistry"),
         **_changes(Verb.MANAGE, Scope.TENANT, "ApplyPolicies RemovePolicy CreateObject RemoveObject RunChaos"),
+        **_changes(Verb.MANAGE, Scope.TENANT, "TestWebhooks"),
         # Admins
         **_reads(Verb.ADMIN, Scope.TENANT, "ListAudit", Runs.CURRENT_VOTER),
         **_reads(Verb.ADMIN, Scope.CLUSTER, "ListAccounts ListProviders ListTokens GetRotation GetAuditRetention"),
