@@ -35,6 +35,7 @@ from proto import storage_pb2 as proto_dot_storage__pb2
 from proto import summaries_pb2 as proto_dot_summaries__pb2
 from proto import tenants_api_pb2 as proto_dot_tenants__api__pb2
 from proto import volume_data_pb2 as proto_dot_volume__data__pb2
+from proto import webhooks_pb2 as proto_dot_webhooks__pb2
 from proto import why_pb2 as proto_dot_why__pb2
 
 GRPC_GENERATED_VERSION = '1.86.0'
@@ -1141,6 +1142,11 @@ class ControlStub:
                 request_serializer=proto_dot_hands__pb2.RemoveObjectRequest.SerializeToString,
                 response_deserializer=proto_dot_hands__pb2.RemoveObjectReply.FromString,
                 _registered_method=True)
+        self.TestWebhooks = channel.unary_unary(
+                '/fairway.v1.Control/TestWebhooks',
+                request_serializer=proto_dot_webhooks__pb2.TestWebhooksRequest.SerializeToString,
+                response_deserializer=proto_dot_webhooks__pb2.TestWebhooksReply.FromString,
+                _registered_method=True)
         self.Allow = channel.unary_unary(
                 '/fairway.v1.Control/Allow',
                 request_serializer=proto_dot_permissions__pb2.AllowRequest.SerializeToString,
@@ -1865,6 +1871,13 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def TestWebhooks(self, request, context):
+        """Sends a test alert to webhooks, and reports what each one answered.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Allow(self, request, context):
         """What tasks may ask of hosts.
         """
@@ -2462,6 +2475,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RemoveObject,
                     request_deserializer=proto_dot_hands__pb2.RemoveObjectRequest.FromString,
                     response_serializer=proto_dot_hands__pb2.RemoveObjectReply.SerializeToString,
+            ),
+            'TestWebhooks': grpc.unary_unary_rpc_method_handler(
+                    servicer.TestWebhooks,
+                    request_deserializer=proto_dot_webhooks__pb2.TestWebhooksRequest.FromString,
+                    response_serializer=proto_dot_webhooks__pb2.TestWebhooksReply.SerializeToString,
             ),
             'Allow': grpc.unary_unary_rpc_method_handler(
                     servicer.Allow,
@@ -5332,6 +5350,33 @@ class Control:
             '/fairway.v1.Control/RemoveObject',
             proto_dot_hands__pb2.RemoveObjectRequest.SerializeToString,
             proto_dot_hands__pb2.RemoveObjectReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TestWebhooks(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/TestWebhooks',
+            proto_dot_webhooks__pb2.TestWebhooksRequest.SerializeToString,
+            proto_dot_webhooks__pb2.TestWebhooksReply.FromString,
             options,
             channel_credentials,
             insecure,

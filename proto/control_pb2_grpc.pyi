@@ -40,6 +40,7 @@ from proto import storage_pb2 as _storage_pb2
 from proto import summaries_pb2 as _summaries_pb2
 from proto import tenants_api_pb2 as _tenants_api_pb2
 from proto import volume_data_pb2 as _volume_data_pb2
+from proto import webhooks_pb2 as _webhooks_pb2
 from proto import why_pb2 as _why_pb2
 from proto.budgets_api_pb2 import ListQuotasReply as ListQuotasReply
 from proto.budgets_api_pb2 import ListQuotasRequest as ListQuotasRequest
@@ -500,6 +501,8 @@ class ControlStub:
     CreateObject: _grpc.UnaryUnaryMultiCallable[_hands_pb2.CreateObjectRequest, _hands_pb2.CreateObjectReply]
     """Objects of kinds that are nothing but their fields; Inspect lists them."""
     RemoveObject: _grpc.UnaryUnaryMultiCallable[_hands_pb2.RemoveObjectRequest, _hands_pb2.RemoveObjectReply]
+    TestWebhooks: _grpc.UnaryUnaryMultiCallable[_webhooks_pb2.TestWebhooksRequest, _webhooks_pb2.TestWebhooksReply]
+    """Sends a test alert to webhooks, and reports what each one answered."""
     Allow: _grpc.UnaryUnaryMultiCallable[_permissions_pb2.AllowRequest, _permissions_pb2.AllowReply]
     """What tasks may ask of hosts."""
     ListPermissions: _grpc.UnaryUnaryMultiCallable[_permissions_pb2.ListPermissionsRequest, _permissions_pb2.ListPermissionsReply]
@@ -659,6 +662,8 @@ class ControlAsyncStub(ControlStub):
     CreateObject: _aio.UnaryUnaryMultiCallable[_hands_pb2.CreateObjectRequest, _hands_pb2.CreateObjectReply]  # type: ignore[assignment]
     """Objects of kinds that are nothing but their fields; Inspect lists them."""
     RemoveObject: _aio.UnaryUnaryMultiCallable[_hands_pb2.RemoveObjectRequest, _hands_pb2.RemoveObjectReply]  # type: ignore[assignment]
+    TestWebhooks: _aio.UnaryUnaryMultiCallable[_webhooks_pb2.TestWebhooksRequest, _webhooks_pb2.TestWebhooksReply]  # type: ignore[assignment]
+    """Sends a test alert to webhooks, and reports what each one answered."""
     Allow: _aio.UnaryUnaryMultiCallable[_permissions_pb2.AllowRequest, _permissions_pb2.AllowReply]  # type: ignore[assignment]
     """What tasks may ask of hosts."""
     ListPermissions: _aio.UnaryUnaryMultiCallable[_permissions_pb2.ListPermissionsRequest, _permissions_pb2.ListPermissionsReply]  # type: ignore[assignment]
@@ -1439,6 +1444,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _hands_pb2.RemoveObjectRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_hands_pb2.RemoveObjectReply, _abc.Awaitable[_hands_pb2.RemoveObjectReply]]: ...
+
+    @_abc_1.abstractmethod
+    def TestWebhooks(
+        self,
+        request: _webhooks_pb2.TestWebhooksRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_webhooks_pb2.TestWebhooksReply, _abc.Awaitable[_webhooks_pb2.TestWebhooksReply]]:
+        """Sends a test alert to webhooks, and reports what each one answered."""
 
     @_abc_1.abstractmethod
     def Allow(

@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from proto import alerts_pb2 as _alerts_pb2
 from proto import nodes_pb2 as _nodes_pb2
 import builtins as _builtins
 import sys
@@ -24,33 +25,33 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class Webhook(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    class _Format:
+    class _Type:
         ValueType = _typing.NewType("ValueType", _builtins.int)
         V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _FormatEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Webhook._Format.ValueType], _builtins.type):
+    class _TypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Webhook._Type.ValueType], _builtins.type):
         DESCRIPTOR: _descriptor.EnumDescriptor
-        FORMAT_JSON: Webhook._Format.ValueType  # 0
-        FORMAT_SLACK: Webhook._Format.ValueType  # 1
-        FORMAT_DISCORD: Webhook._Format.ValueType  # 2
-        FORMAT_NTFY: Webhook._Format.ValueType  # 3
-        FORMAT_TELEGRAM: Webhook._Format.ValueType  # 4
-        FORMAT_ALERTMANAGER: Webhook._Format.ValueType  # 5
-        FORMAT_TEMPLATE: Webhook._Format.ValueType  # 6
-        FORMAT_EMAIL: Webhook._Format.ValueType  # 7
-        FORMAT_HEARTBEAT: Webhook._Format.ValueType  # 8
+        TYPE_JSON: Webhook._Type.ValueType  # 0
+        TYPE_SLACK: Webhook._Type.ValueType  # 1
+        TYPE_DISCORD: Webhook._Type.ValueType  # 2
+        TYPE_NTFY: Webhook._Type.ValueType  # 3
+        TYPE_TELEGRAM: Webhook._Type.ValueType  # 4
+        TYPE_ALERTMANAGER: Webhook._Type.ValueType  # 5
+        TYPE_TEMPLATE: Webhook._Type.ValueType  # 6
+        TYPE_EMAIL: Webhook._Type.ValueType  # 7
+        TYPE_HEARTBEAT: Webhook._Type.ValueType  # 8
         """gets no messages, but a request at intervals while all is well"""
 
-    class Format(_Format, metaclass=_FormatEnumTypeWrapper): ...
-    FORMAT_JSON: Webhook.Format.ValueType  # 0
-    FORMAT_SLACK: Webhook.Format.ValueType  # 1
-    FORMAT_DISCORD: Webhook.Format.ValueType  # 2
-    FORMAT_NTFY: Webhook.Format.ValueType  # 3
-    FORMAT_TELEGRAM: Webhook.Format.ValueType  # 4
-    FORMAT_ALERTMANAGER: Webhook.Format.ValueType  # 5
-    FORMAT_TEMPLATE: Webhook.Format.ValueType  # 6
-    FORMAT_EMAIL: Webhook.Format.ValueType  # 7
-    FORMAT_HEARTBEAT: Webhook.Format.ValueType  # 8
+    class Type(_Type, metaclass=_TypeEnumTypeWrapper): ...
+    TYPE_JSON: Webhook.Type.ValueType  # 0
+    TYPE_SLACK: Webhook.Type.ValueType  # 1
+    TYPE_DISCORD: Webhook.Type.ValueType  # 2
+    TYPE_NTFY: Webhook.Type.ValueType  # 3
+    TYPE_TELEGRAM: Webhook.Type.ValueType  # 4
+    TYPE_ALERTMANAGER: Webhook.Type.ValueType  # 5
+    TYPE_TEMPLATE: Webhook.Type.ValueType  # 6
+    TYPE_EMAIL: Webhook.Type.ValueType  # 7
+    TYPE_HEARTBEAT: Webhook.Type.ValueType  # 8
     """gets no messages, but a request at intervals while all is well"""
 
     META_FIELD_NUMBER: _builtins.int
@@ -62,7 +63,7 @@ class Webhook(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     CONFINED_FIELD_NUMBER: _builtins.int
     AUDIT_REVISION_FIELD_NUMBER: _builtins.int
-    FORMAT_FIELD_NUMBER: _builtins.int
+    TYPE_FIELD_NUMBER: _builtins.int
     SEALED_TEMPLATE_FIELD_NUMBER: _builtins.int
     SEALED_HEADERS_FIELD_NUMBER: _builtins.int
     USER_FIELD_NUMBER: _builtins.int
@@ -85,7 +86,7 @@ class Webhook(_message.Message):
     """to the events and records of its tenant, and to addresses outside the cluster"""
     audit_revision: _builtins.int
     """with the event "audit": all records up to here were delivered"""
-    format: Global___Webhook.Format.ValueType
+    type: Global___Webhook.Type.ValueType
     """From feature level 7 on:"""
     sealed_template: _builtins.bytes
     """of the body; on-call services take their key there"""
@@ -121,7 +122,7 @@ class Webhook(_message.Message):
         problem: _builtins.str = ...,
         confined: _builtins.bool = ...,
         audit_revision: _builtins.int = ...,
-        format: Global___Webhook.Format.ValueType = ...,
+        type: Global___Webhook.Type.ValueType = ...,
         sealed_template: _builtins.bytes = ...,
         sealed_headers: _builtins.bytes = ...,
         user: _builtins.str = ...,
@@ -133,11 +134,46 @@ class Webhook(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_revision", b"audit_revision", "ca_pem", b"ca_pem", "confined", b"confined", "events", b"events", "format", b"format", "host", b"host", "interval_ms", b"interval_ms", "meta", b"meta", "only_app", b"only_app", "problem", b"problem", "recipients", b"recipients", "sealed_headers", b"sealed_headers", "sealed_password", b"sealed_password", "sealed_secret", b"sealed_secret", "sealed_template", b"sealed_template", "sealed_url", b"sealed_url", "sender", b"sender", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_revision", b"audit_revision", "ca_pem", b"ca_pem", "confined", b"confined", "events", b"events", "host", b"host", "interval_ms", b"interval_ms", "meta", b"meta", "only_app", b"only_app", "problem", b"problem", "recipients", b"recipients", "sealed_headers", b"sealed_headers", "sealed_password", b"sealed_password", "sealed_secret", b"sealed_secret", "sealed_template", b"sealed_template", "sealed_url", b"sealed_url", "sender", b"sender", "type", b"type", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Webhook: _TypeAlias = Webhook  # noqa: Y015
+
+@_typing.final
+class Notice(_message.Message):
+    """What one webhook has to hear, or has heard, of one alert. Deleted when it has been told of the alert's end."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    META_FIELD_NUMBER: _builtins.int
+    WEBHOOK_ID_FIELD_NUMBER: _builtins.int
+    ALERT_FIELD_NUMBER: _builtins.int
+    SENT_UNIX_MS_FIELD_NUMBER: _builtins.int
+    webhook_id: _builtins.str
+    sent_unix_ms: _builtins.int
+    """0: the webhook has not taken it yet"""
+    @_builtins.property
+    def meta(self) -> _nodes_pb2.Meta: ...
+    @_builtins.property
+    def alert(self) -> _alerts_pb2.Alert:
+        """without its texts; severity: as it was sent"""
+
+    def __init__(
+        self,
+        *,
+        meta: _nodes_pb2.Meta | None = ...,
+        webhook_id: _builtins.str = ...,
+        alert: _alerts_pb2.Alert | None = ...,
+        sent_unix_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["alert", b"alert", "meta", b"meta"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alert", b"alert", "meta", b"meta", "sent_unix_ms", b"sent_unix_ms", "webhook_id", b"webhook_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Notice: _TypeAlias = Notice  # noqa: Y015
 
 @_typing.final
 class TestWebhooksRequest(_message.Message):
@@ -169,12 +205,12 @@ class TestWebhooksReply(_message.Message):
 
         NAME_FIELD_NUMBER: _builtins.int
         TENANT_FIELD_NUMBER: _builtins.int
-        FORMAT_FIELD_NUMBER: _builtins.int
+        TYPE_FIELD_NUMBER: _builtins.int
         DELIVERED_FIELD_NUMBER: _builtins.int
         ANSWER_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         tenant: _builtins.str
-        format: Global___Webhook.Format.ValueType
+        type: Global___Webhook.Type.ValueType
         delivered: _builtins.bool
         answer: _builtins.str
         """what the receiver said, or why it was not reached"""
@@ -183,13 +219,13 @@ class TestWebhooksReply(_message.Message):
             *,
             name: _builtins.str = ...,
             tenant: _builtins.str = ...,
-            format: Global___Webhook.Format.ValueType = ...,
+            type: Global___Webhook.Type.ValueType = ...,
             delivered: _builtins.bool = ...,
             answer: _builtins.str = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "delivered", b"delivered", "format", b"format", "name", b"name", "tenant", b"tenant"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "delivered", b"delivered", "name", b"name", "tenant", b"tenant", "type", b"type"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -24,7 +24,7 @@ from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
 from proto.oidc_pb2 import OidcProvider, OidcRule
 from proto.packages_pb2 import Signer
 from proto.route_ca_pb2 import RouteAuthority
-from proto.webhooks_pb2 import Webhook
+from proto.webhooks_pb2 import Notice, Webhook
 from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, MONITORING_LEVEL, WORKLOADS_LEVEL
 
 Key = Hashable
@@ -256,6 +256,7 @@ KINDS: tuple[Kind, ...] = (
         secret=("sealed_url", "sealed_secret", "sealed_template", "sealed_headers", "sealed_password"),
         told=(CREATED, REMOVED),
     ),
+    Kind(Notice, "notices", Owner.ADMINS, indexes={"webhook": lambda each: (each.webhook_id,)}, level=MONITORING_LEVEL),
     Kind(
         Maintenance,
         "maintenances",

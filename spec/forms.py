@@ -20,15 +20,31 @@ class Sealed(Text):
     """A text in a field of bytes. The leader seals it before it is stored, and it is never shown."""
 
     def parse(self, value: Any) -> bytes:
-        return text_of(value).strip().encode()
+        return text_of(value).removeprefix("\ufeff").strip().encode()
 
     def check(self, value: Any, at: At) -> None:
         super().check(value.decode(errors="replace"), at)
 
 
+class SealedLines(Sealed):
+    """The same for an option that may be repeated."""
+
+    def parse(self, value: Any) -> bytes:
+        return b"\n".join(map(super().parse, value if isinstance(value, list) else [value]))
+
+
+def _ca_problem(text: str) -> str:
+    public = "BEGIN CERTIFICATE" in text and "PRIVATE KEY" not in text
+    return "" if public else "must be certificates in PEM, without a key"
+
+
+CA_PEM = Text(rule=_ca_problem, characters_max=65_536)
+
+
 class Form(Table):
     """`needs`: keys that must be given. `rule` checks the fields together. `settle` sets what follows from the other
-    fields, on the leader. `warning` gives what the CLI says of one without problems, or nothing."""
+    fields, on the leader. `warning` gives what the CLI says of one without problems, or nothing. `level`: the feature
+    level without which a leader would ignore some of its fields, or 0."""
 
     def __init__(
         self,
@@ -37,9 +53,11 @@ class Form(Table):
         rule: Callable[[Any, At], None] | None = None,
         settle: Callable[[Any], None] | None = None,
         warning: Callable[[Any], str] = lambda _: "",
+        level: Callable[[Any], int] = lambda _: 0,
     ) -> None:
         super().__init__(Field("name", "meta.name", NAME, "Unique in the cluster"), *fields)
         self.needs, self._rule, self._settle, self.warning = ("name", *needs), rule, settle, warning
+        self.level = level
 
     def problems(self, message: Any) -> list[Problem]:
         """Everything that is wrong with one, as client and daemon see it."""

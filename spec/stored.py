@@ -44,7 +44,7 @@ STORED = (
         "webhook",
         "webhooks",
         form="spec.webhooks:WEBHOOK",
-        about="manage webhooks that receive events",
+        about="manage the receivers of alerts and events: webhooks, chats, e-mail and heartbeats",
         example="team --url https://chat.example.com/hooks/1 --event node --event service.rolled-back",
     ),
     Stored("maintenance", "maintenances"),

@@ -11,7 +11,7 @@ import difflib
 import json
 import operator
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -75,8 +75,17 @@ def fill(text: str, subject: Subject) -> str:
         if _ESCAPE.search(text):
             raise TemplateError("it has no placeholder, so its braces need no escaping")
         return text
+    return _evaluated(_Parser(text), subject.values())
+
+
+def render(text: str, values: Values, escape: Callable[[str], str]) -> str:
+    """The same language with other placeholders. `escape` gets all that is not literal text. Raises TemplateError."""
+    return _evaluated(_Parser(text, tuple(values), escape), values)
+
+
+def _evaluated(parser: _Parser, values: Values) -> str:
     try:
-        return str(_Parser(text).whole()(subject.values()))
+        return str(parser.whole()(values))
     except (TypeError, AttributeError) as error:
         raise TemplateError("a function has the wrong number or kind of arguments") from error
 
@@ -106,7 +115,8 @@ def _mentions_placeholder(text: str) -> bool:
 class _Parser:
     """Turns a text into a function of the values. Raises TemplateError."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, known: Collection[str] = PLACEHOLDERS, escape: Callable[[str], str] = str) -> None:
+        self._known, self._escape = known, escape
         self.words: list[str] = []  # all within braces, as far as it has read
         self._pieces = self._split(text)
 
@@ -149,12 +159,14 @@ class _Parser:
             elif piece[:1] in (["else"], ["end"]):
                 ending = piece
                 break
+            elif piece[:1] == ["if"]:
+                parts.append(self._choice(piece[1:], level + 1))
             else:
-                parts.append(self._choice(piece[1:], level + 1) if piece[:1] == ["if"] else _pipeline(piece, level))
+                parts.append(_call(lambda value: self._escape(_text(value)), [_pipeline(piece, level, self._known)]))
         return lambda values: _joined(_text(part(values)) for part in parts), ending
 
     def _choice(self, tokens: list[str], level: int) -> _Expression:
-        condition = _pipeline(tokens, level)
+        condition = _pipeline(tokens, level, self._known)
         (then, ending), otherwise = self._block(level), _constant("")
         if ending[:2] == ["else", "if"]:
             otherwise, ending = self._choice(ending[2:], level + 1), ["end"]
@@ -165,7 +177,7 @@ class _Parser:
         return lambda values: (then if condition(values) else otherwise)(values)
 
 
-def _pipeline(tokens: list[str], level: int) -> _Expression:
+def _pipeline(tokens: list[str], level: int, known: Collection[str]) -> _Expression:
     """`a | f b` is `f b (a)`."""
     found: list[_Expression] = []
     stages: list[list[list[str]]] = [[]]  # each is a list of operands, each of which is a list of tokens
@@ -185,22 +197,22 @@ def _pipeline(tokens: list[str], level: int) -> _Expression:
         raise TemplateError("an expression is incomplete")
     for first, *others in stages:
         if first[0] in _FUNCTIONS:
-            found = [_call(_FUNCTIONS[first[0]], [*(_operand(each, level) for each in others), *found])]
+            found = [_call(_FUNCTIONS[first[0]], [*(_operand(each, level, known) for each in others), *found])]
             continue
-        operand = _operand(first, level)
+        operand = _operand(first, level, known)
         if others or found:
             raise TemplateError("only functions take arguments")
         found = [operand]
     return found[0]
 
 
-def _operand(tokens: list[str], level: int) -> _Expression:
+def _operand(tokens: list[str], level: int, known: Collection[str]) -> _Expression:
     word = tokens[0]
     if word == "(":
-        return _pipeline(tokens[1:-1], level)
-    if word in PLACEHOLDERS:
+        return _pipeline(tokens[1:-1], level, known)
+    if word in known:
         return operator.itemgetter(word)
-    if word.startswith(f"{LABELS}."):
+    if LABELS in known and word.startswith(f"{LABELS}."):
         return lambda values: _label(values[LABELS], word.removeprefix(f"{LABELS}."))
     if word.startswith("`"):
         return _constant(word[1:-1])
@@ -209,8 +221,8 @@ def _operand(tokens: list[str], level: int) -> _Expression:
             return _constant(json.loads(word))
         except ValueError as error:
             raise TemplateError("a literal has a form that Fairway does not know") from error
-    known = "placeholder of Swarm" if word.startswith(".") else "function that Fairway knows"
-    raise TemplateError(f"{word[:60]} is not a {known}")
+    placeholder = "a placeholder of Swarm" if known is PLACEHOLDERS else f"one of {', '.join(known)}"
+    raise TemplateError(f"{word[:60]} is not {placeholder if word[0] == '.' else 'a function that Fairway knows'}")
 
 
 def _constant(value: object) -> _Expression:

@@ -1,19 +1,44 @@
-"""Webhooks: where events of the cluster are sent (`fairway webhook`)."""
+"""Webhooks: where alerts and events of the cluster are sent (`fairway webhook`)."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import parse_qs, urlsplit
 
 from proto.rules.addresses import address_in, is_loopback, is_metadata
 from proto.rules.log_receivers import Address
+from proto.webhooks_pb2 import Webhook
 from spec.app import app_name_problem
-from spec.forms import Form, Sealed
-from spec.kinds import Text, Texts
+from spec.forms import CA_PEM, Form, Sealed, SealedLines
+from spec.kinds import Choice, Duration, Text, Texts, read_by
+from spec.problems import At
 from spec.stored import WORDS
 from spec.table import Field
+from spec.webhook_bodies import headers_in, template_problem
 
-ALL, WARNING, AUDIT = "all", "warning", "audit"  # ALL does not include AUDIT
+ALL, WARNING, AUDIT, ALERT = "all", "warning", "audit", "alert"  # ALL includes neither AUDIT nor ALERT
+CRITICAL_ALERTS = f"{ALERT}.critical"
+STARTTLS, IMPLICIT_TLS, PLAIN_SMTP = "smtp", "smtps", "smtp+insecure"
+MAIL_PORTS = {STARTTLS: 587, IMPLICIT_TLS: 465, PLAIN_SMTP: 25}
+PORTS = {"http": 80, "https": 443, **MAIL_PORTS}
+HEARTBEAT_INTERVAL_MS = 60_000
+ALERTS_LEVEL = 7  # see raft/features.py
+TYPES = Choice({name.removeprefix("TYPE_").lower(): number for name, number in Webhook.Type.items()})
+
+_MAIL_ADDRESS = re.compile(r"[\w!#$%&'*+/=?^`{|}~-]+(\.[\w!#$%&'*+/=?^`{|}~-]+)*@[\w-]+(\.[\w-]+)*", re.ASCII)
+_CHAT = re.compile(r"-?\d{1,20}|@\w{1,64}", re.ASCII)
+_HTTP = frozenset(Webhook.Type.values()) - {Webhook.TYPE_EMAIL}
+_TYPES_WITH = {  # options that only some types use
+    "secret": _HTTP - {Webhook.TYPE_HEARTBEAT},
+    "header": _HTTP,
+    "template": {Webhook.TYPE_TEMPLATE},
+    "to": {Webhook.TYPE_EMAIL, Webhook.TYPE_TELEGRAM},
+    "from": {Webhook.TYPE_EMAIL},
+    "every": {Webhook.TYPE_HEARTBEAT},
+}
+_NEEDED_BY = {Webhook.TYPE_EMAIL: ("to", "from"), Webhook.TYPE_TEMPLATE: ("template",)}
 
 
 def address_problem(host: str) -> str:
@@ -27,10 +52,30 @@ def address_problem(host: str) -> str:
     return f"{value} is not the address of a host" if value.is_multicast or value.is_unspecified else ""
 
 
+def port_of(url: str) -> int:
+    parts = urlsplit(url)
+    return parts.port or PORTS[parts.scheme]
+
+
 def origin_of(url: str) -> str:
     """Scheme, host and port, as `fairway allow log-receiver` takes them. The rest of the URL may be secret."""
     parts = urlsplit(url)
-    return str(Address(parts.scheme, "", parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)))
+    return str(Address("tcp" if parts.scheme in MAIL_PORTS else parts.scheme, "", parts.hostname or "", port_of(url)))
+
+
+def names_alerts(event: str) -> bool:
+    return event.partition(".")[0] == ALERT
+
+
+def gets_alerts(webhook: Webhook) -> bool:
+    """For a heartbeat, the same words say which alerts stop it."""
+    return any(map(names_alerts, webhook.events)) and webhook.type != Webhook.TYPE_HEARTBEAT
+
+
+def level_for(webhook: Webhook) -> int:
+    """An older leader would send JSON to it, or nothing, and would store a password in the clear."""
+    newer = (webhook.type, webhook.sealed_template, webhook.sealed_headers, webhook.sealed_password, webhook.ca_pem)
+    return ALERTS_LEVEL if any(newer) or any(map(names_alerts, webhook.events)) else 0
 
 
 def _url_problem(text: str) -> str:
@@ -40,11 +85,66 @@ def _url_problem(text: str) -> str:
         host, port = url.hostname or "", url.port
     except ValueError:
         return "is not a URL"
-    if url.scheme not in ("http", "https") or not host or port == 0 or not text.isascii() or not text.isprintable():
+    if url.scheme not in PORTS or not host or port == 0 or not text.isascii() or not text.isprintable():
         return "is not a URL like https://chat.example.com/hooks/1"
     if " " in text or "@" in url.netloc:
         return "must have no space and no user in it"
     return address_problem(host)
+
+
+def _check(webhook: Webhook, at: At) -> None:
+    url = webhook.sealed_url.decode(errors="replace")
+    if url and not _url_problem(url):
+        for key, problem in (*_misplaced(webhook), *_route_problems(webhook, url), *_content_problems(webhook, url)):
+            at[key].refuse(problem)
+
+
+def _misplaced(webhook: Webhook) -> Iterator[tuple[str, str]]:
+    word = TYPES.words(webhook.type)
+    for field in WEBHOOK.fields:
+        if field.key in _TYPES_WITH:
+            given = getattr(webhook, field.target)
+            if given and webhook.type not in _TYPES_WITH[field.key]:
+                yield field.key, f"has no effect with the type {word}"
+            elif not given and field.key in _NEEDED_BY.get(webhook.type, ()):
+                yield field.key, f"is missing; the type {word} needs it"
+    if AUDIT in webhook.events and webhook.type != Webhook.TYPE_JSON:
+        yield "event", f"{AUDIT} needs the type json"
+    only_alerts = webhook.type in (Webhook.TYPE_ALERTMANAGER, Webhook.TYPE_HEARTBEAT)
+    if only_alerts and not all(map(names_alerts, webhook.events)):
+        yield "event", f"must name alerts with the type {word}"
+
+
+def _route_problems(webhook: Webhook, url: str) -> Iterator[tuple[str, str]]:
+    parts = urlsplit(url)
+    if webhook.type != Webhook.TYPE_EMAIL and parts.scheme in MAIL_PORTS:
+        yield "type", "must be email for a mail server"
+    elif webhook.type == Webhook.TYPE_EMAIL and (parts.scheme not in MAIL_PORTS or parts.path[1:] or parts.query):
+        yield "url", "must be smtp://HOST[:PORT] for STARTTLS, or smtps://HOST[:PORT] for implicit TLS"
+    elif (parts.scheme, parts.port) in ((STARTTLS, 465), (IMPLICIT_TLS, 587), (IMPLICIT_TLS, 25)):
+        yield "url", "has the wrong scheme for its port: use smtps:// with 465, and smtp:// with 587 and 25"
+    if bool(webhook.user) != bool(webhook.sealed_password):
+        yield "password" if webhook.user else "user", "is missing; a login needs user and password"
+    if parts.scheme in ("http", PLAIN_SMTP):
+        if webhook.sealed_password:
+            yield "password", f"is never sent without TLS, which {parts.scheme}:// lacks"
+        if webhook.ca_pem:
+            yield "ca", f"has no effect without TLS, which {parts.scheme}:// lacks"
+
+
+def _content_problems(webhook: Webhook, url: str) -> Iterator[tuple[str, str]]:
+    if webhook.type == Webhook.TYPE_EMAIL:
+        for key, address in (("from", webhook.sender), *(("to", each) for each in webhook.recipients)):
+            if address and not _MAIL_ADDRESS.fullmatch(address):
+                yield key, f"{address!r} is not one address like ops@example.com"
+    elif webhook.type == Webhook.TYPE_TELEGRAM:
+        chats = [*webhook.recipients, *parse_qs(urlsplit(url).query).get("chat_id", ())]
+        if len(chats) != 1 or not _CHAT.fullmatch(chats[0]):
+            yield "to", "must name one chat, such as --to=-1001234567890 or --to @channel"
+    headers = webhook.sealed_headers.decode(errors="replace")
+    template = "" if read_by(headers_in)(headers) else webhook.sealed_template.decode(errors="replace")
+    if template and (problem := template_problem(template, headers_in(headers))):
+        yield "template", problem
 
 
 def _warning(webhook: Any) -> str:
@@ -59,29 +159,54 @@ def _warning(webhook: Any) -> str:
 
 def _event_problem(text: str) -> str:
     kind, _, action = text.partition(".")
-    if kind in (ALL, WARNING, AUDIT) and not action:
+    if kind == ALERT or (kind in (ALL, WARNING, AUDIT) and not action) or kind in WORDS:
         return ""
-    return "" if kind in WORDS else f"{text!r} is not {ALL}, {WARNING}, {AUDIT}, or a kind like node or task.failed"
+    return f"{text!r} is not {ALL}, {WARNING}, {ALERT}, {AUDIT}, or a kind like node or task.failed"
 
 
 def _settle(webhook: Any) -> None:
     webhook.host = urlsplit(webhook.sealed_url.decode()).hostname or ""
     webhook.problem = ""
+    if webhook.type == Webhook.TYPE_HEARTBEAT:
+        webhook.interval_ms = webhook.interval_ms or HEARTBEAT_INTERVAL_MS
     if not webhook.events:
-        webhook.events.append(WARNING)
+        usual = {Webhook.TYPE_JSON: WARNING, Webhook.TYPE_HEARTBEAT: CRITICAL_ALERTS}
+        webhook.events.append(usual.get(webhook.type, ALERT))
 
 
 WEBHOOK = Form(
-    Field("url", "sealed_url", Sealed(rule=_url_problem), "URL to send events to; stored encrypted and never shown"),
-    Field("secret", "sealed_secret", Sealed(), "key to sign requests with (HMAC-SHA256)"),
+    Field("url", "sealed_url", Sealed(rule=_url_problem), "URL to send to; stored encrypted and never shown"),
+    Field(
+        "type",
+        "type",
+        TYPES,
+        "json (default), slack, discord, ntfy, telegram, alertmanager, template, email or heartbeat",
+    ),
     Field(
         "event",
         "events",
         Texts(Text(rule=_event_problem), count_max=32),
-        f"{ALL}, {WARNING} (default), a kind such as node, an action such as task.failed, or {AUDIT}",
+        f"{ALERT}, {CRITICAL_ALERTS} or one like alert.host-down; for events {ALL}, {WARNING}, a kind such as node or "
+        f"an action such as task.failed; or {AUDIT} (default: {WARNING} with json, otherwise {ALERT})",
     ),
-    Field("app", "only_app", Text(rule=app_name_problem), "only events of this app"),
+    Field("app", "only_app", Text(rule=app_name_problem), "only alerts and events of this app"),
+    Field("secret", "sealed_secret", Sealed(), "key to sign requests with (HMAC-SHA256)"),
+    Field(
+        "header",
+        "sealed_headers",
+        SealedLines(rule=read_by(headers_in), characters_max=16_384),
+        "HTTP header as 'Name: value'; stored encrypted; - for standard input",
+    ),
+    Field("template", "sealed_template", Sealed(characters_max=16_384), "body of requests; stored encrypted"),
+    Field("to", "recipients", Texts(Text(characters_max=254), count_max=50), "e-mail address, or Telegram chat"),
+    Field("from", "sender", Text(characters_max=254), "address that e-mail is sent from"),
+    Field("user", "user", Text(r"[^\x00-\x1f]+", what="a name", characters_max=254), "user to log in with"),
+    Field("password", "sealed_password", Sealed(), "password of the user; stored encrypted and sent only over TLS"),
+    Field("ca", "ca_pem", CA_PEM, "CA of a private server, as text in PEM"),
+    Field("every", "interval_ms", Duration(10_000, 86_400_000), "interval of a heartbeat (default: 1m)"),
     needs=("url",),
+    rule=_check,
     settle=_settle,
     warning=_warning,
+    level=level_for,
 )

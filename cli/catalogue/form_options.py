@@ -13,7 +13,7 @@ def options_of(command: Command) -> tuple[Option, ...]:
 
 
 def _form_options(place: str) -> Iterator[Option]:
-    from spec.forms import Form, Sealed, table_of
+    from spec.forms import Form, Sealed, SealedLines, table_of
     from spec.kinds import Flag, Texts
 
     table = table_of(place)
@@ -24,7 +24,7 @@ def _form_options(place: str) -> Iterator[Option]:
         name, metavar, about = f"--{field.key}", field.label or field.key.upper(), field.about
         if isinstance(field.kind, Flag):
             yield flag(name, help=about)
-        elif isinstance(field.kind, Texts):
+        elif isinstance(field.kind, Texts | SealedLines):
             yield repeated(name, metavar=metavar, help=f"{about}; may be repeated")
         else:
             more = "; - for standard input" if isinstance(field.kind, Sealed) else ""

@@ -11,6 +11,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from cli.commands.inspect import fetch, print_found
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import require_level
 from cli.printing import output
 from proto import control_pb2
 from spec.forms import Sealed, form_of
@@ -27,15 +28,20 @@ def create(options: argparse.Namespace) -> int:
     row = WORDS[options.command_words[0]]
     asked, form = f"create {row.word} {options.name}", form_of(row.form)
     given = {field.key: getattr(options, field.key.replace("-", "_")) for field in form.fields}
-    for field in form.fields:
-        if isinstance(field.kind, Sealed) and given[field.key] == "-":
-            given[field.key] = sys.stdin.read(STDIN_BYTES_MAX)
+    piped = [each.key for each in form.fields if isinstance(each.kind, Sealed) and given[each.key] in ("-", ["-"])]
+    if len(piped) > 1:
+        raise CommandFailed(asked, f"only one of --{' and --'.join(piped)} can be read from standard input", EXIT_USAGE)
+    for key in piped:
+        given[key] = sys.stdin.read(STDIN_BYTES_MAX)
     request, findings = control_pb2.CreateObjectRequest(), Findings()
     made = getattr(request.object, row.plural).add()
     form.read({key: value for key, value in given.items() if value}, made, At(findings))
     if problems := findings.problems or form.problems(made):
         raise CommandFailed(asked, "; ".join(map(str, problems)), EXIT_USAGE)
-    reply = connect(options).ask(asked).CreateObject(request)
+    cluster = connect(options)
+    if level := form.level(made):
+        require_level(cluster, asked, level, "these options")
+    reply = cluster.ask(asked).CreateObject(request)
     if warning := form.warning(made):
         output.warn(warning)
     return output.print_result(options, getattr(reply.object, row.plural)[0], options.name)

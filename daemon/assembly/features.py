@@ -46,6 +46,7 @@ from daemon.api.control.task_access import ControlTaskAccess
 from daemon.api.control.tasks import ControlTasks
 from daemon.api.control.tenants import ControlTenants
 from daemon.api.control.volumes import ControlVolumes
+from daemon.api.control.webhooks import ControlWebhooks
 from daemon.api.host.audit import AuditApi
 from daemon.api.host.chaos import ChaosApi
 from daemon.api.host.doctor import DoctorApi
@@ -88,7 +89,9 @@ from daemon.upgrade.fetching import PackageFetcher
 from daemon.volumes.importing import VolumeImports
 from daemon.volumes.metrics import volume_metrics
 from daemon.volumes.serving import VolumeServing
-from daemon.webhooks import AuditSender, WebhookSender
+from daemon.webhooks.alerts import AlertSender
+from daemon.webhooks.events import AuditSender, WebhookSender
+from daemon.webhooks.heartbeat import Heartbeats
 from net.addresses import tunnel_mac
 from proto import objects_pb2 as objects
 from raft.cluster_level import level_of
@@ -371,6 +374,12 @@ def events(parts: Parts) -> Iterator[Feature]:
         yield Feature(side_loops={"events": partial(log.run, voter.store), "webhooks": WebhookSender(voter, log).run})
 
 
+def receivers(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None:
+        loops = [*AlertSender(voter).loops(), Heartbeats(voter).loop()]
+        yield Feature(leader_loops=loops, control_handlers=[ControlWebhooks()])
+
+
 def backups(parts: Parts) -> Iterator[Feature]:
     if parts.voter is not None and parts.backups is not None:
         yield Feature(
@@ -397,6 +406,7 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     garbage,
     chaos,
     events,
+    receivers,
     backups,
     contexts,
     accounts,

@@ -26,6 +26,7 @@ from spec.pages import Page
 from spec.volumes.storage import full_name
 from spec.words import in_tenant, names_text
 
+_SENT_TO = {Webhook.TYPE_JSON: "events", Webhook.TYPE_HEARTBEAT: "heartbeats"}
 CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000
 CA_LEFT_MS_WARN = 90 * 86_400_000
 SERVICES_MAX = 20
@@ -135,8 +136,9 @@ def _webhooks(facts: ClusterFacts) -> list[Finding]:
     return [
         warning(
             "webhooks",
-            f"events could not be sent to webhook {webhook.meta.name}: {webhook.problem}",
-            "check that the hosts can reach it; this finding goes when an event arrives there",
+            f"{_SENT_TO.get(webhook.type, 'messages')} could not be sent to webhook {webhook.meta.name}: "
+            f"{webhook.problem}",
+            f"check that the hosts can reach it, then run `fairway alert test {webhook.meta.name}`",
         )
         for webhook in facts.webhooks
         if webhook.problem

@@ -9,7 +9,7 @@ from proto.webhooks_pb2 import Webhook
 from raft.features import ACCESS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
-from spec.webhooks import AUDIT, address_problem
+from spec.webhooks import AUDIT, address_problem, level_for
 
 TENANT_WEBHOOKS_MAX = 10  # beside those of the cluster, so that no tenant takes another's place
 INSIDE = "{} is an address of the cluster itself, to which a tenant's webhook sends nothing"
@@ -24,7 +24,7 @@ def plan_webhook(store: Store, webhook: Webhook) -> TransactionBuilder:
         if problem := confined_problem(store, webhook.host):
             raise Refused(f"webhook {webhook.meta.name}: {problem}", Kind.DENIED)
     webhook.audit_revision = store.revision if AUDIT in webhook.events else 0
-    builder = TransactionBuilder().create(webhook)
+    builder = TransactionBuilder().create(webhook).needs(level_for(webhook))
     return builder.needs(ACCESS_LEVEL) if webhook.confined or AUDIT in webhook.events else builder
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proto import http_pb2 as http
-from spec.forms import Form
+from spec.forms import CA_PEM, Form
 from spec.http.routes import CLUSTER_ISSUER
 from spec.kinds import Choice, Text
 from spec.problems import At
@@ -26,11 +26,6 @@ def _check(issuer: http.Issuer, at: At) -> None:
         at["challenge"].refuse("needs dns-hook")
 
 
-def _ca_problem(text: str) -> str:
-    public = "BEGIN CERTIFICATE" in text and "PRIVATE KEY" not in text
-    return "" if public else "must be certificates in PEM, without a key"
-
-
 def _settle(issuer: http.Issuer) -> None:
     issuer.directory = issuer.directory or LETS_ENCRYPT_DIRECTORY
 
@@ -43,7 +38,7 @@ ISSUER = Form(
     Field("challenge", "challenge", CHALLENGES, "http-01 (default), tls-alpn-01 or dns-01"),
     Field("dns-hook", "dns_hook", Text(r"/.+", what="an absolute path"), "program on the voters that sets TXT records"),
     Field("profile", "profile", Text(r"[\w-]{1,64}", what="a name"), "certificate profile, such as shortlived"),
-    Field("ca", "ca_pem", Text(rule=_ca_problem, characters_max=65_536), "CA of a private ACME server, as text in PEM"),
+    Field("ca", "ca_pem", CA_PEM, "CA of a private ACME server, as text in PEM"),
     rule=_check,
     settle=_settle,
 )

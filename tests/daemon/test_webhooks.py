@@ -16,14 +16,18 @@ import pytest
 import trio
 import trio.testing
 
-from daemon import webhooks
 from daemon.api.control.objects import ControlObjects
 from daemon.api.inspecting import inspect
 from daemon.errors import Refused
 from daemon.observe.event_log import EventLog
 from daemon.observe.events_plan import events_of
 from daemon.state.webhooks import confined_problem
-from daemon.webhooks import Answer, WebhookSender, post, wants
+from daemon.webhooks import reaching
+from daemon.webhooks.events import WebhookSender, wants
+from daemon.webhooks.formats import Envelope, request_for
+from daemon.webhooks.http import post
+from daemon.webhooks.message import Message
+from daemon.webhooks.reaching import Answer
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import clock
@@ -107,7 +111,7 @@ async def create(context: Any, **fields: Any) -> Webhook:
 def test_events_reach_the_receiver_signed_and_a_failure_is_stored(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(webhooks, "RETRY_WAITS_S", (0.01,))
+    monkeypatch.setattr("daemon.webhooks.events.RETRY_WAITS_S", (0.01,))
     trio.run(_send_events, receiver)
 
 
@@ -157,7 +161,7 @@ async def _send_events(receiver: Receiver) -> None:
 def test_what_a_task_says_is_no_markup_in_a_chat() -> None:
     message = "<!channel> <https://example.com|a & b> @all [a](b)\nnode x removed"
     event = objects.Event(kind="task", subject="web.1", action="failed", message=message)
-    body = json.loads(webhooks.content("c", [event], 5))
+    body = json.loads(request_for(Message(events=[event]), Envelope(Webhook(), "", "c", 5)).body)
     assert body["text"] == (
         "task web.1 failed: &lt;!channel&gt; &lt;https://example.com|a &amp; b&gt; "
         "@\u200ball [a]\u200b(b) node x removed"
@@ -170,7 +174,7 @@ def test_a_strict_cluster_sends_to_its_leader_only_with_a_permission(receiver: R
     allow(model, kind="KIND_LOG_RECEIVER", limit=True)
 
     def sent() -> str:
-        refused = partial(webhooks.refusal, model.store, receiver.url)
+        refused = partial(reaching.refusal, model.store, receiver.url)
         return trio.run(post, receiver.url, b"{}", b"", refused).problem
 
     assert not sent()
@@ -185,7 +189,7 @@ def test_a_strict_cluster_sends_to_its_leader_only_with_a_permission(receiver: R
 
 def test_a_tenants_webhook_reaches_nothing_of_the_cluster(receiver: Receiver) -> None:
     model = ClusterModel(1)
-    answer = trio.run(post, receiver.url, b"{}", b"", partial(webhooks.confined_refusal, model.store))
+    answer = trio.run(post, receiver.url, b"{}", b"", partial(reaching.confined_refusal, model.store))
     assert "an address of the cluster itself" in answer.problem and not receiver.got
     (node,), (cluster,) = model.store.table(objects.Node), model.store.table(objects.Cluster)
     task, service = (pool.partition("/")[0] for pool in (cluster.network.host_pool, cluster.network.vip_pool))

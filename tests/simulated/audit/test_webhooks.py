@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 import trio
 
-from daemon import webhooks
 from daemon.state.webhooks import TENANT_WEBHOOKS_MAX
+from daemon.webhooks import http
+from daemon.webhooks.reaching import Answer
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.audit.records import records
 from tests.simulated.world.cluster import Cluster
@@ -23,13 +24,13 @@ class Receivers:
         self.bodies: dict[str, list[dict[str, Any]]] = defaultdict(list)
         self.down: set[str] = set()
 
-    async def post(self, url: str, body: bytes, *_: Any) -> webhooks.Answer:
+    async def post(self, url: str, body: bytes, *_: Any) -> Answer:
         name = url.removeprefix("https://").removesuffix(".invalid")
-        await trio.sleep(webhooks.TRY_S_MAX if name == "silent" else 0.01)
+        await trio.sleep(http.TRY_S_MAX if name == "silent" else 0.01)
         if name in (*self.down, "silent"):
-            return webhooks.Answer(f"{name} answers with status 400", again=name == "silent")
+            return Answer(f"{name} answers with status 400", again=name == "silent")
         self.bodies[name].append(json.loads(body))
-        return webhooks.Answer()
+        return Answer()
 
     def got(self, name: str, field: str) -> list[dict[str, Any]]:
         return [each for body in self.bodies[name] for each in body.get(field, ())]
@@ -38,7 +39,7 @@ class Receivers:
 @pytest.fixture
 def receivers(monkeypatch: pytest.MonkeyPatch) -> Receivers:
     found = Receivers()
-    monkeypatch.setattr(webhooks, "post", found.post)
+    monkeypatch.setattr(http, "post", found.post)
     return found
 
 

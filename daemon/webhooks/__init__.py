@@ -1,0 +1,1 @@
+"""Sends alerts, events, audit records and heartbeats to receivers outside the cluster."""

@@ -1,0 +1,156 @@
+"""What a receiver is told at one time, and that as text within a size. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+
+from proto import objects_pb2 as objects
+from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, Alert
+from proto.audit_pb2 import AuditRecord
+from spec.app import DEFAULT_TENANT
+from spec.audit import record_line
+from spec.kinds import shortened
+from spec.words import duration_text, plural
+
+FIRING, RESOLVED, EVENT = "firing", "resolved", "event"
+TITLE_CHARACTERS_MAX = 160
+LINE_CHARACTERS_MAX = 400
+AFFECTED_NAMES_MAX = 10
+WITH_LOGS_MAX = 3  # alerts of one message
+_LEFT_OUT = "... and {} more"
+_CONTROLS = re.compile(r"\x1b\[[0-9;]{0,32}m|[\x00-\x08\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
+
+
+@dataclass(frozen=True)
+class Message:
+    """Alerts, events or records. `firing` includes those of the group that were sent before. `affected`: alerts that
+    the others explain. `superseded`: alerts as they were sent before they got worse."""
+
+    firing: Sequence[Alert] = ()
+    resolved: Sequence[Alert] = ()
+    affected: Sequence[Alert] = ()
+    superseded: Sequence[Alert] = ()
+    events: Sequence[objects.Event] = ()
+    records: Sequence[AuditRecord] = ()
+
+    @property
+    def alerts(self) -> list[Alert]:
+        return [*self.firing, *self.resolved]
+
+    @property
+    def status(self) -> str:
+        return FIRING if self.firing else RESOLVED if self.resolved else EVENT
+
+    @property
+    def severity(self) -> str:
+        if self.alerts:
+            return severity_of(max(self.firing or self.resolved, key=lambda each: each.severity))
+        return "warning" if any(each.warning for each in self.events) else "info"
+
+    @property
+    def group(self) -> str:
+        """Empty unless there is exactly one."""
+        groups = set(map(group_of, self.alerts))
+        return groups.pop() if len(groups) == 1 else ""
+
+    def id(self, webhook_id: str) -> str:
+        """The same whichever leader sends it."""
+        parts = sorted(f"{each.meta.id} {each.state} {each.severity}" for each in self.alerts)
+        parts += [f"{each.revision} {each.subject_id} {each.action}" for each in self.events]
+        return hashlib.sha256("\n".join([webhook_id, *parts]).encode()).hexdigest()[:32]
+
+    def title(self, cluster: str) -> str:
+        if self.alerts:
+            first, *others = self.firing or self.resolved
+            words = f"[{(self.severity if self.firing else RESOLVED).upper()}] {name_of(first)}"
+            words += f" and {len(others)} more" if others else ""
+        else:
+            words = event_line(self.events[0]) if len(self.events) == 1 else plural(len(self.events), EVENT)
+        return one_line(words, TITLE_CHARACTERS_MAX) + (f" ({one_line(cluster, 63)})" if cluster else "")
+
+    def lines(self) -> Iterator[str]:
+        """The most important first."""
+        for alert in self.firing:
+            yield f"{name_of(alert)} since {_time(alert.since_unix_ms)}: {alert.reason}".removesuffix(": ")
+        for alert in self.resolved:
+            lasted_ms = alert.resolved_unix_ms - alert.since_unix_ms
+            lasted = f" after {duration_text(lasted_ms // 1000 * 1000)}" if lasted_ms >= 1000 else ""
+            yield f"Resolved{lasted}: {name_of(alert)}" + (f" (was: {alert.reason})" if alert.reason else "")
+        if names := list(dict.fromkeys(map(subject_of, self.affected))):
+            more = len(names) - AFFECTED_NAMES_MAX
+            yield f"Affected: {', '.join(names[:AFFECTED_NAMES_MAX])}" + (f" and {more} more" if more > 0 else "")
+        yield from (f"What to do: {each.advice}" for each in self.firing[:1] if each.advice)
+        yield from map(event_line, self.events)
+        yield from map(record_line, self.records)
+
+
+@dataclass(frozen=True)
+class Style:
+    """How one service takes text. `size` counts in the unit of `size_max`. `fence` goes before and after log lines."""
+
+    size_max: int
+    size: Callable[[str], int] = len
+    escape: Callable[[str], str] = str
+    fence: str = ""
+    escape_log: Callable[[str], str] | None = None
+
+
+def text_of(message: Message, style: Style, title: str = "") -> str:
+    """Whole lines, so that no escape or fence is cut. Log lines get the room that is left, the newest first."""
+    lines = [*filter(None, [title]), *message.lines()]
+    kept: list[str] = []
+    room = style.size_max - len(_LEFT_OUT) - 8
+
+    def fits(line: str) -> bool:
+        nonlocal room
+        room -= style.size(line) + 1
+        return room >= 0
+
+    for line in lines:
+        if not fits(escaped := style.escape(one_line(line))):
+            return "\n".join([*kept, _LEFT_OUT.format(len(lines) - len(kept))])
+        kept.append(escaped)
+    fence = [style.fence] if style.fence else []
+    for alert in [each for each in message.firing if each.log_lines][:WITH_LOGS_MAX]:
+        heading = style.escape(one_line(f"Last log lines of {alert.task or alert.subject}:"))
+        if fits("\n".join(["", heading, *fence, *fence])):
+            escape = style.escape_log or style.escape
+            indent = "" if fence else "| "  # so that none passes for a line of Fairway
+            log = list(filter(fits, (indent + escape(one_line(each)) for each in reversed(alert.log_lines))))
+            kept += ["", heading, *fence, *reversed(log), *fence] if log else []
+    return "\n".join(kept)
+
+
+def one_line(text: str, characters_max: int = LINE_CHARACTERS_MAX) -> str:
+    return shortened(_CONTROLS.sub("", text), characters_max)
+
+
+def event_line(event: objects.Event) -> str:
+    line = f"{event.kind} {event.subject or event.subject_id} {event.action}"
+    line += f" by {event.actor}" if event.actor else ""
+    return f"{line}: {event.message}" if event.message else line
+
+
+def severity_of(alert: Alert) -> str:
+    return "critical" if alert.severity == ALERT_SEVERITY_CRITICAL else "warning"
+
+
+def group_of(alert: Alert) -> str:
+    return alert.group or alert.meta.id
+
+
+def subject_of(alert: Alert) -> str:
+    tenant = alert.meta.tenant
+    return alert.subject + ("" if tenant in ("", DEFAULT_TENANT) else f" of tenant {tenant}")
+
+
+def name_of(alert: Alert) -> str:
+    return f"{alert.meta.name} {subject_of(alert)}".strip()
+
+
+def _time(unix_ms: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(unix_ms // 1000))

@@ -1,0 +1,77 @@
+"""The headers and body templates that users give to a webhook. Pure."""
+
+from __future__ import annotations
+
+import html
+import json
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass
+from urllib.parse import quote_plus
+
+from spec.templates import TemplateError, render
+
+JSON, TEXT = "application/json", "text/plain; charset=utf-8"
+_HEADER = re.compile(r"([A-Za-z0-9!#$%&'*+.^_`|~-]+):[ \t]*([!-~][ -~]*)")
+_OWN_HEADERS = ("host", "content-length", "transfer-encoding", "connection", "accept-encoding", "x-fairway-signature")
+_ESCAPES: Mapping[str, Callable[[str], str]] = {  # by a part of the content type
+    "json": lambda text: json.dumps(text)[1:-1],
+    "x-www-form-urlencoded": quote_plus,
+    "xml": html.escape,
+    "html": html.escape,
+}
+
+
+@dataclass(frozen=True)
+class Placeholders:
+    """`{{.Title}}` and the others. The defaults are examples, with which a new template is tried."""
+
+    status: str = "firing"
+    title: str = 'a "title"'
+    text: str = "two\nlines"
+    severity: str = "critical"
+    cluster: str = "cluster"
+    group: str = "group"
+    id: str = "id"
+    alert: str = "host-down"
+    subject: str = "host-1"
+    app: str = "app"
+    reason: str = "a reason"
+    count: int = 1
+
+
+def headers_in(text: str) -> dict[str, str]:
+    """By their names in lower case. Raises ValueError, which quotes no value."""
+    found = {}
+    for line in filter(None, map(str.strip, text.split("\n"))):
+        if (match := _HEADER.fullmatch(line)) is None:
+            raise ValueError("must be 'Name: value' in printable ASCII")
+        if (name := match[1].lower()) in _OWN_HEADERS or name in found:
+            raise ValueError(f"{match[1]} is {'given twice' if name in found else 'set by Fairway'}")
+        found[name] = match[2]
+    return found
+
+
+def content_type(template: str, headers: Mapping[str, str]) -> str:
+    return headers.get("content-type") or (JSON if re.match(r'(\[\s*)?\{\s*("|\{\{)', template) else TEXT)
+
+
+def filled(template: str, headers: Mapping[str, str], values: Placeholders) -> str:
+    """Values are escaped as the content type needs it. Raises TemplateError."""
+    kind = content_type(template, headers).lower()
+    escape = next((escape for part, escape in _ESCAPES.items() if part in kind), str)
+    return render(template, {f".{name.title()}": value for name, value in asdict(values).items()}, escape)
+
+
+def template_problem(template: str, headers: Mapping[str, str]) -> str:
+    """Quotes no literal text, which may hold a key."""
+    try:
+        for status in ("firing", "resolved"):
+            body = filled(template, headers, Placeholders(status))
+            if "json" in content_type(template, headers).lower():
+                json.loads(body)
+    except TemplateError as error:
+        return str(error)
+    except (ValueError, RecursionError):
+        return 'does not give valid JSON; put placeholders in quotes, as in {"text": "{{.Text}}"}'
+    return ""
