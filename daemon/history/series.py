@@ -1,0 +1,151 @@
+"""Measurements over time, in a form that can be resampled and added up without closing its gaps. Pure.
+
+Time is counted in ticks. A cell of several ticks has the total and the peak of their values, and one bit a tick says
+whether it was measured. So a slot that moves to another host in the middle of a cell is not counted twice.
+"""
+
+from __future__ import annotations
+
+import math
+import operator
+from array import array
+from dataclasses import dataclass
+from typing import NamedTuple
+
+TICK_S = 15
+TICK_MS = TICK_S * 1000
+DAY_TICKS = 24 * 3600 // TICK_S
+KEPT_TICKS = 30 * DAY_TICKS
+# Each divides, or is a multiple of, every width at which history is stored.
+WIDTHS_TICKS = (1, 2, 4, 20, 40, 60, 120, 240, 480, 720, 1440, 2880, DAY_TICKS, 7 * DAY_TICKS, KEPT_TICKS)
+
+
+class Span(NamedTuple):
+    """`start` is a multiple of `width`; both are ticks."""
+
+    start: int
+    width: int
+    cells: int
+
+    @property
+    def ticks(self) -> int:
+        return self.width * self.cells
+
+    @property
+    def end(self) -> int:
+        return self.start + self.ticks
+
+
+def span_over(start: int, end: int, width: int) -> Span:
+    """The whole cells that hold these ticks."""
+    first = start // width
+    return Span(first * width, width, -(-end // width) - first)
+
+
+@dataclass(slots=True)
+class Series:
+    span: Span
+    totals: array[float]  # 0 in a gap, as is the peak; no value is negative
+    peaks: array[float]
+    measured: int = 0  # bit i: tick `span.start + i`
+
+    @classmethod
+    def empty(cls, span: Span) -> Series:
+        return cls(span, array("f", bytes(4 * span.cells)), array("f", bytes(4 * span.cells)))
+
+    @classmethod
+    def of_tick(cls, tick: int, value: float) -> Series:
+        return cls(Span(tick, 1, 1), array("f", [value]), array("f", [value]), 1)
+
+    def points(self) -> tuple[list[float], list[float]]:
+        """Mean and maximum of each cell; NaN in a gap."""
+        counts = _counts(self.measured, self.span)
+        return (
+            [total / count if count else math.nan for total, count in zip(self.totals, counts, strict=True)],
+            [peak if count else math.nan for peak, count in zip(self.peaks, counts, strict=True)],
+        )
+
+    def cut(self, start: int, end: int) -> Series:
+        """Its cells that overlap these ticks, of which there must be one."""
+        own = self.span
+        span = span_over(max(start, own.start), min(end, own.end), own.width)
+        first = (span.start - own.start) // own.width
+        cells = slice(first, first + span.cells)
+        measured = (self.measured >> (span.start - own.start)) & ((1 << span.ticks) - 1)
+        return Series(span, self.totals[cells], self.peaks[cells], measured)
+
+    def resampled(self, width: int) -> Series:
+        own = self.span
+        if width == own.width:
+            return self
+        span = span_over(own.start, own.end, width)
+        measured = self.measured << (own.start - span.start)
+        if width > own.width:
+            each = width // own.width
+            ends = range(each - (own.start - span.start) // own.width, own.cells + each, each)
+            cells = [slice(max(end - each, 0), end) for end in ends]
+            totals, peaks = [sum(self.totals[one]) for one in cells], [max(self.peaks[one]) for one in cells]
+        else:
+            each, (means, highest), counts = own.width // width, self.points(), _counts(measured, span)
+            totals = [means[index // each] * count if count else 0.0 for index, count in enumerate(counts)]
+            peaks = [highest[index // each] if count else 0.0 for index, count in enumerate(counts)]
+        return Series(span, array("f", totals), array("f", peaks), measured)
+
+    def add(self, other: Series) -> None:
+        """What another host measured, or this one at another time. Peaks add up where both measured at once."""
+        if other.span.end <= self.span.start or other.span.start >= self.span.end:
+            return
+        own = self.span
+        other = other.cut(own.start, own.end).resampled(own.width).cut(own.start, own.end)
+        shift = other.span.start - own.start
+        cells = slice(shift // own.width, shift // own.width + other.span.cells)
+        self.totals[cells] = array("f", map(operator.add, self.totals[cells], other.totals))
+        at_once = _counts((self.measured >> shift) & other.measured, other.span)
+        pairs = zip(self.peaks[cells], other.peaks, at_once, strict=True)
+        self.peaks[cells] = array("f", [one + two if both else max(one, two) for one, two, both in pairs])
+        self.measured |= other.measured << shift
+
+    def overlay(self, newer: Series) -> None:
+        """Takes the cells in which `newer` has measurements. It has the same width and lies within this span."""
+        width, shift = self.span.width, newer.span.start - self.span.start
+        replaced = 0
+        for index, count in enumerate(_counts(newer.measured, newer.span)):
+            if count:
+                self.totals[shift // width + index] = newer.totals[index]
+                self.peaks[shift // width + index] = newer.peaks[index]
+                replaced |= ((1 << width) - 1) << (index * width)
+        self.measured = self.measured & ~(replaced << shift) | newer.measured << shift
+
+
+def _counts(measured: int, span: Span) -> list[int]:
+    """How many ticks of each cell were measured."""
+    if measured.bit_count() in (0, span.ticks):
+        return [span.width if measured else 0] * span.cells
+    bits = f"{measured:b}"[::-1]
+    return [bits.count("1", at, at + span.width) for at in range(0, span.ticks, span.width)]
+
+
+class Key(NamedTuple):
+    """What a line is about. Ids, not names: a name may pass to another tenant."""
+
+    kind: int  # a HistoryKind
+    owner_id: str  # of the service, node or volume
+    part: str = ""  # slot or route
+
+
+Line = dict[str, Series]  # by metric
+Lines = dict[Key, Line]
+
+
+def add_line(total: Line, other: Line, span: Span) -> None:
+    for metric, series in other.items():
+        if metric not in total:
+            total[metric] = Series.empty(span)
+        total[metric].add(series)
+
+
+def overlay_line(line: Line, newer: Line, span: Span) -> None:
+    for metric, series in newer.items():
+        if metric not in line:
+            line[metric] = Series.empty(span)
+        line[metric].overlay(series)
