@@ -22,13 +22,13 @@ from google.protobuf.message import DecodeError
 
 from daemon.history.packing import METRICS_MAX, pack, pack_line, unpack, unpack_line
 from daemon.history.series import DAY_TICKS, KEPT_TICKS, Key, Line, Lines, Span, add_line, overlay_line
-from proto.history_pb2 import HISTORY_KIND_SLOT, HistoryExtract
+from proto.history_pb2 import HistoryExtract
 
 logger = logging.getLogger(__name__)
 
 PERIOD_CELLS = 120
 LINES_MAX = 4_000  # in one fine period
-SLOTS_UNTIL_LINES = 3_000  # the rest is left for the host, services, routes and volumes
+PARTS_UNTIL_LINES = 3_000  # slots and routes; the rest is left for the host, services and volumes
 ROW_OVERHEAD_BYTES = 100
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
 _SCHEMA = """
@@ -138,7 +138,7 @@ class HistoryStore:
             self._period, self._open = period, {}
         taken = {}
         for key, line in lines.items():
-            room = SLOTS_UNTIL_LINES if key.kind == HISTORY_KIND_SLOT else LINES_MAX
+            room = PARTS_UNTIL_LINES if key.part else LINES_MAX
             if (key in self._open or len(self._open) < room) and _fits(self._open.get(key, {}), line):
                 overlay_line(self._open.setdefault(key, {}), line, period)
                 taken[key] = line
@@ -166,12 +166,12 @@ class HistoryStore:
                 truncated = True
         return found, truncated
 
-    def has_any(self, choice: Choice) -> bool:
-        self._connect()
-        keys = "SELECT DISTINCT kind, owner, part FROM lines WHERE width = ?"
-        return any(map(choice.takes, self._open)) or any(
-            choice.takes(Key(*row)) for row in self._select(keys, self.layout.coarse.width)
-        )
+    def has_any(self, span: Span, choice: Choice) -> bool:
+        """Whether `read` may find something."""
+        coarse = self.layout.coarse
+        keys = "SELECT DISTINCT kind, owner, part FROM lines WHERE width = ? AND start >= ? AND start < ?"
+        stored = self._select(keys, coarse.width, coarse.period(span.start).start, span.end)
+        return any(map(choice.takes, self._open)) or any(choice.takes(Key(*row)) for row in stored)
 
     def _pieces(self, span: Span, choice: Choice) -> Iterator[tuple[Key, Line]]:
         """Each moment once, from the fine tier where that is needed and has it."""
@@ -299,7 +299,7 @@ def _put(database: sqlite3.Connection, tier: Tier, period: Span, lines: Lines) -
         "SELECT coalesce(max(bytes), 0) FROM periods WHERE width = ? AND start = ?", where
     ).fetchone()
     whole, rows = {}, []
-    for key, newer in sorted(lines.items(), key=lambda item: item[0].kind == HISTORY_KIND_SLOT):
+    for key, newer in sorted(lines.items(), key=lambda item: bool(item[0].part)):
         query = "SELECT series FROM lines WHERE width = ? AND start = ? AND kind = ? AND owner = ? AND part = ?"
         before = database.execute(query, (*where, *key)).fetchone()
         line = _unpacked(before[0], period) if before else {}

@@ -1,0 +1,142 @@
+"""Asks the hosts for their history, and the keepers of summaries for that of hosts that do not answer."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import grpc
+import trio
+
+from daemon.context import VoterContext
+from daemon.errors import Refused
+from daemon.history.packing import unpack
+from daemon.history.question_plan import Question, reply_of
+from daemon.history.series import TICK_MS, Key, Lines, add_line
+from daemon.rpc.asking import ask_each
+from proto import history_pb2 as history
+from proto import objects_pb2 as objects
+from proto.process import clock
+from proto.process.grpc_trio import call
+
+HOST_S_MAX = 5.0
+ALWAYS_ASKED_HOSTS_MAX = 32
+REMEMBERED_S, REMEMBERED_QUESTIONS_MAX = 300.0, 256
+_NOT_SERVED = (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.PERMISSION_DENIED)
+
+
+class Gatherer:
+    """Any host may have had a task once. In a large cluster, all are asked only every few minutes: a chart that is
+    refreshed asks those that had something, and those where its owners are now."""
+
+    def __init__(self, voter: VoterContext) -> None:
+        self._voter = voter
+        self._holders: dict[object, tuple[float, set[str]]] = {}  # by question: until when, and node ids
+
+    async def answer(self, question: Question) -> history.ReadHistoryReply:
+        gathering = _Gathering(self._voter, question)
+        if question.owners:
+            await self._ask_hosts(question, gathering)
+            await gathering.ask_keepers()
+        return await trio.to_thread.run_sync(gathering.reply)
+
+    async def _ask_hosts(self, question: Question, gathering: _Gathering) -> None:
+        everybody = {node.meta.id for node in self._voter.store.table(objects.Node)}
+        about = question.kind, question.span.ticks, question.span.start // question.span.ticks, *question.owners.items()
+        until_s, holders = self._holders.get(hash(about), (0.0, set()))
+        if until_s > clock.monotonic_s():
+            await gathering.ask((holders | question.node_ids) & everybody)
+            return
+        if question.kind == history.HISTORY_KIND_HOST:
+            await gathering.ask(question.node_ids)
+            if not gathering.silent:
+                return
+        await gathering.ask(everybody - gathering.asked)
+        if len(everybody) > ALWAYS_ASKED_HOSTS_MAX:
+            self._holders.pop(hash(about), None)
+            self._holders[hash(about)] = clock.monotonic_s() + REMEMBERED_S, gathering.holders()
+            if len(self._holders) > REMEMBERED_QUESTIONS_MAX:
+                del self._holders[next(iter(self._holders))]
+
+
+class _Gathering:
+    def __init__(self, voter: VoterContext, question: Question) -> None:
+        self._voter, self._question = voter, question
+        self._request, self._span = question.for_hosts(), question.gathered_span()
+        self._lines: Lines = {}
+        self._hosts: dict[Key, set[str]] = {}  # names
+        self._truncated = question.truncated
+        self._merging = trio.Lock()
+        self._gave: set[str] = set()
+        self._keepers: dict[str, list[tuple[int, str]]] = {}  # by node id: where a summary ends, and who has it
+        self.asked: set[str] = set()
+        self.silent: dict[str, history.SilentHistory] = {}
+
+    def holders(self) -> set[str]:
+        keepers = {keeper for node_id in self._absent() for _, keeper in self._keepers[node_id]}
+        return self._gave | keepers | self.silent.keys() | {k for n in self._gave for _, k in self._keepers.get(n, ())}
+
+    async def ask(self, node_ids: Iterable[str]) -> None:
+        async def one(node_id: str) -> None:
+            self.asked.add(node_id)
+            if reason := await self._fetch(node_id, node_id, self._request):
+                if self._question.kind != history.HISTORY_KIND_HOST or node_id in self._question.owners:
+                    self.silent[node_id] = history.SilentHistory(node=self._voter.node_name(node_id), reason=reason)
+
+        await ask_each(sorted(node_ids), one)
+
+    def _absent(self) -> list[str]:
+        """Hosts with a summary that did not answer, or were removed."""
+        store = self._voter.store
+        return sorted(each for each in self._keepers if each in self.silent or store.get(objects.Node, each) is None)
+
+    async def ask_keepers(self) -> None:
+        async def one(node_id: str) -> None:
+            request = history.ReadHostHistoryRequest(summary_of=node_id)
+            request.MergeFrom(self._request)
+            for until_tick, keeper in sorted(self._keepers[node_id], reverse=True):
+                if not await self._fetch(keeper, node_id, request):
+                    if node_id in self.silent:
+                        self.silent[node_id].summary_until_unix_ms = until_tick * TICK_MS
+                    return
+
+        await ask_each(self._absent(), one)
+
+    async def _fetch(self, node_id: str, about: str, request: history.ReadHostHistoryRequest) -> str:
+        """Why it did not work; empty if it did."""
+        try:
+            asked = self._voter.host(self._voter.node(node_id)).ReadHostHistory(request, timeout=HOST_S_MAX)
+            told: history.ReadHostHistoryReply = await call(asked)  # type: ignore[arg-type]
+            if told.extract.lines:
+                async with self._merging:
+                    await trio.to_thread.run_sync(self._merge, self._voter.node_name(about), told.extract)
+                self._gave.add(node_id)
+        except Refused:
+            return "is down"
+        except (grpc.aio.AioRpcError, ConnectionError) as error:
+            too_old = isinstance(error, grpc.aio.AioRpcError) and error.code() in _NOT_SERVED
+            return "runs a release that keeps no history" if too_old else "did not answer"
+        except ValueError:
+            return "gave an answer that cannot be read"
+        self._truncated |= told.truncated
+        for summarised, until_tick in told.summaries.items():
+            self._keepers.setdefault(summarised, []).append((min(max(until_tick, 0), 1 << 40), node_id))
+        return ""
+
+    def _merge(self, host: str, extract: history.HistoryExtract) -> None:
+        span, lines = unpack(extract, self._question.lines_max, self._question.metrics)
+        if span != self._span:
+            raise ValueError("another span")
+        for key, line in lines.items():
+            if not self._question.takes(key):
+                continue
+            if key not in self._lines and len(self._lines) >= self._question.lines_max:
+                self._truncated = True
+                continue
+            add_line(self._lines.setdefault(key, {}), line, span)
+            self._hosts.setdefault(key, set()).add(host)
+
+    def reply(self) -> history.ReadHistoryReply:
+        reply = reply_of(self._question, self._lines, self._hosts)
+        reply.silent.extend(sorted(self.silent.values(), key=lambda each: each.node))
+        reply.truncated = self._truncated
+        return reply
