@@ -30,7 +30,7 @@ class _HistoryKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HistoryKi
     HISTORY_KIND_SLOT: _HistoryKind.ValueType  # 1
     """the same without tasks, for each slot of a service"""
     HISTORY_KIND_HOST: _HistoryKind.ValueType  # 2
-    """cpu, memory, network_in, network_out, disk_used; needs a cluster-wide viewer"""
+    """as a slot, and disk_full (its fullest disk); needs a cluster-wide viewer"""
     HISTORY_KIND_ROUTE: _HistoryKind.ValueType  # 3
     """requests, errors (5xx)"""
     HISTORY_KIND_VOLUME: _HistoryKind.ValueType  # 4
@@ -43,7 +43,7 @@ HISTORY_KIND_SERVICE: HistoryKind.ValueType  # 0
 HISTORY_KIND_SLOT: HistoryKind.ValueType  # 1
 """the same without tasks, for each slot of a service"""
 HISTORY_KIND_HOST: HistoryKind.ValueType  # 2
-"""cpu, memory, network_in, network_out, disk_used; needs a cluster-wide viewer"""
+"""as a slot, and disk_full (its fullest disk); needs a cluster-wide viewer"""
 HISTORY_KIND_ROUTE: HistoryKind.ValueType  # 3
 """requests, errors (5xx)"""
 HISTORY_KIND_VOLUME: HistoryKind.ValueType  # 4
@@ -70,7 +70,7 @@ class ReadHistoryRequest(_message.Message):
     last_ms: _builtins.int
     """0: an hour"""
     points_max: _builtins.int
-    """0: 240; at most 1,500"""
+    """0: 240; from 2 to 1,500"""
     lines_max: _builtins.int
     """0: 100; a reply has at most 200,000 points in all"""
     @_builtins.property
@@ -188,7 +188,7 @@ class HistorySeries(_message.Message):
     MAX_FIELD_NUMBER: _builtins.int
     metric: _builtins.str
     unit: _builtins.str
-    """cores, bytes, bytes/s, 1/s, or empty for a count"""
+    """cores, bytes, bytes/s, 1/s, ratio, or empty for a count"""
     @_builtins.property
     def mean(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """NaN: nothing was measured"""
@@ -420,16 +420,20 @@ class KeepSummaryRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     EXTRACT_FIELD_NUMBER: _builtins.int
+    FOLLOWS_TICK_FIELD_NUMBER: _builtins.int
+    follows_tick: _builtins.int
+    """where the caller believes that the summary ends; if not, nothing is written"""
     @_builtins.property
     def extract(self) -> Global___HistoryExtract: ...
     def __init__(
         self,
         *,
         extract: Global___HistoryExtract | None = ...,
+        follows_tick: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["extract", b"extract"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["extract", b"extract"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["extract", b"extract", "follows_tick", b"follows_tick"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -139,12 +139,28 @@ HANDS: tuple[Command, ...] = (
     Command(
         "stats",
         "cli.commands.tasks.stats:stats",
-        "Show live CPU, memory, network and disk usage of tasks.",
-        ("fairway stats", "fairway stats shop/web db.1", "fairway stats shop --no-stream -o json"),
+        "Show live CPU, memory, network and disk usage of tasks, or with --since the last 30 days.",
+        (
+            "fairway stats",
+            "fairway stats shop/web db.1",
+            "fairway stats shop --no-stream -o json",
+            "fairway stats --since 12h",
+            "fairway stats --since 7d --by host --metric disk_full",
+        ),
         (
             option("targets", metavar="APP|SERVICE|TASK", nargs="*"),
             flag("--no-stream", help="print the first result and exit"),
             flag("--http", help="print rate, errors and latency of HTTP requests in the last minute instead"),
+            option(
+                "--since", metavar="WHEN", default="", help="show history since this time or duration ago (12h, 7d)"
+            ),
+            option("--until", metavar="WHEN", default="", help="show history up to this time or duration ago"),
+            option(
+                "--by",
+                choices=["service", "slot", "host", "route", "volume"],
+                help="show the history of each of these (default: service); for hosts and volumes, name those",
+            ),
+            repeated("--metric", metavar="NAME", help="show the history of this metric, such as network_in"),
             ALL_TENANTS,
             OUTPUT,
         ),

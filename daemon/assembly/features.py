@@ -28,6 +28,7 @@ from daemon.api.control.contexts import ControlContexts
 from daemon.api.control.doctor import ControlDoctor
 from daemon.api.control.encryption import ControlEncryption
 from daemon.api.control.garbage import ControlGarbage
+from daemon.api.control.history import ControlHistory
 from daemon.api.control.images import ControlImages
 from daemon.api.control.jobs import ControlJobs
 from daemon.api.control.maintenance import ControlMaintenance
@@ -70,6 +71,9 @@ from daemon.chaos.experiment import ControlChaos
 from daemon.chaos.on_host import HostFaults
 from daemon.doctor.host_metrics import HostMetrics
 from daemon.doctor.raft_status import ControlRaft
+from daemon.history.archive import Archive
+from daemon.history.gathering import Gatherer
+from daemon.history.recorder import HistoryRecorder
 from daemon.ingress.leading import IngressKeeper
 from daemon.joining.join_registration import Registration, is_genuine
 from daemon.joining.join_server import JoinServer, LeaderPlace
@@ -355,6 +359,17 @@ def metrics(parts: Parts) -> Iterator[Feature]:
     yield Feature(side_loops={"usage": parts.usage.run})
 
 
+def history(parts: Parts) -> Iterator[Feature]:
+    archive = Archive(parts.config.host.state_folder / "history")
+    recorder = HistoryRecorder(archive, parts.identity.node_id, parts.view, parts.proxy.traffic, parts.peers)
+    parts.usage.subscribe(recorder.take)
+    yield Feature(
+        side_loops={"history": recorder.write, "history summaries": recorder.send_summaries}, host_handlers=[archive]
+    )
+    if parts.voter is not None:
+        yield Feature(control_handlers=[ControlHistory(Gatherer(parts.voter))])
+
+
 def garbage(parts: Parts) -> Iterator[Feature]:
     yield Feature(side_loops={"garbage collection": parts.garbage.run}, host_handlers=[GarbageApi(parts.garbage)])
     if parts.voter is not None:
@@ -403,6 +418,7 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     maintenance,
     doctor,
     metrics,
+    history,
     garbage,
     chaos,
     events,

@@ -13,6 +13,7 @@ from daemon.errors import Refused
 from daemon.history.packing import pack, unpack, unpack_span
 from daemon.history.series import Lines, Span
 from daemon.history.store import LINES_MAX, OWN, SUMMARY, Choice, HistoryStore
+from daemon.ids import is_id
 from daemon.rpc.caller import Caller
 from proto import history_pb2 as history
 
@@ -48,7 +49,7 @@ class Archive:
     async def keep_summary(self, request: history.KeepSummaryRequest, caller: Caller) -> history.KeepSummaryReply:
         """A host can write only its own summary."""
         node_id = caller.peer.name if caller.peer is not None else ""
-        if not node_id.isalnum():
+        if not is_id(node_id):
             raise Refused("only hosts have summaries")
         try:
             return history.KeepSummaryReply(until_tick=await self._in_thread(lambda: self._keep(node_id, request)))
@@ -62,7 +63,8 @@ class Archive:
     def _read(self, request: history.ReadHostHistoryRequest) -> history.ReadHostHistoryReply:
         span, summaries = unpack_span(request.span), self._kept()
         lines_max = min(request.lines_max, POINTS_MAX // span.cells)
-        choice = Choice(request.kind, *map(frozenset, (request.owner_ids, request.parts, request.metrics)), lines_max)
+        owner_ids, parts, metrics = map(frozenset, (request.owner_ids, request.parts, request.metrics))
+        choice = Choice(request.kind, owner_ids, parts, metrics, lines_max)
         store = summaries.get(request.summary_of) if request.summary_of else self._own
         lines, truncated = store.read(span, choice) if store is not None else ({}, False)
         reply = history.ReadHostHistoryReply(extract=pack(span, lines), truncated=truncated)
@@ -74,7 +76,8 @@ class Archive:
 
     def _keep(self, node_id: str, request: history.KeepSummaryRequest) -> int:
         summaries = self._kept()
-        summary = summaries[node_id] = summaries.pop(node_id, None) or self._summary_of(node_id)
+        summary = summaries.pop(node_id) if node_id in summaries else self._summary_of(node_id)
+        summaries[node_id] = summary
         while len(summaries) > SUMMARIES_MAX:
             summaries.pop(next(iter(summaries))).delete()
         if request.follows_tick == summary.until_tick():

@@ -72,15 +72,15 @@ class _Gathering:
         self.silent: dict[str, history.SilentHistory] = {}
 
     def holders(self) -> set[str]:
-        keepers = {keeper for node_id in self._absent() for _, keeper in self._keepers[node_id]}
-        return self._gave | keepers | self.silent.keys() | {k for n in self._gave for _, k in self._keepers.get(n, ())}
+        """The hosts that have something for this question, or may have."""
+        return self._gave | self.silent.keys() | {keeper for each in self._keepers.values() for _, keeper in each}
 
     async def ask(self, node_ids: Iterable[str]) -> None:
         async def one(node_id: str) -> None:
             self.asked.add(node_id)
-            if reason := await self._fetch(node_id, node_id, self._request):
-                if self._question.kind != history.HISTORY_KIND_HOST or node_id in self._question.owners:
-                    self.silent[node_id] = history.SilentHistory(node=self._voter.node_name(node_id), reason=reason)
+            reason = await self._fetch(node_id, node_id, self._request)
+            if reason and (self._question.kind != history.HISTORY_KIND_HOST or node_id in self._question.owners):
+                self.silent[node_id] = history.SilentHistory(node=self._voter.node_name(node_id), reason=reason)
 
         await ask_each(sorted(node_ids), one)
 

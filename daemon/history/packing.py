@@ -1,7 +1,7 @@
 """Lines as bytes, for the disk and for other hosts. Pure.
 
-A line is its metrics' names and a newline, and for each metric the bits of the measured ticks, the totals, and the peaks
-where a cell has several ticks. Numbers are little-endian floats, transposed by byte so that zlib finds what repeats.
+A line is its metrics' names and a newline, and for each metric the bits of the measured ticks, the totals, and the
+peaks where a cell has several ticks. Numbers are little-endian floats, transposed by byte so that they compress.
 """
 
 from __future__ import annotations

@@ -83,11 +83,13 @@ def question_of(store: Store, request: history.ReadHistoryRequest, now_unix_ms: 
     lines_max = min(request.lines_max or LINES, REPLY_POINTS_MAX // (len(metrics) * span.cells))
     owners: dict[str, Owner] = {}
     for stored, slot in _targets(store, request.kind, request.targets):
-        is_host = isinstance(stored, objects.Node)
-        name = stored.meta.name if is_host else name_in_cluster(stored) if all_tenants else full_name(stored)
+        if isinstance(stored, objects.Node):
+            owners[stored.meta.id] = Owner(stored.meta.name, "")
+            continue
+        name = name_in_cluster(stored) if all_tenants else full_name(stored)  # type: ignore[arg-type]
         before = owners.get(stored.meta.id)
         parts = (before.parts if before else frozenset()) | {slot} if slot and (not before or before.parts) else ()
-        owners[stored.meta.id] = Owner(name, "" if is_host else tenant_of(stored), frozenset(parts))
+        owners[stored.meta.id] = Owner(name, tenant_of(stored), frozenset(parts))
     chosen = dict(sorted(owners.items(), key=lambda item: item[1].name)[:lines_max])
     node_ids = frozenset(_whereabouts(store, request.kind, chosen)) - {""}
     return Question(request.kind, span, metrics, chosen, lines_max, len(owners) > lines_max, node_ids)

@@ -29,11 +29,11 @@ class Ticks:
 
 
 def usage_values(sample: UsageSample, node_id: str) -> Values:
-    if (host := sample.host) is not None:
-        values = {"memory": float(host.memory_bytes - host.memory_available_bytes), **_rates(sample.host_rates)}
-        if shares := [1 - disk.free_bytes / disk.size_bytes for disk in host.disks if disk.size_bytes]:
-            values["disk_full"] = max(shares)
-        yield Key(history.HISTORY_KIND_HOST, node_id), values
+    host = sample.host
+    values = {"memory": float(host.memory_bytes - host.memory_available_bytes), **_rates(sample.host_rates)}
+    if shares := [1 - disk.free_bytes / disk.size_bytes for disk in host.disks if disk.size_bytes]:
+        values["disk_full"] = max(shares)
+    yield Key(history.HISTORY_KIND_HOST, node_id), values
     for volume in sample.volumes:
         yield Key(history.HISTORY_KIND_VOLUME, volume.volume_id), {"used": volume.used_bytes}
     for task in sample.tasks:

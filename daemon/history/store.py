@@ -36,7 +36,8 @@ PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
 PRAGMA wal_autocheckpoint = 250; PRAGMA journal_size_limit = 1048576;
 BEGIN;
 CREATE TABLE IF NOT EXISTS journal (extract BLOB);
-CREATE TABLE IF NOT EXISTS periods (written INTEGER PRIMARY KEY, width INT, start INT, bytes INT, UNIQUE (width, start));
+CREATE TABLE IF NOT EXISTS periods (
+    written INTEGER PRIMARY KEY, width INT, start INT, bytes INT, UNIQUE (width, start));
 CREATE TABLE IF NOT EXISTS lines (
     width INT, start INT, kind INT, owner TEXT, part TEXT, series BLOB, UNIQUE (width, start, kind, owner, part));
 COMMIT;

@@ -1,7 +1,7 @@
 """Which hosts keep a host's summary, and what they lack of it. Pure.
 
-A host's keepers are those that follow it in the ring of ids. So each host sends to two and keeps about two, whatever the
-size of the cluster, and the leader has no part in it.
+A host's keepers are those that follow it in the ring of ids. So each host sends to two and keeps about two, whatever
+the size of the cluster, and the leader has no part in it.
 """
 
 from __future__ import annotations

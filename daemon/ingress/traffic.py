@@ -33,6 +33,11 @@ class Traffic:
     def counts(self) -> dict[Flow, Counts]:
         return self._samples[-1][1] if self._samples else {}
 
+    @property
+    def counted(self) -> tuple[float, dict[Flow, Counts]] | None:
+        """When the counters were read last, in monotonic seconds, and what they were."""
+        return self._samples[-1] if self._samples else None
+
     async def sample(self, envoy: Envoy | None) -> None:
         """Where it is time to. Raises NetworkError, OSError."""
         if envoy is None:
@@ -69,20 +74,15 @@ class Traffic:
             return
         (began_s, first), (ended_s, last) = self._samples[0], self._samples[-1]
         for flow, now in last.items():
-            was = first.get(flow, Counts())
-            if any(now.by_class.get(name, 0) < count for name, count in was.by_class.items()):
-                was = Counts()  # the proxy was restarted
-            grown = {name: count - was.by_class.get(name, 0) for name, count in now.by_class.items()}
-            if any(grown.values()):
+            grown = now.since(first.get(flow, Counts()))
+            if requests := sum(grown.by_class.values()):
                 yield RouteTraffic(
                     service=flow[0],
                     route=flow[1],
                     caller=flow[2],
-                    requests_per_second=sum(grown.values()) / (ended_s - began_s),
-                    errors_per_second=grown.get("5xx", 0) / (ended_s - began_s),
-                    within_ms={
-                        bound: max(0, count - was.within_ms.get(bound, 0)) for bound, count in now.within_ms.items()
-                    },
+                    requests_per_second=requests / (ended_s - began_s),
+                    errors_per_second=grown.by_class.get("5xx", 0) / (ended_s - began_s),
+                    within_ms=grown.within_ms,
                 )
 
 

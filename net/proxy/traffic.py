@@ -26,6 +26,15 @@ class Counts:
     by_class: dict[str, int] = field(default_factory=dict)  # "2xx"
     within_ms: dict[int, int] = field(default_factory=dict)
 
+    def since(self, was: Counts) -> Counts:
+        """What has been counted after `was`; all of it if the proxy was restarted in between."""
+        if any(self.by_class.get(name, 0) < count for name, count in was.by_class.items()):
+            was = Counts()
+        return Counts(
+            {name: count - was.by_class.get(name, 0) for name, count in self.by_class.items()},
+            {bound: max(0, count - was.within_ms.get(bound, 0)) for bound, count in self.within_ms.items()},
+        )
+
 
 def read_counts(envoy: Envoy) -> dict[Flow, Counts]:
     """Raises NetworkError."""

@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 
+from cli.commands.tasks import history
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
@@ -32,6 +33,8 @@ Usages = Mapping[str, hands_pb2.TaskUsage]
 
 
 def stats(options: argparse.Namespace) -> int:
+    if options.since or options.until or options.by or options.metric:
+        return history.stats(options)
     if options.http:
         from cli.commands import routes  # it loads the tables of Compose
 

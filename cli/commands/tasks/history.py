@@ -1,0 +1,110 @@
+"""`stats --since`: what services, hosts, routes and volumes have used."""
+
+from __future__ import annotations
+
+import argparse
+import math
+import re
+import sys
+import time
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from cli.connection import connect
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.moments import since_unix_ms
+from cli.printing import output, sparklines, words
+from proto import history_pb2 as history
+from proto.rules.history import UNITS
+
+POINTS, JSON_POINTS, LINES_MAX = 150, 300, 1_000
+PIPE_COLUMNS = 110
+SPARKLINE_COLUMNS_MIN, SPARKLINE_COLUMNS_MAX = 8, 60
+_NUMBERS_COLUMNS = 21  # of a metric's mean and maximum, with the gaps
+_SHOWN = ["cpu", "memory"]  # in a table, of the kinds that have more
+_WRITTEN: dict[str, Callable[[float], str]] = {
+    "cores": lambda value: f"{100 * value:.1f}%",
+    "bytes": lambda value: words.size(round(value)),
+    "bytes/s": lambda value: f"{words.size(round(value))}/s",
+    "1/s": lambda value: f"{value:.2f}/s" if value < 10 else f"{value:.0f}/s",
+    "ratio": lambda value: f"{value:.0%}",
+    "": lambda value: f"{round(value, 1):g}",
+}
+
+
+def stats(options: argparse.Namespace) -> int:
+    by, as_json = _by(options), options.output == "json"
+    kind = history.HistoryKind.Value(f"HISTORY_KIND_{by.upper()}")
+    metrics = [name for each in options.metric or () for name in each.split(",")]
+    usual = _SHOWN if "cpu" in UNITS[kind] and not as_json else list(UNITS[kind])
+    metrics = list(dict.fromkeys(metrics or usual))
+    now_unix_ms = int(time.time() * 1000)
+    request = history.ReadHistoryRequest(
+        kind=kind,
+        targets=options.targets,
+        metrics=metrics,
+        since_unix_ms=since_unix_ms(options.since, now_unix_ms),
+        until_unix_ms=since_unix_ms(options.until, now_unix_ms, "--until"),
+        points_max=JSON_POINTS if as_json else POINTS,
+        lines_max=LINES_MAX,
+    )
+    if not options.until and since_unix_ms(options.since, now_unix_ms + 1) != request.since_unix_ms:
+        # A duration counts by the cluster's clock, which may differ from this machine's.
+        request.last_ms, request.since_unix_ms = now_unix_ms - request.since_unix_ms, 0
+    reply = connect(options).read("stats").ReadHistory(request)
+    if as_json:
+        output.print_json(_plain(reply))
+    elif reply.lines:
+        print("\n".join([_range(reply), *_table(by, metrics, reply)]))
+    else:
+        output.warn(f"no {by} has a history in this range; hosts take a sample every 15 seconds")
+    for each in reply.silent:
+        until = each.summary_until_unix_ms
+        instead = f"showing its summary up to {_moment(until)}" if until else "whatever it measured is missing"
+        output.warn(f"{each.node} {each.reason}; {instead}")
+    if reply.truncated:
+        output.warn(f"some {by}s are not shown; name the ones you want, or fewer metrics")
+    return EXIT_OK
+
+
+def _by(options: argparse.Namespace) -> str:
+    if options.http and options.by not in (None, "route"):
+        raise CommandFailed("stats", f"--http shows routes, and cannot be used with --by {options.by}", EXIT_USAGE)
+    names_task = any(re.search(r"\.\d+$", each) for each in options.targets)
+    return str(options.by or ("route" if options.http else "slot" if names_task else "service"))
+
+
+def _plain(reply: history.ReadHistoryReply) -> dict[str, Any]:
+    """JSON has no NaN, and a float has seven digits."""
+    found = output.plain(reply)
+    for series in (series for line in found["lines"] for series in line["series"]):
+        for name in ("mean", "max"):
+            series[name] = [float(f"{each:.7g}") if math.isfinite(each) else None for each in series[name]]
+    return found
+
+
+def _moment(unix_ms: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M", time.localtime(unix_ms / 1000))
+
+
+def _range(reply: history.ReadHistoryReply) -> str:
+    return f"From {_moment(reply.start_unix_ms)} to {_moment(reply.start_unix_ms + reply.points * reply.step_ms)}"
+
+
+def _table(by: str, metrics: Sequence[str], reply: history.ReadHistoryReply) -> list[str]:
+    room = (output.terminal_columns(sys.stdout) or PIPE_COLUMNS) - max(len(by), *(len(e.name) for e in reply.lines))
+    columns = min(max(room // len(metrics) - _NUMBERS_COLUMNS, SPARKLINE_COLUMNS_MIN), SPARKLINE_COLUMNS_MAX)
+    levels = sparklines.levels_for(sys.stdout.encoding)
+    rows = []
+    for line in reply.lines:
+        row, by_metric = [line.name], {series.metric: series for series in line.series}
+        for metric in metrics:
+            series = by_metric.get(metric, history.HistorySeries())
+            if (mean := sparklines.mean(series.mean)) is None:
+                row += ["", "-", "-"]
+                continue
+            written, peak = _WRITTEN.get(series.unit, _WRITTEN[""]), max(e for e in series.max if not math.isnan(e))
+            row += [sparklines.sparkline(series.mean, columns, levels), written(mean), written(peak)]
+        rows.append(row)
+    headings = [each for metric in metrics for each in (metric.upper().replace("_", " "), "MEAN", "MAX")]
+    return output.table([by.upper(), *headings], rows)

@@ -1,0 +1,145 @@
+"""What services and hosts have used, read back through faults."""
+
+from __future__ import annotations
+
+import itertools
+import shutil
+from collections.abc import Callable
+from typing import Any
+
+from tests.simulated.access.accounts import add_account, add_tenant, grant
+from tests.simulated.site import APP, WEB
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.containerd.images import IMAGE, write_archive
+
+MIB = 1 << 20
+
+
+def use(cluster: Cluster, mebibytes: int, seconds: float) -> None:
+    for task in cluster.serving(WEB):
+        cluster.container(task).memory_bytes = mebibytes * MIB
+    cluster.sleep(seconds)
+
+
+def memory(cluster: Cluster, *arguments: str, since: str = "30m") -> Any:
+    return cluster.json("stats", "--since", since, "--metric", "memory", *arguments)
+
+
+def course(line: Any, which: str = "mean") -> list[int | None]:
+    """MiB, without repetitions and the gaps at the ends; what a container uses by itself counts as a gap."""
+    values = [round(each / MIB) if each and each > 50 * MIB else None for each in line["series"][0][which]]
+    found = [value for value, _ in itertools.groupby(values)]
+    return found[found[0] is None : -1 if found[-1] is None else None]
+
+
+def test_service_is_the_sum_of_its_slots_and_a_stopped_daemon_leaves_a_gap(cluster: Cluster, image: None) -> None:
+    cluster.deploy(APP.format(round=1, replicas=3))
+    use(cluster, 100, 60)
+    for host in cluster.hosts:
+        host.kill_daemon()
+    use(cluster, 200, 60)
+    for host in cluster.hosts:
+        host.start_daemon()
+    cluster.wait_steady()
+    cluster.sleep(60)
+    (service,) = memory(cluster)["lines"]
+    assert (service["name"], service["nodes"]) == (WEB, ["host-1", "host-2", "host-3"])
+    assert course(service) == [300, None, 600]
+    assert course(memory(cluster, since="30d")["lines"][0], "max") == [600]
+    assert [(each["name"], course(each)) for each in memory(cluster, "web.2")["lines"]] == [
+        (f"{WEB}.2", [100, None, 200])
+    ]
+    table = cluster.fairway("stats", "--since", "4m").stdout.splitlines()
+    assert table[1].split() == ["SERVICE", "CPU", "MEAN", "MAX", "MEMORY", "MEAN", "MAX"]
+    assert "▅ " in table[2] and " █" in table[2] and table[2].endswith("600M")
+
+
+def test_history_outlives_the_leader_its_successor_and_its_removal(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=3, workers=1)
+    cluster.load_image()
+    lost = cluster.wait_leader()
+    cluster.deploy(APP.format(round=1, replicas=4))
+    (slot,) = (f"{WEB}.{task.slot}" for task in cluster.serving(WEB) if cluster.host_of(task) is lost)
+    use(cluster, 100, 150)
+    lost.cut_power()
+    cluster.wait(lambda: cluster.leader() and all(cluster.host_of(t) is not lost for t in cluster.serving(WEB)), "loss")
+    cluster.wait_serving(WEB, 4)
+    use(cluster, 200, 60)
+    found = memory(cluster, slot)
+    (line,), (silent,) = found["lines"], found["silent"]
+    assert [course(line)[0], course(line)[-1], len(line["nodes"])] == [100, 200, 2]
+    assert silent["node"] == lost.name and silent["summary_until_unix_ms"]
+    shown = cluster.fairway("stats", "--since", "1h", "--by", "host", lost.name)
+    assert lost.name in shown.stdout and f"{lost.name} is down; showing its summary" in shown.stderr
+
+    cluster.fairway("node", "rm", lost.name, "--force")
+    cluster.wait_leader().kill_daemon()
+    cluster.sleep(1)
+    for host in cluster.hosts:
+        if host is not lost and not host.daemon_runs:
+            host.start_daemon()
+    cluster.wait_leader()
+    cluster.sleep(30)
+    found = memory(cluster, slot)
+    assert course(found["lines"][0])[0] == 100 and not found["silent"]
+
+
+def test_keeper_that_joins_later_or_loses_its_files_gets_the_past(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    cluster.load_image()
+    voter, worker = cluster.hosts
+    cluster.deploy(APP.format(round=1, replicas=2))
+    (slot,) = (f"{WEB}.{task.slot}" for task in cluster.serving(WEB) if cluster.host_of(task) is worker)
+    use(cluster, 100, 90)
+    for host in cluster.hosts:
+        host.jump_clock(3 * 86_400)
+    use(cluster, 100, 30)
+    voter.stop_daemon()
+    cluster.wait(lambda: not voter.daemon_runs, "the daemon has stopped")
+    shutil.rmtree(voter.config.host.state_folder / "history")
+    voter.start_daemon()
+    cluster.sleep(130)
+    worker.cut_power()
+    assert course(memory(cluster, slot, since="4d")["lines"][0], "max") == [100, None, 100]
+
+
+def test_tenant_sees_neither_others_nor_hosts_nor_its_namesake(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1)
+
+    def create(tenant: str) -> None:
+        add_tenant(cluster, tenant)
+        cluster.fairway("image", "load", str(write_archive(cluster.folder / "i.tar", IMAGE, "1")), "--tenant", tenant)
+        cluster.deploy(APP.format(round=1, replicas=1), "--tenant", tenant)
+
+    create("red")
+    use(cluster, 100, 45)
+    (red,) = memory(cluster, "--tenant", "red")["lines"]
+    create("blue")
+    cluster.sleep(30)
+    assert [each["name"] for each in memory(cluster, "-A")["lines"]] == [f"blue/{WEB}", f"red/{WEB}"]
+    anna = add_account(cluster, "anna", grant("viewer", "blue"))
+    assert [each["tenant"] for each in anna.json("stats", "--since", "1h", "-A")["lines"]] == ["blue"]
+    assert "there is no" in anna.fairway("stats", "--since", "1h", red["id"], check=False).stderr
+    assert anna.fairway("stats", "--by", "host", check=False).returncode != 0
+
+    cluster.fairway("rm", "site", "--tenant", "red")
+    cluster.fairway("tenant", "rm", "red", "--yes")
+    create("red")
+    cluster.sleep(30)
+    (line,) = memory(cluster, "--tenant", "red")["lines"]
+    assert course(red) == [100] and max(filter(None, line["series"][0]["max"]), default=0) < 50 * MIB
+
+
+def test_bad_questions_are_refused(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1)
+    for arguments, message in [
+        ("--since yesterday", "neither a duration"),
+        ("--since 1h --until 2h", "before it ends"),
+        ("--since 2999-01-01", "must start in the past"),
+        ("--since 2001-01-01 --until 2001-02-01", "kept for 30 days"),
+        ("--metric ram", "it has cpu, memory"),
+        ("--since 1h nothing", "there is no"),
+        ("--http --by host", "cannot be used with"),
+    ]:
+        refused = cluster.fairway("stats", *arguments.split(), check=False)
+        assert refused.returncode and message in refused.stderr
