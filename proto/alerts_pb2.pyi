@@ -332,3 +332,144 @@ class RemoveSilenceReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RemoveSilenceReply: _TypeAlias = RemoveSilenceReply  # noqa: Y015
+
+@_typing.final
+class AlertSettings(_message.Message):
+    """---- in a service's file; spec/alerts.py describes each field --------------------------------------"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RULES_FIELD_NUMBER: _builtins.int
+    IGNORED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___AlertRule]: ...
+    @_builtins.property
+    def ignored(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """names of default alerts"""
+
+    def __init__(
+        self,
+        *,
+        rules: _abc.Iterable[Global___AlertRule] | None = ...,
+        ignored: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ignored", b"ignored", "rules", b"rules"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AlertSettings: _TypeAlias = AlertSettings  # noqa: Y015
+
+@_typing.final
+class AlertRule(_message.Message):
+    """has one of 2 to 5"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    CPU_PERCENT_FIELD_NUMBER: _builtins.int
+    MEMORY_PERCENT_FIELD_NUMBER: _builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    LOG_PATTERN_FIELD_NUMBER: _builtins.int
+    FOR_MS_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    WITHIN_MS_FIELD_NUMBER: _builtins.int
+    SEVERITY_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    cpu_percent: _builtins.int
+    memory_percent: _builtins.int
+    memory_bytes: _builtins.int
+    log_pattern: _builtins.str
+    for_ms: _builtins.int
+    count: _builtins.int
+    """0: 1"""
+    within_ms: _builtins.int
+    """0: the default"""
+    severity: Global___AlertSeverity.ValueType
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        cpu_percent: _builtins.int = ...,
+        memory_percent: _builtins.int = ...,
+        memory_bytes: _builtins.int = ...,
+        log_pattern: _builtins.str = ...,
+        for_ms: _builtins.int | None = ...,
+        count: _builtins.int = ...,
+        within_ms: _builtins.int = ...,
+        severity: Global___AlertSeverity.ValueType = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_for_ms", b"_for_ms", "for_ms", b"for_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_for_ms", b"_for_ms", "count", b"count", "cpu_percent", b"cpu_percent", "for_ms", b"for_ms", "log_pattern", b"log_pattern", "memory_bytes", b"memory_bytes", "memory_percent", b"memory_percent", "name", b"name", "severity", b"severity", "within_ms", b"within_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__for_ms: _TypeAlias = _typing.Literal["for_ms"]  # noqa: Y015
+    _WhichOneofArgType__for_ms: _TypeAlias = _typing.Literal["_for_ms", b"_for_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__for_ms) -> _WhichOneofReturnType__for_ms | None: ...
+
+Global___AlertRule: _TypeAlias = AlertRule  # noqa: Y015
+
+@_typing.final
+class Symptoms(_message.Message):
+    """---- between host and leader ----------------------------------------------------------------------"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SYMPTOMS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def symptoms(self) -> _containers.RepeatedCompositeFieldContainer[Global___Symptom]: ...
+    def __init__(
+        self,
+        *,
+        symptoms: _abc.Iterable[Global___Symptom] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["symptoms", b"symptoms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Symptoms: _TypeAlias = Symptoms  # noqa: Y015
+
+@_typing.final
+class Symptom(_message.Message):
+    """a problem that only a host can see"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ALERT_FIELD_NUMBER: _builtins.int
+    SUBJECT_ID_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    SEVERITY_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
+    LOG_LINES_FIELD_NUMBER: _builtins.int
+    alert: _builtins.str
+    """the name of the rule"""
+    subject_id: _builtins.str
+    """of a service or volume; empty: the host itself"""
+    task_id: _builtins.str
+    severity: Global___AlertSeverity.ValueType
+    reason: _builtins.str
+    advice: _builtins.str
+    @_builtins.property
+    def log_lines(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        alert: _builtins.str = ...,
+        subject_id: _builtins.str = ...,
+        task_id: _builtins.str = ...,
+        severity: Global___AlertSeverity.ValueType = ...,
+        reason: _builtins.str = ...,
+        advice: _builtins.str = ...,
+        log_lines: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "alert", b"alert", "log_lines", b"log_lines", "reason", b"reason", "severity", b"severity", "subject_id", b"subject_id", "task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Symptom: _TypeAlias = Symptom  # noqa: Y015

@@ -13,6 +13,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from proto import alerts_pb2 as _alerts_pb2
 from proto import autoscale_pb2 as _autoscale_pb2
 from proto import budgets_pb2 as _budgets_pb2
 from proto import containers_pb2 as _containers_pb2
@@ -1512,6 +1513,7 @@ class ServiceSpec(_message.Message):
     LINKS_FIELD_NUMBER: _builtins.int
     FIXED_ADDRESSES_FIELD_NUMBER: _builtins.int
     HTTP_FIELD_NUMBER: _builtins.int
+    ALERTS_FIELD_NUMBER: _builtins.int
     replicas: _builtins.int
     endpoint_mode: Global___EndpointMode.ValueType
     kind: Global___ServiceKind.ValueType
@@ -1602,6 +1604,10 @@ class ServiceSpec(_message.Message):
     def http(self) -> _http_pb2.Http:
         """in tasks: only its port"""
 
+    @_builtins.property
+    def alerts(self) -> _alerts_pb2.AlertSettings:
+        """needs feature level 7"""
+
     def __init__(
         self,
         *,
@@ -1636,10 +1642,11 @@ class ServiceSpec(_message.Message):
         links: _abc.Iterable[Global___Link] | None = ...,
         fixed_addresses: _abc.Mapping[_builtins.str, _containers_pb2.StringList] | None = ...,
         http: _http_pb2.Http | None = ...,
+        alerts: _alerts_pb2.AlertSettings | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "container", b"container", "disruption_budget", b"disruption_budget", "http", b"http", "job", b"job", "placement", b"placement", "policy", b"policy", "precedence", b"precedence", "resources", b"resources", "restart", b"restart", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "container", b"container", "disruption_budget", b"disruption_budget", "http", b"http", "job", b"job", "placement", b"placement", "policy", b"policy", "precedence", b"precedence", "resources", b"resources", "restart", b"restart", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "constraints", b"constraints", "container", b"container", "container_name", b"container_name", "depends_on", b"depends_on", "disruption_budget", b"disruption_budget", "endpoint_mode", b"endpoint_mode", "external_networks", b"external_networks", "external_volumes", b"external_volumes", "fixed_addresses", b"fixed_addresses", "floating_addresses", b"floating_addresses", "http", b"http", "job", b"job", "kind", b"kind", "links", b"links", "network_aliases", b"network_aliases", "networks", b"networks", "placement", b"placement", "policy", b"policy", "ports", b"ports", "precedence", b"precedence", "replicas", b"replicas", "resources", b"resources", "restart", b"restart", "restarted", b"restarted", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "constraints", b"constraints", "container", b"container", "container_name", b"container_name", "depends_on", b"depends_on", "disruption_budget", b"disruption_budget", "endpoint_mode", b"endpoint_mode", "external_networks", b"external_networks", "external_volumes", b"external_volumes", "fixed_addresses", b"fixed_addresses", "floating_addresses", b"floating_addresses", "http", b"http", "job", b"job", "kind", b"kind", "links", b"links", "network_aliases", b"network_aliases", "networks", b"networks", "placement", b"placement", "policy", b"policy", "ports", b"ports", "precedence", b"precedence", "replicas", b"replicas", "resources", b"resources", "restart", b"restart", "restarted", b"restarted", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -81,6 +81,12 @@ class Subscription:
             changes += batch.changes
         return ChangeBatch(batch.revision, changes)
 
+    def take(self) -> ChangeBatch:
+        """All that is held, without waiting; its revision is 0 where that is nothing."""
+        batches, self._batches, self._change_count = self._batches, deque(), 0
+        changes = [change for batch in batches for change in batch.changes]
+        return ChangeBatch(batches[-1].revision, changes, batches[0].resync) if batches else ChangeBatch(0)
+
     def close(self) -> None:
         """Ends the watch; safe to repeat."""
         self._forget(self)

@@ -10,6 +10,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.container_rules import CPU_PERIOD_US_MAX
 from spec import container, values
+from spec.alerts import ALERTS
 from spec.balance import BALANCE
 from spec.container import KERNEL, MICROSECONDS, RIGHTS, RUNNING
 from spec.devices import DEVICES
@@ -66,6 +67,7 @@ SERVICE = Table(
     *SCALING,
     *BALANCE,
     HTTP,
+    ALERTS,
     Field(
         "x-fairway.mounts",
         "",

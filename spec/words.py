@@ -61,8 +61,8 @@ def in_tenant(name: str, tenant: str) -> str:
 
 
 _IN_A_TENANT = (
-    "attach build config cp debug deploy down events exec fault image inspect logs ls net network plan ps registry "
-    "restart rm route run scale secret service show stop trigger volume webhook why"
+    "alert attach build config cp debug deploy down events exec fault image inspect logs ls net network plan ps "
+    "registry restart rm route run scale secret service show stats stop trigger volume webhook why"
 )
 _HINT = re.compile(rf"(?<![\w/.-])fairway (?=(?:{'|'.join(_IN_A_TENANT.split())})\b(?![^`'\n]*--tenant))")
 
@@ -70,6 +70,11 @@ _HINT = re.compile(rf"(?<![\w/.-])fairway (?=(?:{'|'.join(_IN_A_TENANT.split())}
 def for_tenant(text: str, tenant: str) -> str:
     """With --tenant in the commands that a message suggests."""
     return _HINT.sub(lambda _: f"fairway --tenant {shlex.quote(tenant)} ", text) if tenant else text
+
+
+def advice_in(tenant: str, text: str) -> str:
+    """The same for those who look at all tenants: the default one needs no option."""
+    return text if tenant == "default" else for_tenant(text, tenant)
 
 
 def program_text(command: Sequence[str]) -> str:

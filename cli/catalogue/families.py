@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from cli.catalogue.alerts import ALERTS
 from cli.catalogue.apps import APPS
 from cli.catalogue.audit import AUDIT
 from cli.catalogue.auth import AUTH
@@ -35,7 +36,7 @@ GROUPS = {
     ),
     "monitoring and debugging": (
         "ls ps why show logs events audit stats top inspect doctor check metrics status ui",
-        "chaos",
+        "alert chaos",
     ),
     OTHERS: ("", ""),
     "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance"),
@@ -59,6 +60,7 @@ FAMILIES = {
     "registry": "manage registries and their credentials",
     "secret": "manage secrets",
     "config": "manage configs",
+    "alert": "list and silence alerts",
     "chaos": "test how a service copes with faults",
     "tenant": "manage tenants",
     "quota": "manage the quotas of tenants",
@@ -79,6 +81,7 @@ FAMILIES = {
 
 COMMANDS: tuple[Command, ...] = (
     *APPS,
+    *ALERTS,
     *AUDIT,
     *SERVICES,
     *STORED,

@@ -7,11 +7,13 @@ import os
 import sys
 
 from cli import contexts
+from cli.commands.alerts import firing, print_firing
 from cli.commands.doctor import warn_about_host
 from cli.commands.encryption import ENCRYPTIONS
 from cli.commands.nodes import print_nodes
 from cli.connection import Cluster, connect, connect_local
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import MONITORING_LEVEL
 from cli.printing import output, words
 from proto import control_pb2, leaving_pb2, objects_pb2
 
@@ -134,6 +136,7 @@ def status(options: argparse.Namespace) -> int:
             return _without_cluster(options, host)
     try:
         reply, nodes = _ask(cluster)
+        alerts = firing(cluster, "show the status") if reply.cluster.feature_level >= MONITORING_LEVEL else []
     except CommandFailed:
         if host is None:
             raise
@@ -148,6 +151,7 @@ def status(options: argparse.Namespace) -> int:
                 **output.plain(reply),
                 "nodes": [output.plain(view) for view in nodes],
                 "host": output.plain(host) if host else None,
+                "alerts": [output.plain(each) for each in alerts],
             }
         )
         return EXIT_OK
@@ -156,6 +160,9 @@ def status(options: argparse.Namespace) -> int:
         _print_host(host)
     print()
     print_nodes(nodes, wide=False)
+    if alerts:
+        print()
+        print_firing(alerts)
     return EXIT_OK
 
 

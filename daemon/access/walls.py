@@ -17,7 +17,7 @@ from daemon.state.usage import check_quota
 from proto import objects_pb2 as objects
 from proto.rules.roles import least_role
 from proto.storage_pb2 import Storage
-from raft.schema import Owner, kind_of_message
+from raft.schema import Owner, owner_of
 from raft.store import Change, Store
 from spec.http.files import all_files
 from spec.tenants import drain_wait_ms
@@ -30,7 +30,7 @@ def check_walls(store: Store, access: Access, changes: Sequence[Change]) -> None
     by_tenant: dict[str, list[Change]] = {}
     for change in changes:
         stored = change.after or change.before
-        if stored is not None and kind_of_message(type(stored)).owner is Owner.TENANT:
+        if stored is not None and owner_of(stored) is Owner.TENANT:
             by_tenant.setdefault(tenant_of(stored), []).append(change)
     limited = not access.rights.is_admin
     for name, its in by_tenant.items():

@@ -6,6 +6,7 @@ import trio
 
 from daemon.host.description import fairway_version
 from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Symptoms
 from proto.host_pb2 import EncryptionReport, HostReport, TaskLoad, TaskReport
 from proto.storage_pb2 import HostStorage, VolumeFind, VolumeReport
 from raft.features import FEATURE_LEVEL
@@ -42,6 +43,8 @@ class Reports:
         self._claims_unsent: set[str] = set()
         self._finds: dict[str, VolumeFind] = {}
         self._finds_unsent: set[str] = set()
+        self._symptoms: Symptoms | None = None  # nobody has looked yet
+        self._symptoms_unsent = False
         self._news = trio.Event()
 
     def task(self, task_id: str, status: objects.TaskStatus, gone: bool, now_unix_ms: int) -> None:
@@ -126,6 +129,12 @@ class Reports:
             self._conditions[source] = conditions
             self.repeat_conditions()
 
+    def symptoms(self, symptoms: Symptoms) -> None:
+        """Notes the problems that only this host can see."""
+        if symptoms != self._symptoms:
+            self._symptoms, self._symptoms_unsent = symptoms, True
+            self._news.set()
+
     def loads(self, loads: list[TaskLoad]) -> None:
         """Notes how busy tasks are; goes with the next report, which is never later than a heartbeat."""
         self._loads = loads
@@ -176,6 +185,7 @@ class Reports:
             feature_level=FEATURE_LEVEL,
             fairway_version=fairway_version(),
             encryption=self._encryption,
+            symptoms=self._symptoms,
             volumes=self._claims.values(),
             finds=self._finds.values(),
             volumes_discarded=self._volumes_discarded,
@@ -195,6 +205,7 @@ class Reports:
             conditions=self._all_conditions() if self._conditions_unsent else (),
             conditions_changed=self._conditions_unsent,
             loads=self._loads,
+            symptoms=self._symptoms if self._symptoms_unsent else None,
             volumes=[self._claims[volume_id] for volume_id in sorted(self._claims_unsent)],
             finds=[self._finds[volume_id] for volume_id in sorted(self._finds_unsent)],
             life=self._life if self._life_unsent else None,
@@ -229,5 +240,5 @@ class Reports:
         self._claims_unsent.clear()
         self._finds_unsent.clear()
         self._images_unsent = self._description_unsent = self._encryption_unsent = self._conditions_unsent = False
-        self._volumes_unsent = self._unchanged_unsent = self._life_unsent = False
+        self._volumes_unsent = self._unchanged_unsent = self._life_unsent = self._symptoms_unsent = False
         self._news = trio.Event()

@@ -17,8 +17,12 @@ from daemon.agent.debug_containers import DebugContainers
 from daemon.agent.description_agent import DescriptionAgent
 from daemon.agent.device_agent import DeviceAgent
 from daemon.agent.unchanged_volumes import watch_unchanged
+from daemon.alerts.leading import AlertKeeper
+from daemon.alerts.log_watch import LogWatch
+from daemon.alerts.on_host import HostSymptoms
 from daemon.api.admin_contexts import keep_recording
 from daemon.api.control.accounts import ControlAccounts
+from daemon.api.control.alerts import ControlAlerts
 from daemon.api.control.apps import ControlApps
 from daemon.api.control.audit import ControlAudit
 from daemon.api.control.backup import ControlBackup
@@ -395,6 +399,15 @@ def receivers(parts: Parts) -> Iterator[Feature]:
         yield Feature(leader_loops=loops, control_handlers=[ControlWebhooks()])
 
 
+def alerts(parts: Parts) -> Iterator[Feature]:
+    logs = LogWatch(parts.view, parts.runtime)
+    parts.usage.subscribe(HostSymptoms(parts.subject, parts.reports, logs, lambda: parts.proxy.traffic.failing).sampled)
+    yield Feature(side_loops={"log patterns": logs.run}, followers=[logs.changed])
+    if (voter := parts.voter) is not None:
+        keeper = AlertKeeper(voter)
+        yield Feature(leader_loops=[keeper.loop()], control_handlers=[ControlAlerts()], metrics=[keeper.metrics])
+
+
 def backups(parts: Parts) -> Iterator[Feature]:
     if parts.voter is not None and parts.backups is not None:
         yield Feature(
@@ -423,6 +436,7 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     chaos,
     events,
     receivers,
+    alerts,
     backups,
     contexts,
     accounts,

@@ -145,6 +145,7 @@ class Parts:
             voter.leadership if voter is not None else None,
             places.own_address,
             lambda: link.connection.connected,
+            lambda: self.usage.latest.volumes if self.usage.latest is not None else (),
         )
         self.garbage = Collector(config, subject, volumes, images, reports, agent, self.metrics, clock.unix_ms)
         self.doctor = HostDoctor(subject, reports, self.metrics, self.garbage.may_go)

@@ -17,7 +17,7 @@ from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
 from proto.audit_pb2 import AuditRecord
 from proto.rules.callers import Scope
-from raft.schema import Owner, kind_of_message
+from raft.schema import Owner, owner_of
 from raft.store import Change, Store
 
 OBJECTS_MAX = 16
@@ -83,7 +83,7 @@ def describe_objects(record: AuditRecord, subjects: Sequence[Any], scope: Scope)
     for each in subjects[:OBJECTS_MAX]:
         record.objects.add(kind=kind_word_of(each), name=safe_text(name_of(each)), id=each.meta.id, app=app_of(each))
     record.objects_omitted = len(subjects) - len(record.objects)
-    owned = [each for each in subjects if kind_of_message(type(each)).owner is Owner.TENANT]
+    owned = [each for each in subjects if owner_of(each) is Owner.TENANT]
     tenants = set(map(tenant_of, owned))
     if len(tenants) > 1:
         record.meta.tenant = ""

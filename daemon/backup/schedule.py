@@ -23,13 +23,14 @@ from daemon.errors import Kind, Refused
 from daemon.identity.identity import Identity
 from proto.formats.backup_envelope import Envelope
 from proto.formats.passphrase import WrongPassphrase, new_seal, passphrase_of, sealing_key
-from proto.process import durable
+from proto.process import clock, durable
 from raft.member import Member
 
 logger = logging.getLogger(__name__)
 
 RETRY_S = 60.0
 LOOK_S_MAX = 600.0  # the clock or the folder may change
+STALLED_S = 3600.0
 PASSPHRASE_FILE_BYTES_MAX = 65_536
 
 
@@ -45,12 +46,19 @@ class ScheduledBackups:
         now_unix_ms: Callable[[], int],
     ) -> None:
         self.problem = ""
+        self._looked_s = clock.monotonic_s()
         self._config = config
         self._folder = Path(config.folder)
         self._member = member
         self._identity = identity
         self._archives = archives
         self._now_unix_ms = now_unix_ms
+
+    def trouble(self) -> str:
+        """Why the backups are not being made: a try failed, or hangs, as on a network file system."""
+        if self._config.folder and clock.monotonic_s() - self._looked_s > STALLED_S:
+            return f"the scheduled backup to {self._folder} has not finished for {STALLED_S / 60:.0f} minutes"
+        return self.problem
 
     async def run(self) -> None:
         """Makes backups until cancelled; returns at once where none are wanted."""
@@ -64,6 +72,7 @@ class ScheduledBackups:
                 self.problem = f"the scheduled backup to {self._folder} failed: {error}"
                 logger.error("%s", self.problem)
                 wait_s = RETRY_S
+            self._looked_s = clock.monotonic_s()
             await trio.sleep(min(wait_s, LOOK_S_MAX))
 
     async def _step(self) -> float:

@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from statistics import median
 
 from daemon.doctor.finding_words import error, note, several, warning
+from daemon.doctor.host_findings_plan import CERTIFICATE_LEFT_MS_WARN
+from daemon.doctor.maintenance_findings_plan import stuck_maintenance
+from daemon.doctor.service_findings_plan import ServiceHealth
 from daemon.host.conditions import BARRING, CPU, FAILING_ROUTES, PROXY, REBOOT_NEEDED, SECURITY_UPDATES
 from daemon.host.disk_space import CONDITION as DISK_USE
 from daemon.leader.conditions_plan import PATH_KINDS
 from daemon.state.misfits import misplaced
-from daemon.state.services import is_job, serving_wanted
 from daemon.state.tasks import alive
 from daemon.state.tenants import advice_on, name_in_cluster
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
 from proto.doctor_pb2 import ExamineReply, Finding
 from proto.http_pb2 import Certificate
+from proto.maintenance_pb2 import Maintenance
 from proto.storage_pb2 import VolumeProblem
 from proto.webhooks_pb2 import Webhook
 from spec.pages import Page
@@ -29,7 +31,10 @@ from spec.words import in_tenant, names_text
 _SENT_TO = {Webhook.TYPE_JSON: "events", Webhook.TYPE_HEARTBEAT: "heartbeats"}
 CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000
 CA_LEFT_MS_WARN = 90 * 86_400_000
+LIFETIME_LEFT_MIN = 0.05  # of a certificate; it is renewed long before
 SERVICES_MAX = 20
+DOWN_ADVICE = "look at its power, its network and `systemctl status fairwayd`; if it is lost: `fairway node rm --force`"
+VOTERS_ADVICE = "bring the voters back that are down, or add a host of role voter"
 CLUSTER = "cluster"
 CHECKS = (
     "quorum",
@@ -45,6 +50,7 @@ CHECKS = (
     "webhooks",
     "route certificates",
     "volumes",
+    "maintenance",
 )
 
 
@@ -73,6 +79,7 @@ class ClusterFacts:
     webhooks: Sequence[Webhook] = ()
     certificates: Sequence[Certificate] = ()
     volumes: Sequence[objects.Volume] = ()
+    maintenances: Sequence[Maintenance] = ()
 
 
 def cluster_findings(facts: ClusterFacts) -> list[Finding]:
@@ -90,6 +97,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *_webhooks(facts),
         *_certificates(facts),
         *_volumes(facts),
+        *filter(None, (stuck_maintenance(run, facts.now_unix_ms) for run in facts.maintenances)),
     ]
     for finding in found:
         finding.where = finding.where or CLUSTER
@@ -110,26 +118,55 @@ def in_order(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def _certificates(facts: ClusterFacts) -> Iterator[Finding]:
-    for each in (each for each in facts.certificates if each.problem):
-        hours = (each.not_after_unix_ms - facts.now_unix_ms) // 3_600_000
-        state = (
-            f"has a certificate for {hours} more hours, and gets no new one"
-            if hours >= 0
-            else "has no valid certificate"
-        )
-        make = warning if hours >= 24 else error
-        yield make("route certificates", f"{each.meta.name} {state}: {each.problem}", f"see {Page.CERTIFICATES}")
+    yield from filter(None, (_certificate_finding(each, facts.now_unix_ms) for each in facts.certificates))
+
+
+def _certificate_finding(certificate: Certificate, now_unix_ms: int) -> Finding | None:
+    left_ms = certificate.not_after_unix_ms - now_unix_ms
+    lifetime_ms = certificate.not_after_unix_ms - certificate.not_before_unix_ms
+    overdue = certificate.issuer and lifetime_ms and left_ms < lifetime_ms * LIFETIME_LEFT_MIN
+    if not (certificate.problem or overdue):
+        return None
+    hours = left_ms // 3_600_000
+    state = (
+        f"has a certificate for {hours} more hours, and gets no new one" if hours >= 0 else "has no valid certificate"
+    )
+    message = f"{certificate.meta.name} {state}: {certificate.problem or 'it was not renewed in time'}"
+    return (warning if hours >= 24 else error)("route certificates", message, f"see {Page.CERTIFICATES}")
+
+
+def certificate_expiry(certificate: Certificate, now_unix_ms: int) -> Finding | None:
+    """Its finding, once the end is near: until then a failed renewal has many more tries."""
+    near = certificate.not_after_unix_ms - now_unix_ms < CERTIFICATE_LEFT_MS_WARN
+    return _certificate_finding(certificate, now_unix_ms) if near else None
+
+
+def ca_expiry(left_ms: int | None) -> Finding | None:
+    if left_ms is None or left_ms >= CA_LEFT_MS_WARN:
+        return None
+    return warning(
+        "certificate authority",
+        f"the cluster's own certificate expires in {left_ms / 86_400_000:.0f} days; nothing works after that",
+        "replace it with `fairway auth rotate-ca`",
+    )
+
+
+def is_majority_at_risk(voter_count: int, voters_up: int) -> bool:
+    return voter_count > 1 and voters_up <= voter_count // 2 + 1
+
+
+def volume_finding(volume: objects.Volume, problem: VolumeProblem) -> Finding:
+    make = {VolumeProblem.LEVEL_ERROR: error, VolumeProblem.LEVEL_WARNING: warning}.get(problem.level, note)
+    advice = problem.advice or f"see `fairway volume why {full_name(volume)}`"
+    return make("volumes", problem.message, advice_on(volume, advice))
 
 
 def _volumes(facts: ClusterFacts) -> Iterator[Finding]:
-    makers = {VolumeProblem.LEVEL_ERROR: error, VolumeProblem.LEVEL_WARNING: warning}
     for volume in facts.volumes:
-        name = full_name(volume)
         for each in volume.problems:
-            advice = each.advice or f"see `fairway volume why {name}`"
-            yield makers.get(each.level, note)(
-                "volumes", f"volume {name_in_cluster(volume)}: {each.message}", advice_on(volume, advice)
-            )
+            finding = volume_finding(volume, each)
+            finding.message = f"volume {name_in_cluster(volume)}: {finding.message}"
+            yield finding
 
 
 def _webhooks(facts: ClusterFacts) -> list[Finding]:
@@ -157,8 +194,8 @@ def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
             "Containers keep running. Only when a majority is lost for good: `fairway recover`"
         )
         yield error("quorum", raft.summary or "no leader", advice)
-    elif raft.voter_count > 1 and raft.voters_up - (raft.voter_count // 2 + 1) < 1:
-        yield warning("voters", raft.summary, "bring the voters back that are down, or add a host of role voter")
+    elif is_majority_at_risk(raft.voter_count, raft.voters_up):
+        yield warning("voters", raft.summary, VOTERS_ADVICE)
     elif raft.voter_count == 1 and len(facts.nodes) > 1:
         yield warning("voters", raft.summary, "add hosts of role voter until there are three")
     elif raft.voter_count == 1:
@@ -168,13 +205,7 @@ def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
         for member in raft.members
         if member.voter and member.problem and isinstance(facts.answers.get(member.node_id), Answer)
     ]
-    if facts.ca_left_ms is not None and facts.ca_left_ms < CA_LEFT_MS_WARN:
-        days = facts.ca_left_ms / 86_400_000
-        yield warning(
-            "certificate authority",
-            f"the cluster's own certificate expires in {days:.0f} days; nothing works after that",
-            "replace it with `fairway auth rotate-ca`",
-        )
+    yield from filter(None, [ca_expiry(facts.ca_left_ms)])
 
 
 def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
@@ -197,8 +228,7 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
                 "hosts",
                 f"the host has been down for {silent_s} s: {node.state_message or 'not heard of'}; "
                 "its tasks run elsewhere",
-                "look at its power, its network and `systemctl status fairwayd`; "
-                "if it is lost: `fairway node rm --force`",
+                DOWN_ADVICE,
             )
         elif node.state == objects.NODE_STATE_SILENT:
             finding = error(
@@ -270,38 +300,13 @@ def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
         yield (finding)
 
 
-def _services(facts: ClusterFacts) -> Iterator[Finding]:
-    """Services with fewer ready tasks than wanted, with why."""
-    ready: Counter[str] = Counter()
-    reasons: dict[str, set[str]] = {}
+def _services(facts: ClusterFacts) -> list[Finding]:
+    """The worst first."""
     by_service: dict[str, list[objects.Task]] = {}
     for task in facts.tasks:
         by_service.setdefault(task.service_id, []).append(task)
-        if task.desired != objects.DESIRED_STATE_RUNNING:
-            continue
-        if task.status.ready:
-            ready[task.service_id] += 1
-            continue
-        reason = task.status.message
-        if task.status.health == objects.HEALTH_UNHEALTHY:
-            reason = f"its health check fails{': ' + reason if reason else ''}"
-        elif task.status.state == objects.TASK_STATE_RUNNING and not reason:
-            reason = "it runs and is not ready: nothing listens on a port that the service declares"
-        reasons.setdefault(task.service_id, set()).add(reason or objects.TaskState.Name(task.status.state)[11:].lower())
-    for service in facts.services:
-        wanted, have = serving_wanted(service, by_service.get(service.meta.id, ())), ready[service.meta.id]
-        if is_job(service.spec) and service.runs and service.runs[-1].outcome == objects.JobRun.OUTCOME_FAILED:
-            yield _failed_run(service, service.runs[-1])
-        if service.removing or have >= wanted:
-            continue
-        make = error if have == 0 else warning
-        why = several(sorted(reasons.get(service.meta.id, {"no task was made yet"})))
-        name = f"{service.app}/{service.meta.name}"
-        yield make(
-            "services",
-            f"{name_in_cluster(service)}: {have} of {wanted} tasks are ready ({why})",
-            advice_on(service, f"`fairway ps {name}` and `fairway logs {name}` say more"),
-        )
+    healths = (ServiceHealth(each, by_service.get(each.meta.id, ()), facts.now_unix_ms) for each in facts.services)
+    return sorted((finding for health in healths for finding in health.findings()), key=lambda each: -each.level)
 
 
 def _misplaced(facts: ClusterFacts) -> list[Finding]:
@@ -320,16 +325,6 @@ def _misplaced(facts: ClusterFacts) -> list[Finding]:
         )
         for (tenant, name, why), tasks in sorted(services.items())
     ][:SERVICES_MAX]
-
-
-def _failed_run(service: objects.Service, run: objects.JobRun) -> Finding:
-    name = f"{service.app}/{service.meta.name}"
-    advice = f"`fairway ps -a {name}` and `fairway logs {name}` say more; `fairway trigger {name}` runs it again"
-    return warning(
-        "services",
-        f"job {name_in_cluster(service)}: its last run, {run.number}, has failed ({run.message})",
-        advice_on(service, advice),
-    )
 
 
 def _published(facts: ClusterFacts) -> Iterator[Finding]:

@@ -19,6 +19,7 @@ from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
+from proto.maintenance_pb2 import Maintenance
 from proto.process import clock
 from proto.process.grpc_trio import call
 from proto.rules.addresses import place_text
@@ -72,6 +73,7 @@ class Consultation:
             list(store.table(Webhook)),
             list(store.table(Certificate)),
             list(store.table(objects.Volume)),
+            list(store.table(Maintenance)),
         )
         found = cluster_findings(facts)
         if store.table(objects.Cluster):

@@ -83,10 +83,9 @@ class Examiner:
     async def _facts_of_member(self, subject: Subject) -> dict[str, Any]:
         network, now_s = subject.network, clock.unix_s()
         upstreams = network.upstream_servers()
-        expires = validity_unix_ms(subject.identity.certificate)[1]
         found: dict[str, Any] = {
-            "certificate_left_ms": expires - clock.unix_ms(),
-            "renewal_problem": subject.renewal.problem,
+            **standing_facts(subject),
+            "volumes": subject.volumes(),
             "containerd_error": subject.runtime.error,
             "network_error": subject.network_agent.error,
             "drift": [
@@ -98,7 +97,6 @@ class Examiner:
             "raft_error": subject.member.status().error if subject.member is not None else "",
             "raft_disk_full": subject.member is not None and subject.member.status().disk_full,
             "may_go": self._may_go(),
-            "backup_problem": subject.backups.problem if subject.backups is not None else "",
             "loops_failing": _loops_failing(subject.leadership),
             "side_loops_failing": side_loops.failing(),
         }
@@ -116,6 +114,15 @@ class Examiner:
 
     async def _ask_own_names(self, network: Network, found: dict[str, Any]) -> None:
         found["names_answered"] = await network.names_answer()
+
+
+def standing_facts(subject: Subject) -> dict[str, Any]:
+    """Those fields of HostFacts that need no look at the machine, and that alerts are made of."""
+    return {
+        "certificate_left_ms": validity_unix_ms(subject.identity.certificate)[1] - clock.unix_ms(),
+        "renewal_problem": subject.renewal.problem,
+        "backup_problem": subject.backups.trouble() if subject.backups is not None else "",
+    }
 
 
 def _loops_failing(leadership: Leadership | None) -> list[tuple[str, float, str]]:

@@ -10,9 +10,10 @@ from daemon.doctor.finding_words import error, note, several, warning
 from daemon.doctor.neighbour_findings_plan import neighbour_findings
 from daemon.host.facts import Disk
 from daemon.host.neighbours import Neighbours
+from daemon.usage.samples import VolumeSample
 from net.differences import DEVICE, Difference
 from proto.doctor_pb2 import Finding
-from spec.words import duration_text
+from spec.words import advice_in, bytes_text, duration_text, in_tenant
 
 DISK_FREE_FRACTION_WARN, DISK_FREE_FRACTION_ERROR = 0.10, 0.03
 INODES_FREE_FRACTION_WARN, INODES_FREE_FRACTION_ERROR = 0.10, 0.03
@@ -77,6 +78,7 @@ class HostFacts:
     certificate_left_ms: int | None = None
     renewal_problem: str = ""
     disks: Sequence[Disk] = ()
+    volumes: Sequence[VolumeSample] = ()
     memory_available_bytes: int = 0
     memory_bytes: int = 0
     own_descriptors: int = 0
@@ -114,6 +116,7 @@ def host_findings(facts: HostFacts) -> list[Finding]:
     return [
         *_runtime(facts),
         *_resources(facts),
+        *(finding for volume in facts.volumes for finding in volume_findings(volume)),
         *_network(facts),
         *neighbour_findings(facts.neighbours, facts.filters_in_the_way, member=facts.member),
         *(_names(facts) if facts.member else ()),
@@ -205,6 +208,20 @@ def _resources(facts: HostFacts) -> Iterator[Finding]:
         facts.connections_max,
         "raise net.netfilter.nf_conntrack_max with sysctl; when the table is full, new connections are dropped",
     )
+
+
+def volume_findings(volume: VolumeSample) -> Iterator[Finding]:
+    """Of one with a file system of its own."""
+    name = f"{volume.app}/{volume.name}".removeprefix("/")
+    advice = advice_in(volume.tenant, f"delete files or snapshots, or enlarge it: `fairway volume grow {name} SIZE`")
+    for free, whole, what in (
+        (volume.size_bytes - volume.used_bytes, volume.size_bytes, bytes_text(volume.size_bytes)),
+        (volume.free_inodes, volume.inodes, "inodes"),
+    ):
+        if whole and free / whole < DISK_FREE_FRACTION_WARN:
+            make = error if free / whole < DISK_FREE_FRACTION_ERROR else warning
+            message = f"volume {in_tenant(name, volume.tenant)} has {free / whole:.1%} of its {what} free"
+            yield make("disk", message, advice)
 
 
 def _table(check: str, what: str, used: int, limit: int, advice: str) -> list[Finding]:

@@ -31,11 +31,21 @@ def _findings(ca: RouteCaReply, certificates: Sequence[Certificate], now_unix_ms
         )
     if all(each.issuer != CLUSTER_ISSUER for each in certificates):
         return
-    advice = f"run `fairway route rotate-ca --domain DOMAIN`; see {Page.CERTIFICATES}"
+    advice = _advice()
     if ca.current.is_cluster_ca:
         message = "routes with `tls: cluster` are signed by the CA of hosts and operators, which can sign for any site"
         yield warning(_CHECK, message, advice)
-    elif (days := (ca.current.expires_unix_ms - now_unix_ms) // 86_400_000) < LEFT_DAYS_WARN:
-        yield warning(_CHECK, f"the CA for routes expires in {max(days, 0)} days", advice)
+    elif (expiry := route_ca_expiry(ca.current.expires_unix_ms - now_unix_ms)) is not None:
+        yield expiry
     elif not ca.current.domains:
         yield note(_CHECK, "clients that trust the CA for routes accept its certificates for any site", advice)
+
+
+def route_ca_expiry(left_ms: int | None) -> Finding | None:
+    if left_ms is None or (days := left_ms // 86_400_000) >= LEFT_DAYS_WARN:
+        return None
+    return warning(_CHECK, f"the CA for routes expires in {max(days, 0)} days", _advice())
+
+
+def _advice() -> str:
+    return f"run `fairway route rotate-ca --domain DOMAIN`; see {Page.CERTIFICATES}"

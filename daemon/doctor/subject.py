@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from daemon.agent.network_agent import NetworkAgent
@@ -12,6 +12,7 @@ from daemon.host.view import HostView
 from daemon.identity.identity import Identity
 from daemon.identity.renewal import Renewal
 from daemon.leader.leadership import Leadership
+from daemon.usage.samples import VolumeSample
 from net.network import Network
 from raft.member import Member
 from runtime.runtime import Runtime
@@ -33,3 +34,4 @@ class Subject:
     leadership: Leadership | None
     address: Callable[[], str]
     connected: Callable[[], bool]  # its session with a leader is there
+    volumes: Callable[[], Sequence[VolumeSample]] = tuple  # as they were sampled last

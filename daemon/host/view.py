@@ -8,11 +8,12 @@ the time until the leader is heard.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
+from proto.alerts_pb2 import AlertRule
 from proto.host_pb2 import HostItem, HostState
 from proto.objects_pb2 import Cluster, Frontend, Image, Node, Task, TaskStatus, Volume
 from proto.process import durable
@@ -118,6 +119,10 @@ class HostView:
     def frontend(self, service_id: str) -> Frontend | None:
         item = self._get(f"frontend/{service_id}")
         return None if item is None else item.frontend
+
+    def alert_rules(self, service_id: str) -> Sequence[AlertRule]:
+        item = self._get(f"alerts/{service_id}")
+        return () if item is None else item.alerts.rules
 
     @property
     def tasks(self) -> list[Task]:

@@ -27,7 +27,7 @@ class Traffic:
     def __init__(self, settings: ProxySettings, reports: Reports) -> None:
         self._settings, self._reports = settings, reports
         self._samples: deque[tuple[float, dict[Flow, Counts]]] = deque(maxlen=int(WINDOW_S / SAMPLE_INTERVAL_S) + 1)
-        self._failing: list[str] = []
+        self.failing: list[tuple[str, str]] = []  # service and route
 
     @property
     def counts(self) -> dict[Flow, Counts]:
@@ -49,14 +49,16 @@ class Traffic:
             return
         failing = sorted(
             {
-                f"{each.service}/{each.route}"
+                (each.service, each.route)
                 for each in self._recent()
                 if each.errors_per_second >= max(FAILING_SHARE * each.requests_per_second, FAILING_PER_SECOND_MIN)
             }
         )
-        if failing != self._failing:
-            self._failing = failing
-            self._reports.conditions(FAILING_ROUTES, [_condition(failing)] if failing else [])
+        if failing != self.failing:
+            self.failing = failing
+            message = failing_text(["/".join(each) for each in failing])
+            conditions = [NodeCondition(kind=FAILING_ROUTES, message=message)] if failing else []
+            self._reports.conditions(FAILING_ROUTES, conditions)
 
     async def read(self, request: ReadTrafficRequest) -> ReadTrafficReply:
         if count := min(request.log_lines, LOG_LINES_MAX):
@@ -86,6 +88,5 @@ class Traffic:
                 )
 
 
-def _condition(names: list[str]) -> NodeCondition:
-    message = f"{FAILING_SHARE:.0%} or more of the requests to {names_text(names, 'routes')} end with 5xx"
-    return NodeCondition(kind=FAILING_ROUTES, message=message)
+def failing_text(routes: list[str]) -> str:
+    return f"{FAILING_SHARE:.0%} or more of the requests to {names_text(routes, 'routes')} end with 5xx"

@@ -121,6 +121,7 @@ class HostStates:
     def _common_of_service(self, change: Change) -> dict[str, HostItem | None]:
         service = self._store.get(objects.Service, change.id)
         items: dict[str, HostItem | None] = {f"frontend/{change.id}": _frontend_item(self._store, service)}
+        items[f"alerts/{change.id}"] = _alerts_item(service)
         before, after = cast(objects.Service | None, change.before), cast(objects.Service | None, change.after)
         if before is not None and after is not None and _as_traffic_goes(before) != _as_traffic_goes(after):
             for task in self._store.table(objects.Task).by("service", change.id):
@@ -185,6 +186,7 @@ def _all_common(store: Store) -> Iterator[tuple[str, HostItem]]:
     items += [_node_item(node) for node in store.table(objects.Node)]
     items += [_tenant_item(tenant) for tenant in store.table(objects.Tenant)]
     items += [_frontend_item(store, service) for service in store.table(objects.Service)]
+    items += [_alerts_item(service) for service in store.table(objects.Service)]
     items += [_endpoint_item(store, task.meta.id) for task in store.table(objects.Task)]
     items += [_sought_item(volume) for volume in store.table(objects.Volume)]
     for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS):
@@ -261,6 +263,12 @@ def _frontend_item(store: Store, service: objects.Service | None) -> HostItem | 
     if frontend is None:
         return None
     return HostItem(key=f"frontend/{frontend.service_id}", frontend=frontend)
+
+
+def _alerts_item(service: objects.Service | None) -> HostItem | None:
+    if service is None or not service.spec.alerts.rules:
+        return None
+    return HostItem(key=f"alerts/{service.meta.id}", alerts=service.spec.alerts)
 
 
 def _endpoint_item(store: Store, task_id: str) -> HostItem | None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Callable
+from copy import deepcopy
 from dataclasses import dataclass, field
 
 import trio
@@ -26,8 +27,10 @@ from daemon.rpc import pulses
 from daemon.rpc.errors import removal
 from daemon.rpc.service import Receive, Send
 from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Symptom
 from proto.host_pb2 import HostInstruction, HostReport, HostState
 from raft.store import Store
+from spec.alerts import SYMPTOMS_MAX
 
 logger = logging.getLogger(__name__)
 
@@ -78,6 +81,7 @@ class Sessions:
         self._network_revisions: dict[str, int] = {}
         self.last_heard_s: dict[str, float] = {}
         self.loads = Loads(clock)
+        self.symptoms: dict[str, list[Symptom]] = {}  # by node id, of the hosts that have told this leader
         self.too_old: dict[str, str] = {}  # node id -> why its build is kept out, in words
         self._over = False
         self._all_stand_at = (float("-inf"), 0)  # when `cluster_network_revision` was last worked out, and to what
@@ -153,6 +157,7 @@ class Sessions:
             session.scope.cancel()
         self._network_revisions.pop(node_id, None)
         self.last_heard_s.pop(node_id, None)
+        self.symptoms.pop(node_id, None)
         self.too_old.pop(node_id, None)
 
     def silent_ms(self, node_id: str) -> int:
@@ -182,6 +187,8 @@ class Sessions:
         report: HostReport | None = first
         while report is not None:
             self.last_heard_s[session.node_id] = self._clock()
+            if report.HasField("symptoms"):
+                self.symptoms[session.node_id] = deepcopy(report.symptoms).symptoms[:SYMPTOMS_MAX]
             if report.loads:
                 self.loads.take(report.loads)
             if report.network_revision != self._network_revisions.get(session.node_id):

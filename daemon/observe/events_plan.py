@@ -10,6 +10,7 @@ from daemon.state.services import follows_hosts, is_job
 from daemon.state.tasks import ending
 from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Alert
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule
 from proto.rotation_pb2 import Rotation
@@ -28,6 +29,7 @@ _TASK_ACTIONS = {
     objects.TASK_STATE_FAILED: "failed",
     objects.TASK_STATE_LOST: "lost",
 }
+_ALERT_ACTIONS = {Alert.STATE_FIRING: "firing", Alert.STATE_RESOLVED: "resolved"}
 
 
 def events_of(batch: ChangeBatch) -> list[objects.Event]:
@@ -48,6 +50,10 @@ def _words(change: Change) -> list[Words]:
             return _node(cast(objects.Node | None, before), cast(objects.Node | None, after))
         case "services":
             return _service(cast(objects.Service | None, before), cast(objects.Service | None, after))
+        case "alerts" if isinstance(after, Alert):
+            changed = after.state != (before.state if isinstance(before, Alert) else Alert.STATE_UNSPECIFIED)
+            action = _ALERT_ACTIONS.get(after.state) if changed else None
+            return [(action, f"{after.meta.name}: {after.reason}", False)] if action else []
         case "images":
             return _image(cast(objects.Image | None, before), cast(objects.Image | None, after))
         case "maintenances" if isinstance(after, Maintenance):

@@ -7,6 +7,7 @@ from typing import Any
 
 from daemon.state.files import kind_word
 from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Alert
 from raft.schema import CREATED, REMOVED, UPDATED, Kind, Owner, kind_of_message, kind_of_table
 from raft.store import Change, Store
 from raft.view import whole
@@ -21,6 +22,8 @@ def kind_word_of(stored: Any) -> str:
 
 
 def name_of(stored: Any) -> str:
+    if isinstance(stored, Alert):
+        return stored.subject
     app = getattr(stored, "app", "")
     return f"{app}/{stored.meta.name}" if app else stored.meta.name
 

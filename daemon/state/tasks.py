@@ -140,7 +140,7 @@ def after_end(task: objects.Task, now_unix_ms: int) -> Restart | None:
         return Restart(0, task.attempt, "")
     if policy.condition == objects.RestartPolicy.CONDITION_ON_FAILURE and succeeded(task):
         return None
-    attempt = 1 if _ran_for_ms(task) >= (policy.window_ms or WINDOW_MS_DEFAULT) else task.attempt + 1
+    attempt = 1 if ran_for_ms(task) >= (policy.window_ms or WINDOW_MS_DEFAULT) else task.attempt + 1
     return _again(task, attempt, now_unix_ms)
 
 
@@ -191,7 +191,7 @@ def ending(task: objects.Task) -> str:
     return "it failed"
 
 
-def _ran_for_ms(task: objects.Task) -> int:
+def ran_for_ms(task: objects.Task) -> int:
     if not task.status.started_unix_ms:
         return 0
     return max(0, task.status.finished_unix_ms - task.status.started_unix_ms)

@@ -15,7 +15,7 @@ from raft.store import Store
 from raft.view import whole
 from spec.app import DEFAULT_TENANT
 from spec.volumes.storage import full_name
-from spec.words import for_tenant, in_tenant
+from spec.words import advice_in, in_tenant
 
 
 def tenant_of(stored: Any) -> str:
@@ -96,4 +96,4 @@ def name_for(tenant: str, task: objects.Task) -> str:
 
 def advice_on(stored: Any, text: str) -> str:
     """With the object's tenant in the commands that it suggests, for those who look at all tenants."""
-    return text if tenant_of(stored) == DEFAULT_TENANT else for_tenant(text, tenant_of(stored))
+    return advice_in(tenant_of(stored), text)

@@ -18,6 +18,8 @@ _COMMANDS_OF = {
     "GetCluster": "status, node ls, node show, quota ls, quota show, allow ls, tenant ls, tenant show, volume pools,"
     "ui, issuer ls, issuer inspect, auth whoami, auth can-i, auth accept, auth login, auth logout, route ca",
     "Logs": "logs",
+    "ListAlerts": "alert ls, alert show, alert silences",
+    "CreateSilence": "alert silence, alert unsilence",
     "ReadUsage": "stats",
     "ListProcesses": "top",
     "TracePath": "net trace",

@@ -25,6 +25,7 @@ from daemon.rpc.service import CONTROL, Method
 from daemon.state.tasks import ended, serving
 from net.proxy.model import DesiredProxy, full_name
 from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Alert, Silence
 from proto.control_pb2 import ReadUsageReply
 from proto.control_pb2_grpc import ControlStub
 from proto.doctor_pb2 import PathObservation
@@ -123,11 +124,14 @@ def examples(app: str, archive: bytes = b"") -> dict[str, tuple[Needs, dict[str,
         "ExplainVolume": {"volume": data},
         "TracePath": path,
         "TestPolicy": path,
+        "CreateSilence": {"target": web, "duration_ms": 60_000},
+        "RemoveSilence": {"silence": f"{app}-silence"},
     }
     of_any_app = {
         "CheckShipped": {"app": app},
         "GetOverview": {},
         "PruneImages": {},
+        "ListAlerts": {"resolved": True},
         "ListAudit": {},
         "LoadImage": {"name": "new:1", "data": archive},
         "PullImage": {"image": IMAGE},
@@ -230,6 +234,10 @@ def populate(cluster: Cluster, tenant: str, apps: dict[str, str], first_port: in
         for version in ("first", mark):  # so that there is one to roll back to
             text = APP.format(app=app, mark=mark, port=port).replace("LOG: ", f"LOG: {version}-")
             cluster.deploy(text, "--detach", "--tenant", tenant)
+        meta = objects.Meta(id=f"{app}-silence-{new_id()}", name="silence", tenant=tenant)
+        put(cluster, Silence(meta=meta, app=app, comment=mark, ends_unix_ms=2**62))
+        meta = objects.Meta(id=new_id(), name="restart-loop", tenant=tenant)
+        put(cluster, Alert(meta=meta, app=app, state=Alert.STATE_RESOLVED, log_lines=[mark], resolved_unix_ms=2**62))
     cluster.poll(lambda: _is_settled(cluster, tenant, 2 * len(apps)), f"the apps of {tenant} run")
 
 

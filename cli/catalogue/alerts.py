@@ -1,0 +1,60 @@
+"""The commands for alerts."""
+
+from __future__ import annotations
+
+from cli.catalogue.command import ALL_TENANTS, OUTPUT, QUIET, Command, flag, option
+
+ALERTS: tuple[Command, ...] = (
+    Command(
+        "alert ls",
+        "cli.commands.alerts:ls",
+        "List the alerts that are firing or pending.",
+        ("fairway alert ls", "fairway alert ls --all --app shop", "fairway alert ls -o json"),
+        (
+            flag("-a", "--all", help="include resolved alerts"),
+            option("--app", metavar="APP", default="", help="show only alerts of this app"),
+            ALL_TENANTS,
+            QUIET,
+            OUTPUT,
+        ),
+    ),
+    Command(
+        "alert show",
+        "cli.commands.alerts:show",
+        "Show alerts with their reason, advice and last log lines.",
+        ("fairway alert show shop/web", "fairway alert show host-down"),
+        (option("target", metavar="ALERT", help="ID, name or subject of an alert"), OUTPUT),
+    ),
+    Command(
+        "alert silence",
+        "cli.commands.alerts:silence",
+        "Stop sending matching alerts for a while. They are still listed.",
+        (
+            'fairway alert silence host-2 --for 4h --comment "new disk"',
+            "fairway alert silence shop/web --alert restart-loop",
+            "fairway alert silence --all --for 30m",
+        ),
+        (
+            option("target", metavar="TARGET", nargs="?", help="an alert's ID, or a host, app, service or volume"),
+            option("--alert", metavar="NAME", help="only alerts of this name, such as disk-filling"),
+            flag("--all", help="silence all alerts"),
+            option("--for", dest="duration", metavar="DURATION", default="2h", help="how long (default 2h)"),
+            option("--comment", metavar="TEXT", default="", help="why"),
+            OUTPUT,
+        ),
+    ),
+    Command(
+        "alert silences",
+        "cli.commands.alerts:silences",
+        "List the silences.",
+        ("fairway alert silences",),
+        (ALL_TENANTS, QUIET, OUTPUT),
+    ),
+    Command(
+        "alert unsilence",
+        "cli.commands.alerts:unsilence",
+        "End a silence.",
+        ("fairway alert unsilence k3v9q2mx",),
+        (option("silence", metavar="SILENCE", help="ID of the silence"), OUTPUT),
+    ),
+)

@@ -1,0 +1,158 @@
+"""`alert ls`, `show`, `silence`, `silences` and `unsilence`."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Sequence
+
+from cli.connection import Cluster, connect
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import MONITORING_LEVEL, require_level
+from cli.moments import lifetime_ms
+from cli.printing import output, words
+from cli.printing.plain_text import harmless
+from proto.alerts_pb2 import (
+    Alert,
+    CreateSilenceRequest,
+    ListAlertsReply,
+    ListAlertsRequest,
+    RemoveSilenceRequest,
+    Silence,
+)
+from proto.process import clock
+from spec.words import in_tenant
+
+ID_CHARACTERS = 8
+STATUS_ALERTS_MAX = 10
+_HEADINGS = ("ID", "ALERT", "SUBJECT", "STATE", "SEVERITY", "SINCE", "REASON")
+
+
+def ls(options: argparse.Namespace) -> int:
+    alerts = _list(options, "list alerts", ListAlertsRequest(app=options.app, resolved=options.all)).alerts
+    return output.print_list(options, alerts, lambda each: each.meta.id, _HEADINGS, _row, _owner)
+
+
+def show(options: argparse.Namespace) -> int:
+    """Those that are not over; else the last one that is."""
+    target, asked = options.target, f"show alert {options.target}"
+    known = _list(options, asked, ListAlertsRequest(resolved=True)).alerts
+    found = [each for each in known if target in (each.meta.name, each.subject, each.app or None)]
+    found = found or [each for each in known if target and each.meta.id.startswith(target)]
+    if not found:
+        raise CommandFailed(asked, "there is no such alert; `fairway alert ls --all` lists them")
+    found = [each for each in found if each.state != Alert.STATE_RESOLVED] or found[:1]
+    if options.output == "json":
+        output.print_items(found)
+    else:
+        print("\n\n".join(map(_details, found)))
+    return EXIT_OK
+
+
+def silence(options: argparse.Namespace) -> int:
+    asked = "silence alerts"
+    if "" in (options.target, options.alert):  # an unset shell variable must not silence more
+        raise CommandFailed(asked, "the name is empty", EXIT_USAGE)
+    if options.all == bool(options.target or options.alert):
+        raise CommandFailed(asked, "name a target or --alert, or else use --all", EXIT_USAGE)
+    duration_ms = lifetime_ms("--for", options.duration)
+    request = CreateSilenceRequest(
+        target=options.target, alert=options.alert, duration_ms=duration_ms, comment=options.comment
+    )
+    reply = _connect(options, asked).ask(asked).CreateSilence(request)
+    return output.print_result(
+        options,
+        reply,
+        f"Silenced {_matched(reply.silence)} for {words.duration(duration_ms)}; "
+        f"this matches {words.plural(reply.alert_count, 'alert')} now.\n"
+        f"To end it: fairway alert unsilence {reply.silence.meta.id[:ID_CHARACTERS]}",
+    )
+
+
+def silences(options: argparse.Namespace) -> int:
+    return output.print_list(
+        options,
+        _list(options, "list silences", ListAlertsRequest()).silences,
+        lambda each: each.meta.id,
+        ("ID", "MATCHES", "ENDS IN", "BY", "COMMENT"),
+        lambda each: (
+            each.meta.id[:ID_CHARACTERS],
+            _matched(each),
+            words.duration(each.ends_unix_ms - clock.unix_ms()),
+            each.created_by,
+            each.comment,
+        ),
+        _owner,
+    )
+
+
+def unsilence(options: argparse.Namespace) -> int:
+    asked = f"end silence {options.silence}"
+    reply = _connect(options, asked).ask(asked).RemoveSilence(RemoveSilenceRequest(silence=options.silence))
+    return output.print_result(options, reply.silence, f"Ended the silence of {_matched(reply.silence)}.")
+
+
+def firing(cluster: Cluster, asked: str) -> list[Alert]:
+    reply = cluster.read(asked).ListAlerts(ListAlertsRequest())
+    return [each for each in reply.alerts if each.state == Alert.STATE_FIRING]
+
+
+def print_firing(alerts: Sequence[Alert]) -> None:
+    """For `status`."""
+    output.print_table(_HEADINGS, (_row(each, with_tenant=True) for each in alerts[:STATUS_ALERTS_MAX]))
+    if len(alerts) > STATUS_ALERTS_MAX:
+        print(f"and {len(alerts) - STATUS_ALERTS_MAX} more: fairway alert ls")
+
+
+def _connect(options: argparse.Namespace, asked: str) -> Cluster:
+    cluster = connect(options)
+    require_level(cluster, asked, MONITORING_LEVEL, "alerts")
+    return cluster
+
+
+def _list(options: argparse.Namespace, asked: str, request: ListAlertsRequest) -> ListAlertsReply:
+    return _connect(options, asked).read(asked).ListAlerts(request)
+
+
+def _owner(stored: Alert | Silence) -> str:
+    return stored.meta.tenant or "-"
+
+
+def _state(alert: Alert) -> str:
+    state = words.enum(Alert.State.DESCRIPTOR, alert.state)
+    if alert.state == Alert.STATE_RESOLVED:
+        return f"{state} {words.age(alert.resolved_unix_ms, clock.unix_ms())} ago"
+    return state + (" (silenced)" if alert.silenced_by else " (explained)" if alert.explained_by else "")
+
+
+def _severity(alert: Alert) -> str:
+    return "critical" if alert.severity else "warning"
+
+
+def _row(alert: Alert, with_tenant: bool = False) -> Sequence[str]:
+    subject = in_tenant(alert.subject, alert.meta.tenant if with_tenant else "")
+    since = words.age(alert.since_unix_ms, clock.unix_ms())
+    return alert.meta.id[:ID_CHARACTERS], alert.meta.name, subject, _state(alert), _severity(alert), since, alert.reason
+
+
+def _details(alert: Alert) -> str:
+    rows = (
+        ("Alert", f"{alert.meta.name} ({alert.meta.id})"),
+        ("Subject", f"{alert.subject_kind} {in_tenant(alert.subject, alert.meta.tenant)}"),
+        ("State", f"{_state(alert)}, {_severity(alert)}"),
+        ("Since", words.timestamp(alert.since_unix_ms)),
+        ("Reason", alert.reason),
+        ("Advice", alert.advice),
+        ("Cause", alert.explained_by and f"alert {alert.explained_by[:ID_CHARACTERS]}"),
+        ("Silence", alert.silenced_by[:ID_CHARACTERS]),
+        ("Host", alert.node),
+        ("Task", alert.task and f"{alert.task} ({alert.task_id})"),
+        ("Log", f"\n{'':<10}".join(alert.log_lines)),
+    )
+    return "\n".join(f"{label + ':':<10}{harmless(text)}" for label, text in rows if text)
+
+
+def _matched(silence: Silence) -> str:
+    whose = silence.subject or (silence.app and f"app {silence.app}")
+    if whose:
+        return f"{silence.alert or 'all alerts'} of {in_tenant(whose, silence.meta.tenant)}"
+    return (silence.alert or "all alerts") + (f" of tenant {silence.meta.tenant}" if silence.meta.tenant else "")

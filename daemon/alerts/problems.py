@@ -1,0 +1,70 @@
+"""A problem as it is seen at one moment. It becomes an alert when it lasts. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from daemon.state.history import kind_word_of, name_of
+from daemon.state.tenants import app_of, tenant_of
+from proto import objects_pb2 as objects
+from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, Alert
+from proto.http_pb2 import Certificate
+from spec.alerts import DEFAULT_ALERTS, HOST_DOWN, Timing
+
+Key = tuple[str, str]  # the subject's id, and the name of the rule
+
+REASON_CHARACTERS_MAX = 500
+_OF_TENANTS = (objects.Service, objects.Volume, Certificate)
+
+
+@dataclass(frozen=True)
+class Problem:
+    """`subject`: a stored object. `causes`: problems that explain this one if they exist, the deepest first.
+
+    `excused`: it is planned, or it is not known to be over. It then keeps a firing alert, and begins none."""
+
+    name: str
+    subject: Any
+    reason: str = ""
+    advice: str = ""
+    critical: bool = False
+    excused: bool = False
+    causes: Collection[Key] = ()
+    task: objects.Task | None = None
+    node: str = ""
+    log_lines: Sequence[str] = ()
+    own_timing: Timing | None = None
+
+    @property
+    def key(self) -> Key:
+        return self.subject.meta.id, self.name
+
+    @property
+    def timing(self) -> Timing:
+        return self.own_timing or DEFAULT_ALERTS[self.name]
+
+    @property
+    def tenant(self) -> str:
+        return tenant_of(self.subject) if isinstance(self.subject, _OF_TENANTS) else ""
+
+    @property
+    def group(self) -> str:
+        if self.tenant:
+            return f"{self.tenant}/{app_of(self.subject)}"
+        return "hosts" if self.name == HOST_DOWN else "cluster"
+
+    def describe(self, alert: Alert) -> None:
+        """Changes `alert` in place."""
+        alert.meta.name, alert.meta.tenant, alert.app = self.name, self.tenant, app_of(self.subject)
+        alert.subject_id, alert.subject_kind = self.subject.meta.id, kind_word_of(self.subject)
+        alert.subject, alert.node = name_of(self.subject), self.node
+        alert.severity = ALERT_SEVERITY_CRITICAL if self.critical else ALERT_SEVERITY_WARNING
+        alert.reason = " ".join(self.reason.split())[:REASON_CHARACTERS_MAX]
+        alert.advice = self.advice[:REASON_CHARACTERS_MAX]
+        alert.task_id, alert.task = (self.task.meta.id, self.task.meta.name) if self.task is not None else ("", "")
+
+
+def key_of(alert: Alert) -> Key:
+    return alert.subject_id, alert.meta.name
