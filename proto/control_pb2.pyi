@@ -1498,11 +1498,14 @@ class ListTasksRequest(_message.Message):
     SERVICE_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     ALL_FIELD_NUMBER: _builtins.int
+    CHANGES_ONLY_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     service: _builtins.str
     node: _builtins.str
     all: _builtins.bool
     """also tasks that have ended"""
+    changes_only: _builtins.bool
+    """for WatchTasks: replies after the first are `partial`"""
     def __init__(
         self,
         *,
@@ -1510,10 +1513,11 @@ class ListTasksRequest(_message.Message):
         service: _builtins.str = ...,
         node: _builtins.str = ...,
         all: _builtins.bool = ...,
+        changes_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["all", b"all", "app", b"app", "node", b"node", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all", b"all", "app", b"app", "changes_only", b"changes_only", "node", b"node", "service", b"service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1527,7 +1531,11 @@ class ListTasksReply(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
+    PARTIAL_FIELD_NUMBER: _builtins.int
+    REMOVED_IDS_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
+    partial: _builtins.bool
+    """the lists have only what is new or changed"""
     @_builtins.property
     def tasks(self) -> _containers.RepeatedCompositeFieldContainer[_objects_pb2.Task]: ...
     @_builtins.property
@@ -1538,6 +1546,10 @@ class ListTasksReply(_message.Message):
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[_nodes_pb2.Node]:
         """that the tasks name"""
 
+    @_builtins.property
+    def removed_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """then: of the tasks, services and nodes that are no longer listed"""
+
     def __init__(
         self,
         *,
@@ -1545,10 +1557,12 @@ class ListTasksReply(_message.Message):
         services: _abc.Iterable[_objects_pb2.Service] | None = ...,
         revision: _builtins.int = ...,
         nodes: _abc.Iterable[_nodes_pb2.Node] | None = ...,
+        partial: _builtins.bool = ...,
+        removed_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["nodes", b"nodes", "revision", b"revision", "services", b"services", "tasks", b"tasks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["nodes", b"nodes", "partial", b"partial", "removed_ids", b"removed_ids", "revision", b"revision", "services", b"services", "tasks", b"tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1429,7 +1429,7 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def WatchTasks(self, request, context):
-        """Sends a full listing first and another whenever it changed (at most 10 a second).
+        """Sends a full listing first and another, or its changes, whenever it changed (at most 10 a second).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -409,7 +409,7 @@ class ControlStub:
     Why: _grpc.UnaryUnaryMultiCallable[_why_pb2.WhyRequest, _why_pb2.WhyReply]
     """What keeps tasks from running, host by host; changes nothing."""
     WatchTasks: _grpc.UnaryStreamMultiCallable[_control_pb2.ListTasksRequest, _control_pb2.ListTasksReply]
-    """Sends a full listing first and another whenever it changed (at most 10 a second)."""
+    """Sends a full listing first and another, or its changes, whenever it changed (at most 10 a second)."""
     Logs: _grpc.UnaryStreamMultiCallable[_control_pb2.LogsRequest, _host_pb2.LogChunk]
     Exec: _grpc.StreamStreamMultiCallable[_host_pb2.ExecInput, _host_pb2.ExecOutput]
     RestartTasks: _grpc.UnaryUnaryMultiCallable[_hands_pb2.RestartRequest, _hands_pb2.RestartReply]
@@ -570,7 +570,7 @@ class ControlAsyncStub(ControlStub):
     Why: _aio.UnaryUnaryMultiCallable[_why_pb2.WhyRequest, _why_pb2.WhyReply]  # type: ignore[assignment]
     """What keeps tasks from running, host by host; changes nothing."""
     WatchTasks: _aio.UnaryStreamMultiCallable[_control_pb2.ListTasksRequest, _control_pb2.ListTasksReply]  # type: ignore[assignment]
-    """Sends a full listing first and another whenever it changed (at most 10 a second)."""
+    """Sends a full listing first and another, or its changes, whenever it changed (at most 10 a second)."""
     Logs: _aio.UnaryStreamMultiCallable[_control_pb2.LogsRequest, _host_pb2.LogChunk]  # type: ignore[assignment]
     Exec: _aio.StreamStreamMultiCallable[_host_pb2.ExecInput, _host_pb2.ExecOutput]  # type: ignore[assignment]
     RestartTasks: _aio.UnaryUnaryMultiCallable[_hands_pb2.RestartRequest, _hands_pb2.RestartReply]  # type: ignore[assignment]
@@ -938,7 +938,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.ListTasksRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_control_pb2.ListTasksReply], _abc.AsyncIterator[_control_pb2.ListTasksReply]]:
-        """Sends a full listing first and another whenever it changed (at most 10 a second)."""
+        """Sends a full listing first and another, or its changes, whenever it changed (at most 10 a second)."""
 
     @_abc_1.abstractmethod
     def Logs(

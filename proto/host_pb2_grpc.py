@@ -7,6 +7,7 @@ from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
 from proto import audit_pb2 as proto_dot_audit__pb2
 from proto import chaos_pb2 as proto_dot_chaos__pb2
 from proto import doctor_pb2 as proto_dot_doctor__pb2
+from proto import events_pb2 as proto_dot_events__pb2
 from proto import garbage_pb2 as proto_dot_garbage__pb2
 from proto import hands_pb2 as proto_dot_hands__pb2
 from proto import history_pb2 as proto_dot_history__pb2
@@ -207,6 +208,11 @@ class HostStub:
                 '/fairway.v1.Host/ReadRaft',
                 request_serializer=proto_dot_host__pb2.ReadRaftRequest.SerializeToString,
                 response_deserializer=proto_dot_host__pb2.RaftMember.FromString,
+                _registered_method=True)
+        self.ReadEvents = channel.unary_unary(
+                '/fairway.v1.Host/ReadEvents',
+                request_serializer=proto_dot_events__pb2.ReadEventsRequest.SerializeToString,
+                response_deserializer=proto_dot_events__pb2.ReadEventsReply.FromString,
                 _registered_method=True)
         self.Examine = channel.unary_unary(
                 '/fairway.v1.Host/Examine',
@@ -483,6 +489,12 @@ class HostServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadEvents(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Examine(self, request, context):
         """How the callee is, in its own words.
         """
@@ -720,6 +732,11 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.ReadRaft,
                     request_deserializer=proto_dot_host__pb2.ReadRaftRequest.FromString,
                     response_serializer=proto_dot_host__pb2.RaftMember.SerializeToString,
+            ),
+            'ReadEvents': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadEvents,
+                    request_deserializer=proto_dot_events__pb2.ReadEventsRequest.FromString,
+                    response_serializer=proto_dot_events__pb2.ReadEventsReply.SerializeToString,
             ),
             'Examine': grpc.unary_unary_rpc_method_handler(
                     servicer.Examine,
@@ -1641,6 +1658,33 @@ class Host:
             '/fairway.v1.Host/ReadRaft',
             proto_dot_host__pb2.ReadRaftRequest.SerializeToString,
             proto_dot_host__pb2.RaftMember.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadEvents(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/ReadEvents',
+            proto_dot_events__pb2.ReadEventsRequest.SerializeToString,
+            proto_dot_events__pb2.ReadEventsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -11,6 +11,7 @@ from proto import accounts_api_pb2 as _accounts_api_pb2
 from proto import audit_pb2 as _audit_pb2
 from proto import chaos_pb2 as _chaos_pb2
 from proto import doctor_pb2 as _doctor_pb2
+from proto import events_pb2 as _events_pb2
 from proto import garbage_pb2 as _garbage_pb2
 from proto import hands_pb2 as _hands_pb2
 from proto import history_pb2 as _history_pb2
@@ -143,6 +144,7 @@ class HostStub:
     CollectGarbage: _grpc.UnaryUnaryMultiCallable[_garbage_pb2.CollectGarbageRequest, _garbage_pb2.CollectedGarbage]
     ReadRaft: _grpc.UnaryUnaryMultiCallable[_host_pb2.ReadRaftRequest, _host_pb2.RaftMember]
     """The callee's own part in consensus."""
+    ReadEvents: _grpc.UnaryUnaryMultiCallable[_events_pb2.ReadEventsRequest, _events_pb2.ReadEventsReply]
     Examine: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.ExamineRequest, _doctor_pb2.ExamineReply]
     """How the callee is, in its own words."""
     ObservePath: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.ObservePathRequest, _doctor_pb2.PathObservation]
@@ -224,6 +226,7 @@ class HostAsyncStub(HostStub):
     CollectGarbage: _aio.UnaryUnaryMultiCallable[_garbage_pb2.CollectGarbageRequest, _garbage_pb2.CollectedGarbage]  # type: ignore[assignment]
     ReadRaft: _aio.UnaryUnaryMultiCallable[_host_pb2.ReadRaftRequest, _host_pb2.RaftMember]  # type: ignore[assignment]
     """The callee's own part in consensus."""
+    ReadEvents: _aio.UnaryUnaryMultiCallable[_events_pb2.ReadEventsRequest, _events_pb2.ReadEventsReply]  # type: ignore[assignment]
     Examine: _aio.UnaryUnaryMultiCallable[_doctor_pb2.ExamineRequest, _doctor_pb2.ExamineReply]  # type: ignore[assignment]
     """How the callee is, in its own words."""
     ObservePath: _aio.UnaryUnaryMultiCallable[_doctor_pb2.ObservePathRequest, _doctor_pb2.PathObservation]  # type: ignore[assignment]
@@ -494,6 +497,13 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_host_pb2.RaftMember, _abc.Awaitable[_host_pb2.RaftMember]]:
         """The callee's own part in consensus."""
+
+    @_abc_1.abstractmethod
+    def ReadEvents(
+        self,
+        request: _events_pb2.ReadEventsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_events_pb2.ReadEventsReply, _abc.Awaitable[_events_pb2.ReadEventsReply]]: ...
 
     @_abc_1.abstractmethod
     def Examine(

@@ -73,6 +73,8 @@ class SummaryQuery(_message.Message):
     ENDED_FIELD_NUMBER: _builtins.int
     SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
     UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
+    ROLLING_FIELD_NUMBER: _builtins.int
+    EVENT_KIND_FIELD_NUMBER: _builtins.int
     kind: Global___SummaryQuery.Kind.ValueType
     limit: _builtins.int
     """0: 100; at most 1,000"""
@@ -96,6 +98,10 @@ class SummaryQuery(_message.Message):
     """for events and audit records"""
     until_unix_ms: _builtins.int
     """the same; 0: no end"""
+    rolling: _builtins.bool
+    """for services: only those with a rollout that is not done"""
+    event_kind: _builtins.str
+    """for events: "service", "node", ..."""
     def __init__(
         self,
         *,
@@ -111,10 +117,12 @@ class SummaryQuery(_message.Message):
         ended: _builtins.bool = ...,
         since_unix_ms: _builtins.int = ...,
         until_unix_ms: _builtins.int = ...,
+        rolling: _builtins.bool = ...,
+        event_kind: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "app", b"app", "ended", b"ended", "id", b"id", "kind", b"kind", "limit", b"limit", "node", b"node", "problems", b"problems", "search", b"search", "service", b"service", "since_unix_ms", b"since_unix_ms", "until_unix_ms", b"until_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "app", b"app", "ended", b"ended", "event_kind", b"event_kind", "id", b"id", "kind", b"kind", "limit", b"limit", "node", b"node", "problems", b"problems", "rolling", b"rolling", "search", b"search", "service", b"service", "since_unix_ms", b"since_unix_ms", "until_unix_ms", b"until_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

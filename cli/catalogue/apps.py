@@ -264,11 +264,12 @@ APPS: tuple[Command, ...] = (
         "events",
         "cli.commands.events:events",
         "Show the events of the cluster.",
-        ("fairway events", "fairway events -f", "fairway events --app shop --since 1h"),
+        ("fairway events", "fairway events -f", "fairway events --app shop --since 2w --until 1w"),
         (
             flag("-f", "--follow", help="follow new events"),
             option("--app", metavar="APP", default="", help="show only events of this app"),
             SINCE,
+            option("--until", metavar="WHEN", default="", help="stop at this time; same format as --since"),
             ALL_TENANTS,
             OUTPUT,
         ),

@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator
 
 from cli.connection import connect
-from cli.failure import EXIT_OK
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.moments import since_unix_ms
 from cli.printing import output, words
 from cli.printing.plain_text import harmless
@@ -18,11 +18,17 @@ from proto import control_pb2, control_pb2_grpc, objects_pb2
 
 
 def events(options: argparse.Namespace) -> int:
+    now_unix_ms = time.time_ns() // 1_000_000
     request = control_pb2.ListEventsRequest(
         follow=options.follow,
         app=options.app,
-        since_unix_ms=since_unix_ms(options.since, time.time_ns() // 1_000_000),
+        since_unix_ms=since_unix_ms(options.since, now_unix_ms),
+        until_unix_ms=since_unix_ms(options.until, now_unix_ms, "--until"),
     )
+    if 0 < request.until_unix_ms < request.since_unix_ms:
+        raise CommandFailed("--until", "this is before --since", EXIT_USAGE)
+    if 0 < request.until_unix_ms <= now_unix_ms:
+        request.follow = False
     reached = 0  # revision that a new connection goes on from
 
     def invoke(control: control_pb2_grpc.ControlStub) -> Iterator[objects_pb2.Event]:
@@ -30,7 +36,9 @@ def events(options: argparse.Namespace) -> int:
 
     colour = output.colours(sys.stdout)
     overlap: set[bytes] = set()  # events of the newest revision and time, which a new connection repeats
-    for event in follow(connect(options), "list events", invoke, again=options.follow):
+    for event in follow(connect(options), "list events", invoke, again=request.follow):
+        if 0 < request.until_unix_ms < event.unix_ms:  # daemons before 0.6.0 send these
+            break
         if event.revision < reached:
             continue
         key = event.SerializeToString(deterministic=True)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from copy import deepcopy
 from operator import methodcaller
 
 from cli.connection import Cluster
 from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from proto import control_pb2
+from proto.rules.task_listings import whole_listings
 
 OUTAGE_SECONDS_MAX = 60.0
 _BACKOFF_SECONDS_MIN = 0.1
@@ -29,6 +31,8 @@ def watch_tasks(
     """Listings of the tasks, the first at once and one whenever they change; at least one in each
     `tick_seconds_max`, where given. Raises WaitedTooLong when time.monotonic() passes `deadline`, and
     CommandFailed when the cluster cannot be reached for OUTAGE_SECONDS_MAX."""
+    request = deepcopy(request)
+    request.changes_only = True
     heard, backoff = time.monotonic(), _BACKOFF_SECONDS_MIN
     while True:
         now = time.monotonic()
@@ -37,7 +41,7 @@ def watch_tasks(
         seconds = deadline - now if tick_seconds_max is None else min(deadline - now, tick_seconds_max)
         try:
             replies = cluster.stream(asked, methodcaller("WatchTasks", request, timeout=seconds))
-            for reply in replies:
+            for reply in whole_listings(replies):
                 heard, backoff = time.monotonic(), _BACKOFF_SECONDS_MIN
                 yield reply
         except CommandFailed as failure:

@@ -15,11 +15,16 @@ from spec.stored import WORDS
 
 def check_filter(access: Access, request: Any) -> None:
     """Raises Refused, whether or not there is anything to see."""
-    rights, verb = access.rights, access.verb
+    rights = access.rights
     if isinstance(request, ListEventsRequest | ListAuditRequest | ListServicesRequest):
-        if access.confined and not app_name_problem(request.app) and not rights.has(verb, access.tenant, request.app):
-            raise rights.refusal(verb, access.tenant, request.app)
+        check_app(access, request.app)
     elif isinstance(request, InspectRequest) and request.kind in WORDS:
         kind = kind_of_table(WORDS[request.kind].plural)
         if kind is not None and kind.owner is Owner.CLUSTER and not rights.has(Verb.VIEW):
             raise rights.refusal(Verb.VIEW)
+
+
+def check_app(access: Access, app: str) -> None:
+    """Of a list that is limited to an app. Raises Refused."""
+    if access.confined and not app_name_problem(app) and not access.rights.has(access.verb, access.tenant, app):
+        raise access.rights.refusal(access.verb, access.tenant, app)

@@ -14,7 +14,7 @@ from proto import objects_pb2 as objects
 from proto.rules.roles import Verb
 from raft.schema import Owner, owner_of
 from raft.store import Store
-from raft.view import StoreView
+from raft.view import StoreView, whole
 
 _FOR_ALL_APPS = (objects.Tenant, objects.Image, objects.Registry)  # of a tenant, unless it names one app
 
@@ -22,6 +22,13 @@ _FOR_ALL_APPS = (objects.Tenant, objects.Image, objects.Registry)  # of a tenant
 def reading_view(store: Store, access: Access) -> Store:
     """The objects on which the caller has the call's verb, without the fields that it may not read."""
     return store if access.is_unlimited else StoreView(store, partial(_readable, store, access))
+
+
+def summary_view(store: Store, access: Access) -> Store:
+    """The objects of `reading_view` without the cost of redacting those of tenants. Only for answers that copy none of
+    the fields in redaction.py."""
+    store = whole(store)
+    return store if access.is_unlimited else StoreView(store, partial(_readable, store, access, redacted=False))
 
 
 def planning_view(store: Store, access: Access) -> Store:
@@ -51,12 +58,13 @@ def _in_tenants(access: Access, stored: Any) -> Any:
     return stored if access.reaches(access.tenant_of(stored)) else None
 
 
-def _readable(store: Store, access: Access, stored: Any) -> Any:
+def _readable(store: Store, access: Access, stored: Any, redacted: bool = True) -> Any:
     rights, owner = access.rights, owner_of(stored)
     if owner is Owner.TENANT:
         if _in_tenants(access, stored) is None or not may_use(access, stored):
             return None
-        return stored if rights.has(Verb.DEPLOY, tenant_of(stored), app_of(stored)) else without_values(stored)
+        in_full = not redacted or rights.has(Verb.DEPLOY, tenant_of(stored), app_of(stored))
+        return stored if in_full else without_values(stored)
     if rights.is_admin:
         return stored
     if rights.has(Verb.VIEW):

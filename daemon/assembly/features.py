@@ -46,7 +46,6 @@ from daemon.api.control.rotation import ControlRotation
 from daemon.api.control.routes import ControlRoutes
 from daemon.api.control.secrets import ControlFiles
 from daemon.api.control.standalone import ControlStandalone
-from daemon.api.control.summaries import ControlSummaries
 from daemon.api.control.task_access import ControlTaskAccess
 from daemon.api.control.tasks import ControlTasks
 from daemon.api.control.tenants import ControlTenants
@@ -67,9 +66,9 @@ from daemon.api.host.tasks import TasksApi
 from daemon.api.host.volumes import VolumesApi
 from daemon.assembly.feature import Feature
 from daemon.assembly.parts import Parts
+from daemon.assembly.summaries import summaries
 from daemon.audit.calls import audited
 from daemon.audit.exchanges import recorded
-from daemon.audit.index import AuditIndex
 from daemon.audit.retention import Retention
 from daemon.chaos.experiment import ControlChaos
 from daemon.chaos.on_host import HostFaults
@@ -108,8 +107,7 @@ from raft.features import ACCESS_LEVEL
 
 def audit(parts: Parts) -> Iterator[Feature]:
     yield Feature(host_handlers=[AuditApi(parts.audit)])
-    if (voter := parts.voter) is not None and parts.audit is not None:
-        index = AuditIndex(voter.store)
+    if (voter := parts.voter) is not None and parts.audit is not None and (index := parts.audit_index) is not None:
         yield Feature(
             side_loops={"audit records": parts.audit.run, "audit index": index.run},
             leader_loops=[Retention(voter, index).loop(), AuditSender(voter, index).loop()],
@@ -142,7 +140,7 @@ def membership(parts: Parts) -> Iterator[Feature]:
     if voter is not None:
         yield Feature(
             vital_loops=[partial(keep_peers_known, voter.member)],
-            control_handlers=[ControlCluster(parts.events), ControlRaft()],
+            control_handlers=[ControlCluster(), ControlRaft()],
         )
 
 
@@ -389,8 +387,7 @@ def chaos(parts: Parts) -> Iterator[Feature]:
 def events(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is not None:
         log = parts.events
-        yield Feature(control_handlers=[ControlSummaries()])
-        yield Feature(side_loops={"events": partial(log.run, voter.store), "webhooks": WebhookSender(voter, log).run})
+        yield Feature(side_loops={"webhooks": WebhookSender(voter, log).run})
 
 
 def receivers(parts: Parts) -> Iterator[Feature]:
@@ -437,6 +434,7 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     events,
     receivers,
     alerts,
+    summaries,
     backups,
     contexts,
     accounts,

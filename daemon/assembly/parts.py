@@ -26,6 +26,7 @@ from daemon.agent.volume_agent import VolumeAgent
 from daemon.api.task_file_contents import read_contents
 from daemon.assembly.leader_link import LeaderLink
 from daemon.assembly.places import Places
+from daemon.audit.index import AuditIndex
 from daemon.audit.recorder import Recorder
 from daemon.backup.project_files import FileArchives
 from daemon.backup.schedule import ScheduledBackups
@@ -47,6 +48,7 @@ from daemon.ingress.proxy_agent import ProxyAgent
 from daemon.joining.join_client import renew_by_join_port
 from daemon.joining.join_server import Exchange
 from daemon.machine import Machine
+from daemon.observe.event_archive import EventArchive
 from daemon.observe.event_log import EventLog
 from daemon.observe.metrics import Registry
 from daemon.pulling.intake import Intake
@@ -83,6 +85,12 @@ class Parts:
         self.trust = Trust(identity)
         self.metrics = Registry()
         self.events = EventLog()
+        self.event_archive: EventArchive | None = None
+        self.audit_index: AuditIndex | None = None
+        if voter is not None:
+            folder = config.host.state_folder / "raft"  # so that they go when the host leaves its cluster
+            self.event_archive = EventArchive(voter.store, self.events, folder, machine.system.statvfs)
+            self.audit_index = AuditIndex(voter.store)
         self.audit = Recorder(voter, machine.system.statvfs) if voter is not None else None
         self.revocations = RevocationMemory(config.host.state_folder, identity.cluster_id, view)
         self.exchanges: dict[str, Exchange] = {}  # of all features, for the join port

@@ -37,7 +37,7 @@ class AuditIndex:
     """`entries` is sorted, and is replaced rather than changed except by appending."""
 
     def __init__(self, store: Store) -> None:
-        self._store = store
+        self.store = store
         self._revision = -1
         self._followed = trio.Event()
         self.entries: list[Entry] = []
@@ -46,14 +46,14 @@ class AuditIndex:
 
     async def run(self) -> None:
         """Follows the store until cancelled."""
-        async with self._store.watch() as batches:
-            self._follow(ChangeBatch(self._store.revision, resync=True))
+        async with self.store.watch() as batches:
+            self._follow(ChangeBatch(self.store.revision, resync=True))
             async for batch in batches:
                 self._follow(batch)
 
     async def catch_up(self) -> None:
         """Returns when it has all that the store has now."""
-        revision = self._store.revision
+        revision = self.store.revision
         while self._revision < revision:
             await self._followed.wait()
 
@@ -69,17 +69,17 @@ class AuditIndex:
             if entry.revision > page.revision and (position - first >= READ_MAX or len(page.records) >= PAGE_RECORDS):
                 break
             page.revision = entry.revision
-            record = self._store.get(AuditRecord, entry.id)
+            record = self.store.get(AuditRecord, entry.id)
             if record is not None and wanted(record):
                 page.records.append(record)
         return page
 
     def _follow(self, batch: ChangeBatch) -> None:
         if batch.resync:
-            held = self._store.table(AuditRecord).held()
+            held = self.store.table(AuditRecord).held()
             self.entries, self.size_bytes = [], 0
             self._append(AuditRecord.FromString(each) if isinstance(each, bytes) else each for each in held)
-            self._revision = self._store.revision
+            self._revision = self.store.revision
         elif batch.revision > self._revision:
             changes = [change for change in batch.changes if change.table == TABLE]
             if removed := {change.id for change in changes if change.after is None}:

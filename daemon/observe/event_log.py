@@ -1,7 +1,4 @@
-"""What happened lately, for `fairway events`: derived by every voter from the changes of the store.
-
-Bounded and in memory only: it begins when the daemon starts.
-"""
+"""The newest events in memory, for those in the daemon that act on them. event_archive.py adds them."""
 
 from __future__ import annotations
 
@@ -12,11 +9,9 @@ from itertools import islice, takewhile
 
 import trio
 
-from daemon.observe.events_plan import events_of
 from daemon.state.history import owner_of_event
 from proto import objects_pb2 as objects
 from raft.schema import Owner
-from raft.store import Store
 
 EVENTS_MAX = 10_000
 
@@ -70,12 +65,6 @@ class EventLog:
     def __init__(self) -> None:
         self._events = EventQueue(EVENTS_MAX)
         self.changed = trio.Event()
-
-    async def run(self, store: Store) -> None:
-        """Follows the store until cancelled."""
-        async with store.watch() as batches:
-            async for batch in batches:
-                self.add(events_of(batch))
 
     def add(self, events: list[objects.Event]) -> None:
         """Takes events in and wakes who waits for `changed`."""

@@ -165,6 +165,8 @@ def _service(before: objects.Service | None, after: objects.Service | None) -> l
         by_load = before.autoscaling.changed_unix_ms != after.autoscaling.changed_unix_ms
         why = f" ({after.autoscaling.changed_message})" if by_load else ""
         words.append(("scaled", f"{_extent(before.spec)} -> {_extent(after.spec)}{why}", False))
+    if not words and (before.spec != after.spec or before.meta.labels != after.meta.labels):
+        words.append(("reconfigured", "its tasks keep running", False))
     words += _runs(before, after)
     return words
 

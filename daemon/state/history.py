@@ -11,6 +11,7 @@ from proto.alerts_pb2 import Alert
 from raft.schema import CREATED, REMOVED, UPDATED, Kind, Owner, kind_of_message, kind_of_table
 from raft.store import Change, Store
 from raft.view import whole
+from spec.app import DEFAULT_TENANT
 from spec.stored import WORD_OF, WORDS
 
 
@@ -42,7 +43,7 @@ def owner_of_event(event: objects.Event) -> Owner:
 def predates_tenant(store: Store, name: str, unix_ms: int) -> bool:
     """Whether that moment belongs to an earlier tenant of the same name, which was removed."""
     tenant = whole(store).table(objects.Tenant).unique("name", name)
-    return tenant is not None and tenant.isolated and unix_ms < tenant.meta.created_unix_ms
+    return name != DEFAULT_TENANT and (tenant is None or unix_ms < tenant.meta.created_unix_ms)
 
 
 @cache

@@ -25,6 +25,11 @@ def ended(task: objects.Task) -> bool:
     return task.status.state in ENDED_STATES
 
 
+def is_history(task: objects.Task) -> bool:
+    """It has ended and something else has taken its place, or nothing will."""
+    return ended(task) and task.desired == objects.DESIRED_STATE_STOPPED
+
+
 def resumable(task: objects.Task) -> bool:
     """Lost, but it takes its place again if it still runs when its host returns (services/absences.py)."""
     return task.absence.resumable

@@ -88,7 +88,6 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "TracePath ReadHistory", Runs.ANY_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "ListSummaries GetOverview Watch", Runs.CURRENT_VOTER),
-        **_reads(Verb.VIEW, Scope.TENANT, "TracePath", Runs.ANY_VOTER),
         **_reads(Verb.VIEW, Scope.CLUSTER, "ReadSpace GetEncryption"),
         **_reads(Verb.VIEW, Scope.CLUSTER, "RaftStatus Doctor ReadMetrics", Runs.ANY_VOTER),
         # Deployers
@@ -133,6 +132,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         ),
         **_each(VOTERS, "LeaderMoved CollectGarbage Exec StopTask SignalTask CopyTo Forward ImportVolume RunProgram"),
         **_each(VOTERS, "StoreAudit HoldFault TakeLayers"),
+        **_each(VOTERS, "ReadEvents", changes=False),
     },
     "grpc.health.v1.Health": _each(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),
     "grpc.reflection.v1alpha.ServerReflection": _each(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),

@@ -7,10 +7,9 @@ from functools import partial
 
 import trio
 
-from daemon.access.admission import Access
 from daemon.access.call import Call
-from daemon.access.history import may_see_record
 from daemon.access.level import require_access_level
+from daemon.audit.filtering import is_shown
 from daemon.audit.index import AuditIndex
 from daemon.audit.retention_plan import retention_of
 from daemon.errors import Refused
@@ -38,7 +37,7 @@ class ControlAudit:
         last_revision, next_page_s = call.store.revision, trio.current_time()
         while True:
             added = index.added
-            page = index.page(revision, partial(_is_shown, call.store, call.access_now(), request))
+            page = index.page(revision, partial(is_shown, call.store, call.access_now(), request))
             revision = page.revision
             if page.records or trio.current_time() >= next_page_s:
                 await send(page)
@@ -87,14 +86,3 @@ class ControlAudit:
 
 def _require_log(store: Store) -> None:
     require_access_level(store, "nothing is recorded yet; audit records")
-
-
-def _is_shown(store: Store, access: Access, request: audit.ListAuditRequest, record: audit.AuditRecord) -> bool:
-    return (
-        max(record.unix_ms, record.last_unix_ms) >= request.since_unix_ms
-        and not 0 < request.until_unix_ms < record.unix_ms
-        and request.user in ("", record.actor, record.actor.partition("/")[2])
-        and request.app in ("", record.app, *(each.app for each in record.objects))
-        and (not request.refused or record.outcome == audit.AuditRecord.OUTCOME_REFUSED)
-        and may_see_record(store, access, record)
-    )

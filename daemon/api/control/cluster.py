@@ -1,14 +1,11 @@
-"""The control API's methods about the cluster, its nodes, tokens and events."""
+"""The control API's methods about the cluster, its nodes and tokens."""
 
 from __future__ import annotations
 
 from copy import deepcopy
 
-import trio
-
 from daemon import lookup
 from daemon.access.call import Call
-from daemon.access.history import may_see_event
 from daemon.api.control import views
 from daemon.commands.nodes import plan_remove_node, plan_update_node
 from daemon.commands.tokens import token_terms
@@ -19,8 +16,6 @@ from daemon.identity import tokens
 from daemon.identity.certificates import load_certificate
 from daemon.ids import new_id
 from daemon.leader.writer import Author, swapped
-from daemon.observe.event_log import EventLog
-from daemon.rpc.service import Send
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
@@ -54,9 +49,6 @@ async def remove_node(
 
 class ControlCluster:
     """Runs on the leader."""
-
-    def __init__(self, events: EventLog) -> None:
-        self._events = events
 
     async def get_cluster(self, _request: control.GetClusterRequest, call: Call) -> control.GetClusterReply:
         store = await call.current_store()
@@ -131,23 +123,6 @@ class ControlCluster:
 
         await call.commit(plan)
         return control.RevokeTokenReply()
-
-    async def list_events(self, request: control.ListEventsRequest, call: Call, send: Send) -> None:
-        def wanted(event: objects.Event) -> bool:
-            return event.unix_ms >= request.since_unix_ms and request.app in ("", event.app)
-
-        position = 0
-        while True:
-            changed = self._events.changed
-            events, position = self._events.after(position)
-            access = call.access_now()
-            for event in events:
-                if wanted(event) and may_see_event(call.store, access, event):
-                    await send(event)
-            if not request.follow:
-                return
-            await changed.wait()
-            await trio.lowlevel.checkpoint()
 
 
 def _without_secret(token: objects.JoinToken) -> objects.JoinToken:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 import trio
 
 from daemon import lookup
@@ -19,6 +21,7 @@ from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto import why_pb2
 from proto.process import clock
+from proto.rules.task_listings import changes_between
 from raft.store import Store
 
 WATCH_INTERVAL_S_MIN = 0.1
@@ -45,10 +48,10 @@ class ControlTasks:
             reply = views.list_tasks(store, request)
             reply.ClearField("revision")
             if reply != before:
-                before = control.ListTasksReply()
-                before.CopyFrom(reply)
-                reply.revision = revision
-                await send(reply)
+                known = before if request.changes_only else None
+                sent = deepcopy(reply) if known is None else changes_between(known, reply)
+                before, sent.revision = reply, revision
+                await send(sent)
             await trio.sleep(WATCH_INTERVAL_S_MIN)
             with trio.move_on_after(FOLLOW_LOOK_S):
                 await store.changed(revision)

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any, cast
 
 from daemon import lookup
 from daemon.errors import Refused
 from daemon.state.budget import bounded, drain_waits
 from daemon.state.endpoints import endpoint_of
 from daemon.state.services import is_job, serving_wanted, volume_of
-from daemon.state.tasks import ended, named_volumes, succeeded
+from daemon.state.tasks import ended, is_history, named_volumes, succeeded
 from net.addresses import ipv6_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.rules.task_listings import task_order
 from raft.store import Store
+from raft.view import whole
 
 
 def service_view(store: Store, service: objects.Service) -> control.ServiceView:
@@ -68,13 +71,13 @@ def list_tasks(store: Store, request: control.ListTasksRequest) -> control.ListT
     by_app = bool(request.app or request.service)
     tasks = [
         task
-        for task in store.table(objects.Task)
+        for task in _candidates(store, request, services, node_id)
         if (not by_app or task.service_id in ids or (not request.service and task.app == request.app))
         and (not node_id or task.node_id == node_id)
-        and (request.all or not _is_history(task))
+        and (request.all or not is_history(task))
         and (named is None or task.meta.id in named)
     ]
-    tasks.sort(key=lambda task: (task.app, task.service, task.slot, task.meta.created_unix_ms))
+    tasks.sort(key=task_order)
     node_ids = {task.node_id for task in tasks if task.node_id}
     nodes = (store.get(objects.Node, node_id) for node_id in sorted(node_ids))
     return control.ListTasksReply(
@@ -83,6 +86,21 @@ def list_tasks(store: Store, request: control.ListTasksRequest) -> control.ListT
         revision=store.revision,
         nodes=[node for node in nodes if node is not None],
     )
+
+
+def _candidates(
+    store: Store, request: control.ListTasksRequest, services: list[objects.Service], node_id: str
+) -> Iterable[objects.Task]:
+    """By an index where the request allows it."""
+    table = store.table(objects.Task)
+    if node_id:
+        return table.by("node", node_id)
+    if request.service:
+        return [task for service in services for task in table.by("service", service.meta.id)]
+    if request.app:  # also those that have outlasted their service
+        keys = [key for key in whole(store).table(objects.Task).index_keys("app") if cast(Any, key)[1] == request.app]
+        return [task for key in keys for task in table.by("app", key)]
+    return table
 
 
 def _asked_for(store: Store, request: control.ListTasksRequest) -> tuple[list[objects.Service], set[str] | None]:
@@ -96,11 +114,6 @@ def _asked_for(store: Store, request: control.ListTasksRequest) -> tuple[list[ob
         tasks = lookup.find_tasks(store, target)
         ids = {task.service_id for task in tasks}
         return [each for each in store.table(objects.Service) if each.meta.id in ids], {task.meta.id for task in tasks}
-
-
-def _is_history(task: objects.Task) -> bool:
-    """It has ended and something else has taken its place, or nothing will."""
-    return ended(task) and task.desired == objects.DESIRED_STATE_STOPPED
 
 
 def node_view(store: Store, node: objects.Node, leader_id: str, heard_ms_ago: int) -> control.NodeView:

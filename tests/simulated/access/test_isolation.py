@@ -38,6 +38,9 @@ OWN_PORT, HELD_PORT, FOREIGN_PORT = 9000, 9100, 9101  # the other tenant uses th
 # Reads whose answers must have something of the caller's, or else they would prove nothing.
 READS = {
     "ListEvents": {},
+    "ListSummaries": {"kind": "KIND_EVENT"},
+    "GetOverview": {},
+    "Watch": {"queries": [{"kind": kind} for kind in range(1, 9)]},
     "ListAudit": {},
     "Logs": {"target": "shop", "tail_lines": -1},
     "ReadUsage": {},

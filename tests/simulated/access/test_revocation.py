@@ -16,6 +16,7 @@ from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import ReturnRevocationsRequest
 from proto.accounts_pb2 import Account, Revocation
 from proto.process.grpc_trio import call
+from proto.summaries_pb2 import WatchRequest
 from tests.simulated.access.accounts import Holder, add_account, add_tenant, create_token, grant, with_token
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -29,6 +30,7 @@ REQUESTS = {
     "Logs": control.LogsRequest(targets=["shop/web"], follow=True, tail_lines=-1),
     "WatchTasks": control.ListTasksRequest(),
     "ListEvents": control.ListEventsRequest(follow=True),
+    "Watch": WatchRequest(overview=True),
 }
 
 

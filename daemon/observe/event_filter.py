@@ -1,0 +1,93 @@
+"""Which events a reader wants, and which revisions a voter has the events of. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from daemon.state.history import owner_of_event
+from proto.objects_pb2 import Event
+from raft.schema import Owner
+from spec.app import DEFAULT_TENANT
+
+Place = tuple[int, int]  # an event's revision, and its position among the events of that; the same on every voter
+Span = tuple[int, int]  # the revisions after the first, up to the second
+
+SPANS_MAX = 1_000  # beyond it, the oldest gaps are given up
+
+
+@dataclass(frozen=True)
+class EventFilter:
+    tenants: tuple[str, ...] = ()  # empty: all, and the cluster itself
+    kind: str = ""
+    app: str = ""
+    service: str = ""  # also its tasks
+    subject_id: str = ""
+    since_unix_ms: int = 0
+    until_unix_ms: int = 0
+    warnings: bool = False
+    notable: bool = False
+    words: tuple[str, ...] = ()  # case-folded
+
+    def matches(self, event: Event) -> bool:
+        return (
+            event.unix_ms >= self.since_unix_ms
+            and not 0 < self.until_unix_ms < event.unix_ms
+            and (not self.tenants or share_of(event) in self.tenants)
+            and self.kind in ("", event.kind)
+            and self.app in ("", event.app)
+            and (not self.service or self.service == _service_of(event))
+            and self.subject_id in ("", event.subject_id)
+            and (event.warning or not self.warnings)
+            and (not self.notable or is_notable(event))
+            and all(word in text_of(event) for word in self.words)
+        )
+
+
+def share_of(event: Event) -> str:
+    """Its tenant; empty for an event of the cluster itself."""
+    return (event.tenant or DEFAULT_TENANT) if owner_of_event(event) is Owner.TENANT else ""
+
+
+def is_notable(event: Event) -> bool:
+    """Not one of the steps that the cluster takes each task through."""
+    return event.kind != "task" or bool(event.actor)
+
+
+def text_of(event: Event) -> str:
+    """What a search looks through."""
+    return f"{event.kind} {event.subject} {event.action} {event.actor} {event.message} {event.subject_id}".casefold()
+
+
+def joined(spans: Iterable[Span]) -> list[Span]:
+    """Sorted, and with those that touch made into one."""
+    found: list[Span] = []
+    for after, until in sorted(spans):
+        if found and after <= found[-1][1]:
+            found[-1] = found[-1][0], max(until, found[-1][1])
+        elif after < until:
+            found.append((after, until))
+    return found if len(found) <= SPANS_MAX else [(found[0][0], found[-SPANS_MAX][1]), *found[1 - SPANS_MAX :]]
+
+
+def gaps(covered: Sequence[Span], until: int) -> list[Span]:
+    """What `covered`, which is joined, lacks up to a revision."""
+    ends = [0, *(end for _, end in covered)]
+    starts = [*(min(start, until) for start, _ in covered), until]
+    return [(end, start) for end, start in zip(ends, starts, strict=True) if end < start]
+
+
+def newest_overlap(some: Sequence[Span], others: Sequence[Span]) -> Span | None:
+    """Both are joined."""
+    ours, theirs = list(some), list(others)
+    while ours and theirs:
+        after, until = max(ours[-1][0], theirs[-1][0]), min(ours[-1][1], theirs[-1][1])
+        if after < until:
+            return after, until
+        (ours if ours[-1][0] == after else theirs).pop()
+    return None
+
+
+def _service_of(event: Event) -> str:
+    name = event.subject.partition("/")[2]
+    return name.rpartition(".")[0] if event.kind == "task" else name if event.kind == "service" else ""

@@ -1,0 +1,114 @@
+"""What the tasks of each service add up to, kept until one of them changes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from daemon.state.services import is_job, serving_wanted
+from daemon.state.tasks import age_key, alive, done_well, ended, ending, is_history, serving, succeeded
+from proto import objects_pb2 as objects
+from raft.store import Store
+
+CHANGES_KEPT_MAX = 2_000  # between two questions; after more, everything is counted again
+
+
+@dataclass(slots=True)
+class Tally:
+    wanted: int = 0
+    running: int = 0
+    ready: int = 0
+    updated: int = 0
+    task_count: int = 0
+    history_count: int = 0
+    troubled_count: int = 0
+    suspect: objects.Task | None = None  # the task that best explains why one is missing
+    since_unix_ms: int = 0  # when the trouble in its slot began
+
+
+class Tallies:
+    """Does no work unless it is asked."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._changes = store.watch(CHANGES_KEPT_MAX)
+        self._revision = store.revision
+        self._known: dict[str, Tally] = {}
+
+    def of(self, service: objects.Service) -> Tally:
+        self._forget_changed()
+        identifier = service.meta.id
+        if (tally := self._known.get(identifier)) is None:
+            tally = tally_of(service, self._store.table(objects.Task).by("service", identifier))
+            if (stored := self._store.get(objects.Service, identifier)) and stored.meta.version == service.meta.version:
+                self._known[identifier] = tally
+        return tally
+
+    def _forget_changed(self) -> None:
+        if self._revision == self._store.revision:
+            return
+        batch, self._revision = self._changes.take(), self._store.revision
+        if batch.resync:
+            self._known.clear()
+        for change in batch.changes:
+            if change.table == "tasks":
+                task: Any = change.after or change.before
+                self._known.pop(task.service_id, None)
+            elif change.table == "services":
+                self._known.pop(change.id, None)
+
+
+def tally_of(service: objects.Service, tasks: Sequence[objects.Task]) -> Tally:
+    tally, generation = Tally(serving_wanted(service, tasks), task_count=len(tasks)), service.generation
+    for task in tasks:
+        status = task.status
+        if status.state == objects.TASK_STATE_RUNNING and task.desired == objects.DESIRED_STATE_RUNNING:
+            tally.running += 1
+            if status.ready:
+                tally.ready += 1
+                tally.updated += task.generation == generation
+                continue
+        tally.history_count += is_history(task)
+        tally.troubled_count += bool(task_problem(task))
+    if tally.updated < len(tasks):
+        _find_suspect(tally, tasks)
+    return tally
+
+
+def task_problem(task: objects.Task) -> str:
+    status = task.status
+    if status.state == objects.TASK_STATE_LOST:
+        return status.message or "its host is down"
+    if ended(task):
+        return ending(task) if _has_failed(task) else ""
+    if not alive(task) or serving(task):
+        return ""
+    if status.health == objects.HEALTH_UNHEALTHY:
+        return status.message or "its health check fails"
+    return status.message if status.state in (objects.TASK_STATE_PENDING, objects.TASK_STATE_RUNNING) else ""
+
+
+def _has_failed(task: objects.Task) -> bool:
+    if task.status.state != objects.TASK_STATE_EXITED:
+        return task.status.state == objects.TASK_STATE_FAILED
+    return not (task.interrupted or done_well(task) or (is_job(task.spec) and succeeded(task)))
+
+
+def _find_suspect(tally: Tally, tasks: Sequence[objects.Task]) -> None:
+    """A task that has failed comes before one that waits, since it has a log."""
+    slots: dict[int, list[objects.Task]] = {}
+    for task in sorted(tasks, key=age_key, reverse=True):
+        slots.setdefault(task.slot, []).append(task)
+    found = []
+    for newest_first in slots.values():
+        if serving(newest_first[0]):
+            continue
+        last = next((task for task in newest_first if ended(task) or serving(task)), None)
+        suspect = last if last is not None and _has_failed(last) else newest_first[0]
+        if _has_failed(suspect) or alive(suspect):
+            first = next((task for task in newest_first if not task.attempt), newest_first[-1])
+            rank = (_has_failed(suspect), bool(task_problem(suspect)), age_key(suspect))
+            found.append((rank, suspect, first.status.finished_unix_ms or first.meta.created_unix_ms))
+    if found:
+        _, tally.suspect, tally.since_unix_ms = max(found, key=lambda each: each[0])

@@ -1,0 +1,46 @@
+"""The listings of WatchTasks with `changes_only`: what the daemon leaves out, and how a client puts it back."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from proto.control_pb2 import ListTasksReply
+from proto.objects_pb2 import Task
+
+_LISTS = ("tasks", "services", "nodes")
+
+
+def task_order(task: Task) -> tuple[str, str, int, int]:
+    return task.app, task.service, task.slot, task.meta.created_unix_ms
+
+
+def changes_between(before: ListTasksReply, after: ListTasksReply) -> ListTasksReply:
+    changes = ListTasksReply(partial=True, revision=after.revision)
+    for name in _LISTS:
+        versions = {each.meta.id: each.meta.version for each in getattr(before, name)}
+        changed = [each for each in getattr(after, name) if versions.pop(each.meta.id, None) != each.meta.version]
+        getattr(changes, name).extend(changed)
+        changes.removed_ids.extend(versions)
+    return changes
+
+
+def whole_listings(replies: Iterable[ListTasksReply]) -> Iterator[ListTasksReply]:
+    """Of one stream. Daemons before 0.6.0 send only whole ones."""
+    listing = ListTasksReply()
+    for reply in replies:
+        listing = _applied(listing, reply) if reply.partial else reply
+        yield listing
+
+
+def _applied(before: ListTasksReply, changes: ListTasksReply) -> ListTasksReply:
+    lists: dict[str, list[Any]] = {}
+    for name in _LISTS:
+        gone = {*changes.removed_ids, *(each.meta.id for each in getattr(changes, name))}
+        lists[name] = [*(each for each in getattr(before, name) if each.meta.id not in gone), *getattr(changes, name)]
+    return ListTasksReply(
+        tasks=sorted(lists["tasks"], key=task_order),
+        services=lists["services"],
+        nodes=sorted(lists["nodes"], key=lambda node: node.meta.id),
+        revision=changes.revision,
+    )

@@ -1,0 +1,181 @@
+"""Lists in pages, the overview and the watch, on whole hosts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import grpc
+import pytest
+
+from proto.process.grpc_trio import call
+from proto.summaries_pb2 import GetOverviewRequest, Problem, Summary, WatchReply, WatchRequest
+from proto.summaries_pb2 import SummaryQuery as Query
+from tests.simulated.access.accounts import add_account, grant
+from tests.simulated.world.cluster import Cluster
+
+SHOP = """
+name: shop
+services:
+  web: {image: "static-web:1", init: true, environment: {KEY: hunter2}, deploy: {replicas: 11}}
+  db: {image: "static-web:1", init: true, volumes: ["data:/data"]}
+volumes: {data: {}}
+"""
+BLOG = """
+name: blog
+services:
+  web: {image: "static-web:1", init: true, command: [sh, -c, "%s"], labels: {a: b}}
+"""
+
+
+@pytest.fixture
+def alone(make_cluster: Callable[..., Cluster]) -> Cluster:
+    cluster = make_cluster(hosts=1)
+    cluster.load_image()
+    return cluster
+
+
+def all_rows(cluster: Cluster, stub: Any = None, **fields: Any) -> list[Summary]:
+    query, rows = Query(**fields), []
+    while True:
+        page = cluster.call((stub or cluster.control()).ListSummaries, query)
+        rows += page.rows
+        if not page.next:
+            assert [row.key for row in rows] == sorted({row.key for row in rows})
+            assert "after" in fields or page.total == len(rows) or not page.HasField("total")
+            return rows
+        assert page.next > query.after
+        query.after = page.next
+
+
+def names(cluster: Cluster, kind: str, **fields: Any) -> list[str]:
+    return [row.name for row in all_rows(cluster, kind=f"KIND_{kind}", limit=3, **fields)]
+
+
+def watch(cluster: Cluster, stub: Any, request: WatchRequest) -> list[Any]:
+    """The replies so far, and at last the error."""
+    replies: list[Any] = []
+
+    async def read() -> None:
+        stream = stub.Watch(request)
+        try:
+            while True:
+                replies.append(await call(stream.read()))
+        except grpc.aio.AioRpcError as error:
+            replies.append(error)
+
+    cluster.simulation.start(read)
+    cluster.wait(lambda: replies, "the first reply")
+    return replies
+
+
+def mirrored(replies: list[WatchReply], query: int) -> list[Summary]:
+    rows: dict[str, Summary] = {}
+    for change in (each for reply in replies for each in reply.pages if each.query == query):
+        rows = {key: row for key, row in rows.items() if not change.reset and key not in change.removed}
+        rows.update((row.key, row) for row in change.rows)
+    return [rows[key] for key in sorted(rows)]
+
+
+def test_pages_filters_and_bad_queries(alone: Cluster) -> None:
+    cluster, web = alone, [f"web.{slot}" for slot in range(1, 12)]
+    cluster.deploy(SHOP)
+    cluster.deploy(BLOG % "sleep infinity")
+    assert names(cluster, "TASK") == ["web.1", "db.1", *web]
+    assert names(cluster, "TASK", app="shop", service="web", node="host-1") == web
+    assert names(cluster, "TASK", search="SHOP/web.1 host-1") == ["web.1", "web.10", "web.11"]
+    assert names(cluster, "TASK", search="hunter2") == names(cluster, "TASK", problems=True) == []
+    assert names(cluster, "SERVICE", app="shop") == ["db", "web"]
+    assert names(cluster, "APP") == ["blog", "shop"]
+    assert names(cluster, "VOLUME", node="host-1") == ["data"]
+    assert all_rows(cluster, kind="KIND_NODE")[0].node.task_count == 13
+    assert names(cluster, "AUDIT", app="blog") == ["deploy-app"]
+    assert set(names(cluster, "EVENT", app="shop", service="db")) == {"shop/db", "shop/db.1"}
+    assert names(cluster, "EVENT", event_kind="app") == ["blog", "shop"]
+    assert names(cluster, "SERVICE", rolling=True) == []
+    assert names(cluster, "EVENT", search="%") == []
+    for kind in ("KIND_EVENT", "KIND_AUDIT"):
+        assert all_rows(cluster, kind=kind, limit=2) == all_rows(cluster, kind=kind, limit=1000)
+
+    first = cluster.call(cluster.control().ListSummaries, Query(kind="KIND_TASK", limit=1))
+    cluster.fairway("rm", "blog")  # with the row that `next` names
+    cluster.fairway("scale", "shop/web=2")
+    cluster.sleep(15)
+    assert names(cluster, "TASK", after=first.next) == ["db.1", *web[:2]]
+    assert names(cluster, "TASK", after="~") == []
+    for fields, words in (
+        ({}, "needs a kind"),
+        ({"kind": "KIND_NODE", "app": "shop"}, "does not apply"),
+        ({"kind": "KIND_TASK", "limit": 1001}, "at most 1000"),
+        ({"kind": "KIND_TASK", "node": "nowhere"}, "no node"),
+        ({"kind": "KIND_EVENT", "after": first.next}, "same kind"),
+    ):
+        with pytest.raises(grpc.aio.AioRpcError, match=words):
+            cluster.call(cluster.control().ListSummaries, Query(**fields))
+
+
+def test_a_viewer_of_one_app_sees_what_fails_and_who_changed_it(alone: Cluster) -> None:
+    cluster = alone
+    cluster.deploy(SHOP.replace("11", "2"))
+    vera = add_account(cluster, "vera", grant("viewer", "default", "blog")).control()
+    dana = add_account(cluster, "dana", grant("admin"))
+    dana.deploy(BLOG % "sleep 1; exit 3", "--detach")
+    cluster.wait_stored(lambda: [task.attempt for task in cluster.tasks("blog/web")][-1:] == [3], "it keeps failing")
+    overview = cluster.call(vera.GetOverview, GetOverviewRequest())
+    (problem,) = overview.problems
+    assert (problem.kind, problem.app, problem.name) == (Problem.KIND_SERVICE_DOWN, "blog", "web")
+    assert "0 of 1 ready" in problem.message
+    first, *_, failed, _waiting = cluster.tasks("blog/web")
+    assert (problem.task_id, failed.status.exit_code) == (failed.meta.id, 3)
+    assert problem.since_unix_ms == first.status.finished_unix_ms
+    assert (overview.counts.apps, overview.counts.tasks_wanted, overview.counts.volumes) == (1, 1, 0)
+    assert {(each.app, each.actor) for each in overview.changes} == {("blog", "user/dana")}
+    assert all_rows(cluster, vera, kind="KIND_NODE")[0].node.task_count <= 1
+    assert all_rows(cluster, vera, kind="KIND_TASK", id=cluster.tasks("shop/db")[0].meta.id) == []
+    for fields in ({"kind": "KIND_AUDIT"}, {"kind": "KIND_TASK", "app": "shop"}):
+        with pytest.raises(grpc.aio.AioRpcError, match="lacks the right"):
+            cluster.call(vera.ListSummaries, Query(**fields))
+
+    dana.fairway("rm", "blog")
+    dana.deploy(SHOP.replace("replicas: 11", "replicas: 2, labels: {team: red}"))
+    overview = cluster.call(cluster.control().GetOverview, GetOverviewRequest())
+    assert not overview.problems
+    changes = [(each.subject, each.action, each.actor) for each in overview.changes]
+    assert ("shop/web", "reconfigured", "user/dana") in changes
+
+
+def test_a_failed_rollout_names_its_task_although_the_old_ones_serve(alone: Cluster) -> None:
+    text = BLOG.replace("labels: {a: b}", "deploy: {update_config: {failure_action: pause}}")
+    alone.deploy(text % "sleep infinity")
+    alone.deploy(text % "exit 7", ok=False)
+    (problem,) = alone.call(alone.control().GetOverview, GetOverviewRequest()).problems
+    assert problem.kind == Problem.KIND_ROLLOUT_STUCK
+    assert names(alone, "SERVICE", rolling=True) == ["web"]
+    assert all_rows(alone, kind="KIND_TASK", id=problem.task_id)[0].task.exit_code == 7
+    alone.fairway("rm", "blog")
+
+
+def test_a_follower_sends_only_changes_also_across_an_election(cluster: Cluster, image: None) -> None:
+    cluster.deploy(SHOP.replace("11", "4").replace(', volumes: ["data:/data"]', ""))
+    leader, (follower, _) = cluster.leader(), cluster.followers()
+    queries = [Query(kind=kind) for kind in ("KIND_TASK", "KIND_NODE", "KIND_EVENT")]
+    replies = watch(cluster, cluster.control(follower), WatchRequest(queries=queries, overview=True))
+    cluster.sleep(21)
+    assert [bool(reply.pages) for reply in replies] == [True, False]
+    cluster.fairway("scale", "shop/web=5")
+    cluster.sleep(1)
+    assert {row.name for reply in replies[1:] for page in reply.pages if page.query == 0 for row in page.rows} == {
+        "web.5"
+    }
+    leader.cut_power()
+    cluster.wait_serving("shop/web", 5)
+    cluster.sleep(20)
+    for position, query in enumerate(queries):
+        assert mirrored(replies, position) == list(cluster.call(cluster.control().ListSummaries, query).rows)
+    last = [reply.overview for reply in replies if reply.HasField("overview")][-1]
+    assert [(each.kind, each.name) for each in last.problems] == [(Problem.KIND_NODE_DOWN, leader.name)]
+
+    cluster.links.partition([follower])
+    cluster.wait(lambda: isinstance(replies[-1], grpc.aio.AioRpcError), "it says that it is cut off", 15)
+    assert replies[-1].code() == grpc.StatusCode.UNAVAILABLE
+    cluster.make_whole()
