@@ -1,18 +1,10 @@
 // Starts the page.
 import "./styles/base.css";
+import "./styles/components.css";
+import "./styles/frame.css";
+import "./api/session";
 import "./theme";
 import { render } from "preact";
-import { control } from "./api/client";
-import { useQuery } from "./api/query";
-import { Loaded } from "./components/states";
+import { Frame } from "./frame/frame";
 
-function App() {
-  const caller = useQuery((signal) => control.getCaller({}, { signal }), []);
-  return (
-    <main>
-      <Loaded query={caller}>{({ clusterName }) => <h1>{clusterName}</h1>}</Loaded>
-    </main>
-  );
-}
-
-render(<App />, document.body);
+render(<Frame />, document.body);

@@ -5,8 +5,12 @@ const here = () => location.pathname + location.search;
 const address = new Store(here());
 const NOT_VIEWS = /^\/(auth|static|shell)(\/|$)/;
 
+/** The choice of a tenant stays, unless `to` has one; an empty one ends it. */
 export function navigate(to: string, { replace = false } = {}): void {
   const url = new URL(to, location.href);
+  const tenant = url.searchParams.get("tenant") ?? new URLSearchParams(location.search).get("tenant");
+  if (tenant) url.searchParams.set("tenant", tenant);
+  else url.searchParams.delete("tenant");
   if (url.href === location.href) return;
   if (url.pathname !== location.pathname) scrollTo(0, 0);
   if (replace) history.replaceState(null, "", url);

@@ -29,7 +29,7 @@ export function useStore<T>(store: Store<T>): T {
   return store.value;
 }
 
-const visible = new Store(!document.hidden);
+export const visible = new Store(!document.hidden);
 document.addEventListener("visibilitychange", () => visible.set(!document.hidden));
 
 /** Whether the tab is in front. Browsers keep six connections to a server, so a hidden tab holds no stream. */

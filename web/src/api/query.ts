@@ -6,10 +6,19 @@ import { Store, useVisible } from "../store";
 const PAUSE_MS_MIN = 500;
 const PAUSE_PER_CALL_TIME = 4; // a slow call is repeated less often, so that open pages cannot keep a voter busy
 const RETRY_MS = 3000;
-const TRANSIENT = [Code.Unavailable, Code.Unknown, Code.DeadlineExceeded, Code.ResourceExhausted];
+const TRANSIENT = [Code.Unavailable, Code.Unknown, Code.Internal, Code.Aborted, Code.DeadlineExceeded, Code.ResourceExhausted];
 
 /** The kinds of object that changed last; "all" after an action or a lost connection. */
 export const changes = new Store<{ kinds: string[] | "all" }>({ kinds: [] });
+
+/** Whether the same call may work a moment later. */
+export function isTransient(error: ConnectError): boolean {
+  return TRANSIENT.includes(error.code);
+}
+
+export function keyOf(values: unknown): string {
+  return JSON.stringify(values, (_, value) => (typeof value === "bigint" ? String(value) : value));
+}
 
 export interface Query<T> {
   /** Absent while it loads. It stays when a later call fails for a passing reason. */
@@ -22,6 +31,8 @@ export interface Refresh {
   /** Load again when an object of one of these kinds changes. */
   kinds?: string[];
   everyMs?: number;
+  /** Load again when this changes, and show the old data meanwhile. */
+  version?: unknown;
 }
 
 /** Calls `load` whenever `key` changes, and as `refresh` says. One call runs at a time, and none in a hidden tab. */
@@ -30,7 +41,7 @@ export function useQuery<T>(
   key: unknown[],
   refresh: Refresh = {},
 ): Query<T> {
-  const id = JSON.stringify(key, (_, value) => (typeof value === "bigint" ? String(value) : value));
+  const id = keyOf(key);
   const [state, setState] = useState<{ id: string; data?: T; error?: ConnectError }>({ id });
   const latest = useRef({ load, refresh, again: () => {} });
   Object.assign(latest.current, { load, refresh });
@@ -61,7 +72,7 @@ export function useQuery<T>(
         if (!stop.signal.aborted) setState({ id, data });
       } catch (reason) {
         const error = ConnectError.from(reason);
-        const transient = TRANSIENT.includes(error.code);
+        const transient = isTransient(error);
         if (transient) everyMs = RETRY_MS;
         if (!stop.signal.aborted)
           setState((old) => ({ id, error, data: transient && old.id === id ? old.data : undefined }));
@@ -86,6 +97,12 @@ export function useQuery<T>(
       unsubscribe();
     };
   }, [id, visible]);
+
+  const shownVersion = useRef(refresh.version);
+  useEffect(() => {
+    if (shownVersion.current !== refresh.version) latest.current.again();
+    shownVersion.current = refresh.version;
+  }, [refresh.version]);
 
   return { ...(state.id === id ? state : {}), reload: () => latest.current.again() };
 }

@@ -1,0 +1,79 @@
+// Small pieces that show one value.
+import type { ComponentChildren } from "preact";
+import { dateTime, duration } from "../format";
+import { Store, useStore } from "../store";
+
+export type Tone = "ok" | "warn" | "bad" | "info" | "idle";
+export type Status = readonly [Tone, string];
+
+export function Badge({ status: [tone, text] }: { status: Status }) {
+  return <span class={`badge ${tone}`}>{text}</span>;
+}
+
+const TICK_MS = 5000;
+const tick = new Store(0);
+setInterval(() => document.hidden || tick.set(tick.value + 1), TICK_MS);
+
+/** "5 min ago" or "in 2 h"; the exact time is its tooltip. */
+export function Time({ unixMs }: { unixMs: bigint | number | undefined }) {
+  useStore(tick);
+  if (!unixMs) return <Nothing />;
+  const age = Date.now() - Number(unixMs);
+  return (
+    <time dateTime={new Date(Number(unixMs)).toISOString()} title={dateTime(unixMs)}>
+      {Math.abs(age) < TICK_MS ? "just now" : age > 0 ? `${duration(age)} ago` : `in ${duration(-age)}`}
+    </time>
+  );
+}
+
+export function Nothing() {
+  return <span class="muted">–</span>;
+}
+
+export function Meter({ part, whole, tone, text }: { part: number; whole: number; tone: Tone; text: string }) {
+  return (
+    <span class={`meter ${tone}`}>
+      <span class="bar">
+        <span style={{ width: `${whole ? Math.min(part / whole, 1) * 100 : 0}%` }} />
+      </span>
+      {text}
+    </span>
+  );
+}
+
+export function Ready({ ready, wanted }: { ready: number; wanted: number }) {
+  return <Meter part={ready} whole={wanted} tone={ready >= wanted ? "ok" : ready ? "warn" : "bad"} text={`${ready}/${wanted}`} />;
+}
+
+export function Reserved({ part, whole, unit }: { part: bigint; whole: bigint; unit: (value: bigint) => string }) {
+  const tone = part * 10n > whole * 9n ? "warn" : "info";
+  return <Meter part={Number(part)} whole={Number(whole)} tone={tone} text={`${unit(part)} of ${unit(whole)}`} />;
+}
+
+/** Names and values. Those without a value are left out. */
+export function Facts({ facts }: { facts: Record<string, ComponentChildren> }) {
+  return (
+    <dl class="facts">
+      {Object.entries(facts).filter(([, value]) => value).map(([name, value]) => (
+        <div key={name}>
+          <dt>{name}</dt>
+          <dd>{value}</dd>
+        </div>
+      ))}
+    </dl>
+  );
+}
+
+/** Labels as chips, or nothing for Facts to leave out. */
+export function chips(pairs: Record<string, string> | undefined): ComponentChildren {
+  const entries = Object.entries(pairs ?? {}).sort();
+  return entries.length > 0 && (
+    <ul class="chips">
+      {entries.map(([name, value]) => <li key={name}>{value ? `${name}=${value}` : name}</li>)}
+    </ul>
+  );
+}
+
+export function code(text: string | undefined): ComponentChildren {
+  return text && <code>{text}</code>;
+}

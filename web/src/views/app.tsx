@@ -1,0 +1,37 @@
+// One app.
+import { HistoryCharts } from "../charts";
+import { Page, Tabs } from "../components/page";
+import { List } from "../components/table";
+import { Time } from "../components/values";
+import { count } from "../format";
+import { LogView } from "../logs";
+import { Detail } from "./detail";
+import { APPS, EVENTS, ROUTES, SERVICES, TASKS, TenantTag, VOLUMES } from "./listings";
+import { appStatus } from "./status";
+
+export function AppView({ tenant, app }: { tenant: string; app: string }) {
+  return (
+    <Detail of={APPS} filter={{ app }} what={`app ${app}`}>
+      {(row) => (
+        <Page
+          title={app}
+          above={[["Apps", "/apps"]]}
+          status={appStatus(row)}
+          about={<>{row.its.ready} of {count(row.its.wanted, "task")} ready · deployed <Time unixMs={row.its.updatedUnixMs} /> <TenantTag tenant={tenant} /></>}
+        >
+          <Tabs
+            tabs={{
+              services: <List of={SERVICES} filter={{ app }} />,
+              tasks: <List of={TASKS} filter={{ app }} />,
+              logs: <LogView targets={[row.id]} tenant={tenant} />,
+              metrics: <HistoryCharts kind="service" targets={[row.id]} tenant={tenant} />,
+              routes: <List of={ROUTES} filter={{ app }} />,
+              volumes: <List of={VOLUMES} filter={{ app }} />,
+              events: <List of={EVENTS} filter={{ app }} />,
+            }}
+          />
+        </Page>
+      )}
+    </Detail>
+  );
+}

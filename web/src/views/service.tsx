@@ -1,0 +1,77 @@
+// One service.
+import { HistoryCharts } from "../charts";
+import { Card } from "../components/card";
+import { Page, Tabs } from "../components/page";
+import { Loaded } from "../components/states";
+import { List, type Row } from "../components/table";
+import { code, Facts, Ready, Time } from "../components/values";
+import { ServiceKind } from "../gen/api_pb";
+import { links } from "../links";
+import { LogView } from "../logs";
+import { Detail, ProblemNotice, specFacts, useInspect } from "./detail";
+import { EVENTS, fullName, LogLink, ROUTES, SERVICES, TASKS, TenantTag } from "./listings";
+import { Revisions, RolloutProgress } from "./rollouts";
+import { Restart, RollBack, Scale } from "./service-actions";
+import { isJob, ROLLOUTS, serviceStatus } from "./status";
+import { Why } from "./why";
+
+function Service({ service }: { service: Row<"service"> }) {
+  const { id, tenant, app, name, its } = service;
+  const inspected = useInspect("service", service);
+  const stored = inspected.data?.services[0];
+  const own = { app, service: name };
+  const job = isJob(its.kind);
+  const facts = {
+    Ready: !job && <Ready {...its} />,
+    Revision: String(its.generation),
+    Changed: <Time unixMs={its.updatedUnixMs} />,
+    "Virtual IP": code(stored?.vip),
+    "Next run": !!stored?.nextRunUnixMs && <Time unixMs={stored.nextRunUnixMs} />,
+    ...specFacts(stored?.spec, stored?.meta?.labels),
+    ID: code(id),
+  };
+  const actions = !job && !its.removing && (
+    <>
+      {its.kind === ServiceKind.REPLICATED && <Scale service={service} />}
+      <Restart service={service} />
+      {!!stored?.revisions.length && <RollBack service={service} />}
+    </>
+  );
+  return (
+    <Page title={fullName(service)} above={[["Apps", "/apps"], [app, links.app(tenant, app)]]} status={serviceStatus(service)} about={tenant !== "default" && <TenantTag tenant={tenant} />} actions={actions}>
+      <ProblemNotice text={service.problem}>
+        <LogLink taskId={its.failedTaskId} of="the failed task" />
+      </ProblemNotice>
+      {ROLLOUTS[its.rollout] && <RolloutProgress service={service} rollout={stored?.rollout} />}
+      <Tabs
+        tabs={{
+          overview: (
+            <>
+              <Card><Facts facts={facts} /></Card>
+              <List of={TASKS} title="Tasks" filter={own} />
+            </>
+          ),
+          logs: <LogView targets={[id]} tenant={tenant} />,
+          metrics: <HistoryCharts kind="slot" targets={[id]} tenant={tenant} />,
+          routes: !!stored?.spec?.http?.routes.length && (
+            <>
+              <List of={ROUTES} filter={own} without={["Service"]} />
+              <HistoryCharts kind="route" targets={[id]} tenant={tenant} />
+            </>
+          ),
+          revisions: (
+            <Card flush>
+              <Loaded query={inspected}>{() => stored && <Revisions service={service} stored={stored} />}</Loaded>
+            </Card>
+          ),
+          why: <Why target={id} tenant={tenant} />,
+          events: <List of={EVENTS} filter={own} />,
+        }}
+      />
+    </Page>
+  );
+}
+
+export function ServiceView({ app, name }: { app: string; name: string }) {
+  return <Detail of={SERVICES} filter={{ app, service: name }} what={`service ${app}/${name}`}>{(row) => <Service service={row} />}</Detail>;
+}
