@@ -24,7 +24,7 @@ function may(right: Right): Promise<boolean> {
   return answer;
 }
 
-/** False until the cluster has answered. */
-export function useMay(right: Right): boolean {
-  return useQuery(() => may(right), [right], { everyMs: KEPT_MS }).data ?? false;
+/** Undefined until the cluster has answered. */
+export function useMay(right: Right): boolean | undefined {
+  return useQuery(() => may(right), [right], { everyMs: KEPT_MS }).data;
 }

@@ -27,12 +27,18 @@ interface Props {
 const asked = new Store<Props | undefined>(undefined);
 const result = new Store({ text: "" });
 
+export function IfAllowed({ right, children }: { right: Right; children: ComponentChildren }) {
+  const allowed = useMay(right);
+  if (allowed === undefined) return <span hidden data-asking />; // tells tests "not yet" from "no"
+  return allowed ? children : null;
+}
+
 export function Action(props: Props) {
-  return useMay(props.right) ? (
+  return (<IfAllowed right={props.right}>
     <button type="button" class={`button ${props.look ?? ""}`} onClick={() => asked.set(props)}>
       {props.label}
-    </button>
-  ) : null;
+    </button></IfAllowed>
+  );
 }
 
 function tell(text: string): void {

@@ -4,9 +4,8 @@ import { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "
 import { control, errorText } from "../api/client";
 import { connection, reconnect, scope } from "../api/live";
 import { useQuery } from "../api/query";
-import { useMay } from "../api/rights";
 import { signOut } from "../api/session";
-import { ActionOutlet } from "../components/action";
+import { ActionOutlet, IfAllowed } from "../components/action";
 import { Icon, type IconName } from "../components/icons";
 import { Failed } from "../components/states";
 import { Badge, type Status } from "../components/values";
@@ -27,9 +26,6 @@ const CONNECTIONS: Record<string, Status> = {
   refused: ["idle", "Not live"],
 };
 
-function IfAllowed({ action, tenant, children }: { action: string; tenant: string; children: ComponentChildren }) {
-  return useMay({ action, tenant }) ? children : null;
-}
 
 function Menu({ current, tenant }: { current?: Section; tenant: string }) {
   const alertCount = useStore(firing)?.length ?? 0;
@@ -47,7 +43,7 @@ function Menu({ current, tenant }: { current?: Section; tenant: string }) {
         return (
           <div key={path}>
             {group && <p>{group}</p>}
-            {needs ? <IfAllowed action={needs} tenant={tenant}>{link}</IfAllowed> : link}
+            {needs ? <IfAllowed right={{ action: needs, tenant }}>{link}</IfAllowed> : link}
           </div>
         );
       })}

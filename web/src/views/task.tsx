@@ -1,8 +1,7 @@
 // One task.
 import { control, inTenant } from "../api/client";
-import { useMay } from "../api/rights";
 import { HistoryCharts } from "../charts";
-import { Action } from "../components/action";
+import { Action, IfAllowed } from "../components/action";
 import { Card } from "../components/card";
 import { Icon } from "../components/icons";
 import { Page, Tabs } from "../components/page";
@@ -27,15 +26,13 @@ const HEALTH: Partial<Record<Health, string>> = {
 function TaskActions({ task }: { task: Row<"task"> }) {
   const { id, tenant, app, its } = task;
   const name = fullName(task);
-  const mayEnter = useMay({ action: "Exec", tenant, object: id });
   const restart = () => control.restartTasks({ target: id }, inTenant(tenant)).then(({ message }) => message);
   return (
     <>
-      {mayEnter && (
+      <IfAllowed right={{ action: "Exec", tenant, object: id }}>
         <a class="button" href={links.shell(tenant, id, name)} target="_blank" rel="noopener">
           <Icon name="shell" /> Shell
-        </a>
-      )}
+        </a></IfAllowed>
       {its.desired === DesiredState.RUNNING && (
         <Action label="Restart" danger right={{ action: "RestartTasks", tenant, object: app }} question={`Restart ${name}?`} run={restart}>
           <p>A new task takes its place.</p>
