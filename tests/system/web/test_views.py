@@ -194,7 +194,9 @@ def test_markup_stays_text(viewer: User, cluster: Cluster) -> None:
     # No deploy accepts such an image, so the reply is made here.
     reply = control.InspectReply()
     reply.services.add().spec.container.image = MARKUP
-    page.route("**/Inspect", lambda route: route.fulfill(body=reply.SerializeToString(), content_type="application/proto"))
+    page.route(
+        "**/Inspect", lambda route: route.fulfill(body=reply.SerializeToString(), content_type="application/proto")
+    )
     viewer.open(WEB)
     expect(page.get_by_text(MARKUP, exact=True)).to_be_visible()
     expect(page.locator("main img")).to_have_count(0)
@@ -239,7 +241,10 @@ def test_promote_roll_back_and_restart(admin: User, viewer: User, cluster: Clust
     button(row(page, "Revision 1"), "Roll back").click()
     confirm(page, "Roll back")
     expect(row(page, "Revision 3")).to_contain_text(admin.actor)
-    assert cluster.fairway("inspect", "store/web", "--format", "{{.spec.container.environment.EDITION}}").stdout.strip() == "1"
+    assert (
+        cluster.fairway("inspect", "store/web", "--format", "{{.spec.container.environment.EDITION}}").stdout.strip()
+        == "1"
+    )
 
     before = {task["meta"]["id"] for task in cluster.tasks("store/db")}
     admin.open("/services/default/store/db")
@@ -336,7 +341,9 @@ def test_a_hidden_tab_holds_no_stream(viewer: User) -> None:
         page.evaluate(hide, False)
 
 
-def test_a_tenant_sees_its_own_and_the_page_says_when_it_is_offline(cluster: Cluster, chromium: Browser, viewer: User) -> None:
+def test_a_tenant_sees_its_own_and_the_page_says_when_it_is_offline(
+    cluster: Cluster, chromium: Browser, viewer: User
+) -> None:
     tenant = unique_name()
     cluster.fairway("tenant", "create", tenant)
     try:
@@ -367,7 +374,20 @@ def test_a_tenant_sees_its_own_and_the_page_says_when_it_is_offline(cluster: Clu
 @pytest.mark.parametrize("size", [DESKTOP, PHONE], ids=["desktop", "phone"])
 @pytest.mark.parametrize("theme", ["light", "dark"])
 def test_every_view_is_accessible(admin: User, cluster: Cluster, theme: str, size: tuple[int, int]) -> None:
-    lists = "alerts apps services tasks rollouts routes volumes hosts maintenance doctor events audit".split()
+    lists = [
+        "alerts",
+        "apps",
+        "services",
+        "tasks",
+        "rollouts",
+        "routes",
+        "volumes",
+        "hosts",
+        "maintenance",
+        "doctor",
+        "events",
+        "audit",
+    ]
     task = cluster.tasks("store/db")[0]["meta"]["id"]
     objects = ["/hosts/host-1", "/apps/default/store", f"/tasks/{task}", "/services/default/store/gpu?tab=why"]
     tabs = [f"{WEB}?tab={name}" for name in ("overview", "logs", "metrics", "routes", "revisions")]

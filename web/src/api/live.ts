@@ -2,7 +2,13 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { useLayoutEffect, useState } from "preact/hooks";
-import { type Overview, type PageChange, type Summary, SummaryQuery_Kind, type SummaryQuerySchema } from "../gen/api_pb";
+import {
+  type Overview,
+  type PageChange,
+  type Summary,
+  SummaryQuery_Kind,
+  type SummaryQuerySchema,
+} from "../gen/api_pb";
 import { Store, visible } from "../store";
 import { ALL_TENANTS, control, inTenant } from "./client";
 import { changes, isTransient, keyOf, type Query } from "./query";
@@ -25,7 +31,8 @@ interface Listener<T> {
   fail(error: ConnectError, transient: boolean): void;
 }
 
-export type Connection = { state: "connecting" | "live" | "refused" } | { state: "lost"; sinceMs: number; error: ConnectError };
+export type Connection =
+  { state: "connecting" | "live" | "refused" } | { state: "lost"; sinceMs: number; error: ConnectError };
 export const connection = new Store<Connection>({ state: "connecting" });
 
 /** The tenant that the current view is about. */
@@ -49,7 +56,10 @@ async function follow(stop: AbortController): Promise<void> {
   const request = { queries: [...watched.map(({ filter }) => filter), NEWEST_EVENTS], overview: overviews.size > 0 };
   const awaitReply = () => {
     clearTimeout(timer);
-    timer = setTimeout(() => stop.abort(new ConnectError("the cluster has stopped answering", Code.Unavailable)), SILENCE_MS_MAX);
+    timer = setTimeout(
+      () => stop.abort(new ConnectError("the cluster has stopped answering", Code.Unavailable)),
+      SILENCE_MS_MAX,
+    );
   };
   awaitReply();
   for await (const { pages, overview } of control.watch(request, inTenant(scope.value, stop.signal))) {
@@ -62,7 +72,10 @@ async function follow(stop: AbortController): Promise<void> {
     for (const change of pages) {
       const list = watched[change.query];
       if (list) list.listener.show(apply(list.rows, change));
-      else if (!change.reset) changes.set({ kinds: change.rows.flatMap(({ details }) => (details.case === "event" ? [details.value.kind] : [])) });
+      else if (!change.reset)
+        changes.set({
+          kinds: change.rows.flatMap(({ details }) => (details.case === "event" ? [details.value.kind] : [])),
+        });
     }
   }
   throw new ConnectError("the cluster has closed the connection", Code.Unavailable);
@@ -76,7 +89,11 @@ function open(): void {
     const error = ConnectError.from(stop.signal.reason ?? reason);
     const transient = isTransient(error);
     const before = connection.value;
-    connection.set(transient ? { state: "lost", error, sinceMs: before.state === "lost" ? before.sinceMs : Date.now() } : { state: "refused" });
+    connection.set(
+      transient
+        ? { state: "lost", error, sinceMs: before.state === "lost" ? before.sinceMs : Date.now() }
+        : { state: "refused" },
+    );
     for (const listener of [...lists.keys(), ...overviews]) listener.fail(error, transient);
     clearTimeout(timer);
     if (!transient) return;
@@ -98,7 +115,11 @@ scope.subscribe(reconnect);
 addEventListener("online", reconnect);
 
 /** Old data stay until new ones come, also while the connection is lost: the page has one banner for that. */
-function useLive<T>(add: (listener: Listener<T>) => void, remove: (listener: Listener<T>) => void, key: string): Query<T> {
+function useLive<T>(
+  add: (listener: Listener<T>) => void,
+  remove: (listener: Listener<T>) => void,
+  key: string,
+): Query<T> {
   const [state, setState] = useState<{ key?: string; data?: T; error?: ConnectError }>({});
   useLayoutEffect(() => {
     const listener: Listener<T> = {
@@ -117,18 +138,29 @@ function useLive<T>(add: (listener: Listener<T>) => void, remove: (listener: Lis
 
 /** One page of a list, live. A view may have seven. */
 export function useRows(filter: Filter): Query<Rows> {
-  return useLive<Rows>((listener) => lists.set(listener, filter), (listener) => lists.delete(listener), keyOf(filter));
+  return useLive<Rows>(
+    (listener) => lists.set(listener, filter),
+    (listener) => lists.delete(listener),
+    keyOf(filter),
+  );
 }
 
 /** The first row that matches, live; a "not found" error while there is none. */
 export function useRow(filter: Filter, what: string): Query<Summary> {
   const { data, error, reload } = useRows({ ...filter, limit: 1 });
-  const missing = data && !data.rows.length ? new ConnectError(`there is no ${what}. It may have been removed.`, Code.NotFound) : undefined;
+  const missing =
+    data && !data.rows.length
+      ? new ConnectError(`there is no ${what}. It may have been removed.`, Code.NotFound)
+      : undefined;
   return { data: data?.rows[0], error: error ?? missing, reload };
 }
 
 export function useOverview(): Query<Overview> {
-  return useLive<Overview>((listener) => overviews.add(listener), (listener) => overviews.delete(listener), "");
+  return useLive<Overview>(
+    (listener) => overviews.add(listener),
+    (listener) => overviews.delete(listener),
+    "",
+  );
 }
 
 type Details = Exclude<Summary["details"], { case: undefined }>;

@@ -6,7 +6,14 @@ import { Store, useVisible } from "../store";
 const PAUSE_MS_MIN = 500;
 const PAUSE_PER_CALL_TIME = 4; // a slow call is repeated less often, so that open pages cannot keep a voter busy
 const RETRY_MS = 3000;
-const TRANSIENT = [Code.Unavailable, Code.Unknown, Code.Internal, Code.Aborted, Code.DeadlineExceeded, Code.ResourceExhausted];
+const TRANSIENT = [
+  Code.Unavailable,
+  Code.Unknown,
+  Code.Internal,
+  Code.Aborted,
+  Code.DeadlineExceeded,
+  Code.ResourceExhausted,
+];
 
 /** The kinds of object that changed last; "all" after an action or a lost connection. */
 export const changes = new Store<{ kinds: string[] | "all" }>({ kinds: [] });

@@ -1,10 +1,11 @@
 // Buttons that change something. Each is shown only to who may use it, and asks first.
+
+import { ConnectError } from "@connectrpc/connect";
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { errorText } from "../api/client";
 import { changes, isTransient } from "../api/query";
 import { type Right, useMay } from "../api/rights";
-import { ConnectError } from "@connectrpc/connect";
 import { capital } from "../format";
 import { Store, useStore } from "../store";
 import { Dialog } from "./dialog";
@@ -34,10 +35,12 @@ export function IfAllowed({ right, children }: { right: Right; children: Compone
 }
 
 export function Action(props: Props) {
-  return (<IfAllowed right={props.right}>
-    <button type="button" class={`button ${props.look ?? ""}`} onClick={() => asked.set(props)}>
-      {props.label}
-    </button></IfAllowed>
+  return (
+    <IfAllowed right={props.right}>
+      <button type="button" class={`button ${props.look ?? ""}`} onClick={() => asked.set(props)}>
+        {props.label}
+      </button>
+    </IfAllowed>
   );
 }
 
@@ -77,10 +80,18 @@ function Confirmation({ action }: { action: Props }) {
       >
         <h2>{action.question}</h2>
         {action.children}
-        {problem && <p class="notice bad" role="alert">{problem}</p>}
+        {problem && (
+          <p class="notice bad" role="alert">
+            {problem}
+          </p>
+        )}
         <div class="toolbar end">
-          <button type="button" class="button" onClick={close}>Cancel</button>
-          <button type="submit" class={`button ${action.danger ? "danger" : "primary"}`} disabled={busy}>{action.label}</button>
+          <button type="button" class="button" onClick={close}>
+            Cancel
+          </button>
+          <button type="submit" class={`button ${action.danger ? "danger" : "primary"}`} disabled={busy}>
+            {action.label}
+          </button>
         </div>
       </form>
     </Dialog>
@@ -94,7 +105,9 @@ export function ActionOutlet() {
   return (
     <>
       {action && <Confirmation key={action.question} action={action} />}
-      <div class="toast" role="status">{text && <p>{text}</p>}</div>
+      <div class="toast" role="status">
+        {text && <p>{text}</p>}
+      </div>
     </>
   );
 }

@@ -25,7 +25,11 @@ export function Page({ title, above, status, about, actions, children }: Props) 
         <div>
           {above && (
             <nav class="crumbs" aria-label="Breadcrumbs">
-              {above.map(([text, url]) => <a key={url} href={url}>{text}</a>)}
+              {above.map(([text, url]) => (
+                <a key={url} href={url}>
+                  {text}
+                </a>
+              ))}
             </nav>
           )}
           <div class="toolbar">
@@ -51,12 +55,18 @@ export function Tabs({ tabs }: { tabs: Record<string, ComponentChildren> }) {
     <>
       <nav class="tabs" aria-label="Tabs">
         {names.map((name, index) => (
-          <a key={name} href={index ? `${pathname}?tab=${name}` : pathname} aria-current={name === current ? "page" : undefined}>
+          <a
+            key={name}
+            href={index ? `${pathname}?tab=${name}` : pathname}
+            aria-current={name === current ? "page" : undefined}
+          >
             {capital(name)}
           </a>
         ))}
       </nav>
-      <div key={current} class="stack">{tabs[current]}</div>
+      <div key={current} class="stack">
+        {tabs[current]}
+      </div>
     </>
   );
 }

@@ -17,7 +17,15 @@ export interface Column<Row> {
   kind?: "extra" | "tools";
 }
 
-export function Table<Row>({ rows, columns, rowKey }: { rows: Row[]; columns: Column<Row>[]; rowKey: (row: Row) => string }) {
+export function Table<Row>({
+  rows,
+  columns,
+  rowKey,
+}: {
+  rows: Row[];
+  columns: Column<Row>[];
+  rowKey: (row: Row) => string;
+}) {
   return (
     <div class="table" tabIndex={0}>
       <table>
@@ -33,7 +41,11 @@ export function Table<Row>({ rows, columns, rowKey }: { rows: Row[]; columns: Co
         <tbody>
           {rows.map((row) => (
             <tr key={rowKey(row)}>
-              {columns.map(({ title, kind, cell }) => <td key={title} class={kind}>{cell(row)}</td>)}
+              {columns.map(({ title, kind, cell }) => (
+                <td key={title} class={kind}>
+                  {cell(row)}
+                </td>
+              ))}
             </tr>
           ))}
         </tbody>
@@ -83,7 +95,16 @@ function SearchBox({ label, value, onChange }: { label: string; value: string; o
     clearTimeout(timer.current);
     timer.current = setTimeout(() => onChange(text), TYPING_PAUSE_MS);
   };
-  return <input type="search" aria-label={label} placeholder={label} maxLength={200} value={typed} onInput={(event) => type(event.currentTarget.value)} />;
+  return (
+    <input
+      type="search"
+      aria-label={label}
+      placeholder={label}
+      maxLength={200}
+      value={typed}
+      onInput={(event) => type(event.currentTarget.value)}
+    />
+  );
 }
 
 /** Search, filter and page are in the URL, so a view has one of these at a time. */
@@ -92,7 +113,11 @@ export function List<Case extends DetailsCase>(props: ListProps<Case>) {
   const [search] = useParam("search");
   const [choice] = useParam("filter");
   const [after] = useParam("after");
-  const choices = Object.entries(of.choices).map(([text, only]) => ({ text, only, name: text.toLowerCase().replaceAll(" ", "-") }));
+  const choices = Object.entries(of.choices).map(([text, only]) => ({
+    text,
+    only,
+    name: text.toLowerCase().replaceAll(" ", "-"),
+  }));
   const chosen = choices.find(({ name }) => name === choice);
   const page = useRows({ ...filter, ...chosen?.only, kind: of.kind, search, after, limit: PAGE_ROWS });
   const change = (params: Record<string, string>) => navigate(withParams({ ...params, after: "" }), { replace: true });
@@ -100,7 +125,13 @@ export function List<Case extends DetailsCase>(props: ListProps<Case>) {
     <>
       <SearchBox label={`Filter ${of.plural}`} value={search} onChange={(text) => change({ search: text })} />
       {choices.map(({ text, name }) => (
-        <button key={name} type="button" class="button" aria-pressed={name === choice} onClick={() => change({ filter: name === choice ? "" : name })}>
+        <button
+          key={name}
+          type="button"
+          class="button"
+          aria-pressed={name === choice}
+          onClick={() => change({ filter: name === choice ? "" : name })}
+        >
           {text}
         </button>
       ))}
@@ -120,9 +151,19 @@ export function List<Case extends DetailsCase>(props: ListProps<Case>) {
             )}
             {(next || after) && (
               <nav class="pager" aria-label="Pages">
-                <span class="muted">{total !== undefined && `${rows.length} of ${total.toLocaleString("en")} ${of.plural}`}</span>
-                {after && <a class="button small" href={withParams({ after: "" })}>First page</a>}
-                {next && <a class="button small" href={withParams({ after: next })} onClick={() => scrollTo(0, 0)}>Next page</a>}
+                <span class="muted">
+                  {total !== undefined && `${rows.length} of ${total.toLocaleString("en")} ${of.plural}`}
+                </span>
+                {after && (
+                  <a class="button small" href={withParams({ after: "" })}>
+                    First page
+                  </a>
+                )}
+                {next && (
+                  <a class="button small" href={withParams({ after: next })} onClick={() => scrollTo(0, 0)}>
+                    Next page
+                  </a>
+                )}
               </nav>
             )}
           </>
@@ -139,7 +180,9 @@ export function ShortList<Case extends DetailsCase>(props: ListProps<Case> & { a
   return (
     <Card title={title} tools={<a href={all}>All {of.plural}</a>} flush>
       <Loaded query={page}>
-        {({ rows }) => (rows.length ? <ListTable {...props} rows={rows} /> : <Empty title={`No ${of.plural}`}>{of.hint}</Empty>)}
+        {({ rows }) =>
+          rows.length ? <ListTable {...props} rows={rows} /> : <Empty title={`No ${of.plural}`}>{of.hint}</Empty>
+        }
       </Loaded>
     </Card>
   );

@@ -42,7 +42,14 @@ export function Meter({ part, whole, tone, text }: { part: number; whole: number
 }
 
 export function Ready({ ready, wanted }: { ready: number; wanted: number }) {
-  return <Meter part={ready} whole={wanted} tone={ready >= wanted ? "ok" : ready ? "warn" : "bad"} text={`${ready}/${wanted}`} />;
+  return (
+    <Meter
+      part={ready}
+      whole={wanted}
+      tone={ready >= wanted ? "ok" : ready ? "warn" : "bad"}
+      text={`${ready}/${wanted}`}
+    />
+  );
 }
 
 export function Reserved({ part, whole, unit }: { part: bigint; whole: bigint; unit: (value: bigint) => string }) {
@@ -54,12 +61,14 @@ export function Reserved({ part, whole, unit }: { part: bigint; whole: bigint; u
 export function Facts({ facts }: { facts: Record<string, ComponentChildren> }) {
   return (
     <dl class="facts">
-      {Object.entries(facts).filter(([, value]) => value).map(([name, value]) => (
-        <div key={name}>
-          <dt>{name}</dt>
-          <dd>{value}</dd>
-        </div>
-      ))}
+      {Object.entries(facts)
+        .filter(([, value]) => value)
+        .map(([name, value]) => (
+          <div key={name}>
+            <dt>{name}</dt>
+            <dd>{value}</dd>
+          </div>
+        ))}
     </dl>
   );
 }
@@ -67,10 +76,14 @@ export function Facts({ facts }: { facts: Record<string, ComponentChildren> }) {
 /** Labels as chips, or nothing for Facts to leave out. */
 export function chips(pairs: Record<string, string> | undefined): ComponentChildren {
   const entries = Object.entries(pairs ?? {}).sort();
-  return entries.length > 0 && (
-    <ul class="chips">
-      {entries.map(([name, value]) => <li key={name}>{value ? `${name}=${value}` : name}</li>)}
-    </ul>
+  return (
+    entries.length > 0 && (
+      <ul class="chips">
+        {entries.map(([name, value]) => (
+          <li key={name}>{value ? `${name}=${value}` : name}</li>
+        ))}
+      </ul>
+    )
   );
 }
 

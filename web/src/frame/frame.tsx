@@ -26,7 +26,6 @@ const CONNECTIONS: Record<string, Status> = {
   refused: ["idle", "Not live"],
 };
 
-
 function Menu({ current, tenant }: { current?: Section; tenant: string }) {
   const alertCount = useStore(firing)?.length ?? 0;
   return (
@@ -65,9 +64,12 @@ function ConnectionLost() {
   return (
     <div class="notice bad problem" role="alert">
       <span>
-        <strong>Connection lost at {new Date(now.sinceMs).toLocaleTimeString()}.</strong> What you see may be out of date. {capital(errorText(now.error))}
+        <strong>Connection lost at {new Date(now.sinceMs).toLocaleTimeString()}.</strong> What you see may be out of
+        date. {capital(errorText(now.error))}
       </span>
-      <button type="button" class="button small" onClick={reconnect}>Retry now</button>
+      <button type="button" class="button small" onClick={reconnect}>
+        Retry now
+      </button>
     </div>
   );
 }
@@ -109,12 +111,25 @@ export function Frame() {
         </div>
       </aside>
       <header class="top">
-        <button type="button" class="icon-button menu" aria-label="Menu" aria-expanded={menuOpen} onClick={() => setMenuOpen(!menuOpen)}>
+        <button
+          type="button"
+          class="icon-button menu"
+          aria-label="Menu"
+          aria-expanded={menuOpen}
+          onClick={() => setMenuOpen(!menuOpen)}
+        >
           <Icon name="menu" />
         </button>
-        <strong class="cluster" title="Cluster">{caller?.clusterName}</strong>
+        <strong class="cluster" title="Cluster">
+          {caller?.clusterName}
+        </strong>
         <TenantChoice home={section?.path ?? "/"} />
-        <button type="button" class="button search" aria-label="Search by name or ID" onClick={() => setOverlay("search")}>
+        <button
+          type="button"
+          class="button search"
+          aria-label="Search by name or ID"
+          onClick={() => setOverlay("search")}
+        >
           <Icon name="search" />
           <span>Search by name or ID</span>
           <kbd>/</kbd>

@@ -35,7 +35,12 @@ export function useShortcuts(open: (overlay: Overlay) => void): void {
 }
 
 export function Shortcuts({ onClose }: { onClose: () => void }) {
-  const rows = [["Search", "/"], ["Next, previous row", "j k"], ["This list", "?"], ...SECTIONS.map(({ title, shortcut }) => [title, `g ${shortcut}`])];
+  const rows = [
+    ["Search", "/"],
+    ["Next, previous row", "j k"],
+    ["This list", "?"],
+    ...SECTIONS.map(({ title, shortcut }) => [title, `g ${shortcut}`]),
+  ];
   return (
     <Dialog label="Keyboard shortcuts" onClose={onClose}>
       <h2>Keyboard shortcuts</h2>
@@ -43,11 +48,19 @@ export function Shortcuts({ onClose }: { onClose: () => void }) {
         {rows.map(([title, keys]) => (
           <div key={title}>
             <dt>{title}</dt>
-            <dd>{keys?.split(" ").map((key) => <kbd key={key}>{key}</kbd>)}</dd>
+            <dd>
+              {keys?.split(" ").map((key) => (
+                <kbd key={key}>{key}</kbd>
+              ))}
+            </dd>
           </div>
         ))}
       </dl>
-      <div class="toolbar end"><button type="button" class="button" onClick={onClose}>Close</button></div>
+      <div class="toolbar end">
+        <button type="button" class="button" onClick={onClose}>
+          Close
+        </button>
+      </div>
     </Dialog>
   );
 }

@@ -25,7 +25,8 @@ async function find(search: string, tenant: string, signal: AbortSignal) {
   if (!search) return [];
   await new Promise((done) => setTimeout(done, TYPING_PAUSE_MS));
   signal.throwIfAborted();
-  const rowsOf = async (kind: Kind, ended = false) => (await control.listSummaries({ kind, search, ended, limit: HITS_PER_KIND }, inTenant(tenant, signal))).rows;
+  const rowsOf = async (kind: Kind, ended = false) =>
+    (await control.listSummaries({ kind, search, ended, limit: HITS_PER_KIND }, inTenant(tenant, signal))).rows;
   const found = await Promise.all(
     KINDS.map(async ({ kind, word, url }) => {
       let rows = await rowsOf(kind);
@@ -78,7 +79,14 @@ export function Search({ tenant, onClose }: { tenant: string; onClose: () => voi
             found.length ? (
               <div id="hits" class="hits" role="listbox" aria-label="Results">
                 {found.map(({ row, word, url, name }, index) => (
-                  <a key={url} id={`hit-${index}`} href={url} role="option" aria-selected={index === chosen} onClick={onClose}>
+                  <a
+                    key={url}
+                    id={`hit-${index}`}
+                    href={url}
+                    role="option"
+                    aria-selected={index === chosen}
+                    onClick={onClose}
+                  >
                     <Icon name={word} />
                     <span class="name">{name}</span>
                     <TenantTag tenant={row.tenant} />

@@ -15,9 +15,19 @@ export function TenantChoice({ home }: { home: string }) {
   if (names.size < 2 && tenant === ALL_TENANTS) return null;
   if (tenant !== ALL_TENANTS) names.add(tenant);
   return (
-    <select aria-label="Tenant" value={tenant} onChange={({ currentTarget: { value } }) => navigate(`${home}?${new URLSearchParams({ tenant: value === ALL_TENANTS ? "" : value })}`)}>
+    <select
+      aria-label="Tenant"
+      value={tenant}
+      onChange={({ currentTarget: { value } }) =>
+        navigate(`${home}?${new URLSearchParams({ tenant: value === ALL_TENANTS ? "" : value })}`)
+      }
+    >
       <option value={ALL_TENANTS}>All tenants</option>
-      {[...names].sort().map((name) => <option key={name} value={name}>{name}</option>)}
+      {[...names].sort().map((name) => (
+        <option key={name} value={name}>
+          {name}
+        </option>
+      ))}
     </select>
   );
 }

@@ -24,13 +24,19 @@ const SILENCE_HOURS = { "1 hour": 1, "4 hours": 4, "1 day": 24, "1 week": 168 };
 export const firing = new Store<Alert[] | undefined>(undefined);
 
 function useAlerts(tenant: string, resolved: boolean, everyMs: number) {
-  return useQuery((signal) => control.listAlerts({ resolved }, inTenant(tenant, signal)), [tenant, resolved], { kinds: ["alert", "silence"], everyMs });
+  return useQuery((signal) => control.listAlerts({ resolved }, inTenant(tenant, signal)), [tenant, resolved], {
+    kinds: ["alert", "silence"],
+    everyMs,
+  });
 }
 
 /** Keeps `firing` up to date. */
 export function useFiringAlerts(tenant: string): void {
   const { data } = useAlerts(tenant, false, 30_000);
-  useEffect(() => firing.set(data?.alerts.filter(({ state, silencedBy }) => state === Alert_State.FIRING && !silencedBy)), [data]);
+  useEffect(
+    () => firing.set(data?.alerts.filter(({ state, silencedBy }) => state === Alert_State.FIRING && !silencedBy)),
+    [data],
+  );
 }
 
 export function alertStatus({ state, severity, silencedBy }: Alert): Status {
@@ -42,7 +48,8 @@ export function alertStatus({ state, severity, silencedBy }: Alert): Status {
 
 export function alertUrl({ meta, app, subject, subjectKind, subjectId }: Alert): string {
   if (subjectKind === "node") return links.host(subject);
-  if (subjectKind === "service") return links.service(meta?.tenant ?? "", app, subject.slice(subject.lastIndexOf("/") + 1));
+  if (subjectKind === "service")
+    return links.service(meta?.tenant ?? "", app, subject.slice(subject.lastIndexOf("/") + 1));
   if (subjectKind === "volume") return links.volume(subjectId);
   if (subjectKind === "maintenance") return links.maintenance(subjectId);
   return subjectKind === "certificate" ? `/routes?${new URLSearchParams({ search: subject })}` : "/doctor";
@@ -60,15 +67,27 @@ function SilenceAction({ alert }: { alert: Alert }) {
     return `Silenced until ${dateTime(silence?.endsUnixMs ?? 0)}.`;
   };
   return (
-    <Action label="Silence" look="small" right={rightTo("CreateSilence", alert)} question={`Silence ${alert.meta?.name} of ${alert.subject}?`} run={run}>
+    <Action
+      label="Silence"
+      look="small"
+      right={rightTo("CreateSilence", alert)}
+      question={`Silence ${alert.meta?.name} of ${alert.subject}?`}
+      run={run}
+    >
       <p>No receiver gets this alert until the silence ends. It stays on this page.</p>
       <label class="field">
         Duration
         <select name="duration">
-          {Object.entries(SILENCE_HOURS).map(([text, hours]) => <option key={text} value={hours * HOUR_MS}>{text}</option>)}
+          {Object.entries(SILENCE_HOURS).map(([text, hours]) => (
+            <option key={text} value={hours * HOUR_MS}>
+              {text}
+            </option>
+          ))}
         </select>
       </label>
-      <label class="field">Comment <input name="comment" maxLength={200} autoComplete="off" /></label>
+      <label class="field">
+        Comment <input name="comment" maxLength={200} autoComplete="off" />
+      </label>
     </Action>
   );
 }
@@ -79,7 +98,8 @@ function AlertItem({ alert }: { alert: Alert }) {
   return (
     <li class={`marked ${status[0]}`}>
       <div>
-        <Name href={alertUrl(alert)} text={alert.subject} tenant={alert.meta?.tenant} /> <code>{alert.meta?.name}</code> <Badge status={status} />
+        <Name href={alertUrl(alert)} text={alert.subject} tenant={alert.meta?.tenant} /> <code>{alert.meta?.name}</code>{" "}
+        <Badge status={status} />
         <div>{capital(alert.reason)}</div>
         {!over && <div class="note">{capital(alert.advice)}</div>}
         {alert.logLines.length > 0 && (
@@ -110,12 +130,24 @@ function Alerts({ tenant, resolved }: { tenant: string; resolved: boolean }) {
           if (!alerts.length) return <Empty title={resolved ? "No alert has resolved lately" : "No alert is firing"} />;
           return (
             <>
-              <ul class="feed">{alerts.slice(start, end).map((alert) => <AlertItem key={alert.meta?.id} alert={alert} />)}</ul>
+              <ul class="feed">
+                {alerts.slice(start, end).map((alert) => (
+                  <AlertItem key={alert.meta?.id} alert={alert} />
+                ))}
+              </ul>
               {(start > 0 || alerts.length > end) && (
                 <nav class="pager" aria-label="Pages">
                   <span class="muted">{count(alerts.length, "alert")}</span>
-                  {start > 0 && <a class="button small" href={withParams({ after: "" })}>First page</a>}
-                  {alerts.length > end && <a class="button small" href={withParams({ after: String(end) })}>Next page</a>}
+                  {start > 0 && (
+                    <a class="button small" href={withParams({ after: "" })}>
+                      First page
+                    </a>
+                  )}
+                  {alerts.length > end && (
+                    <a class="button small" href={withParams({ after: String(end) })}>
+                      Next page
+                    </a>
+                  )}
                 </nav>
               )}
             </>
@@ -127,7 +159,10 @@ function Alerts({ tenant, resolved }: { tenant: string; resolved: boolean }) {
 }
 
 function EndSilence({ silence }: { silence: Silence }) {
-  const run = () => control.removeSilence({ silence: silence.meta?.id }, inTenant(silence.meta?.tenant ?? "")).then(() => "The silence has ended.");
+  const run = () =>
+    control
+      .removeSilence({ silence: silence.meta?.id }, inTenant(silence.meta?.tenant ?? ""))
+      .then(() => "The silence has ended.");
   return (
     <Action label="End" look="small" right={rightTo("RemoveSilence", silence)} question="End this silence?" run={run}>
       <p>Alerts that it holds back are sent if they still fire.</p>
@@ -136,7 +171,16 @@ function EndSilence({ silence }: { silence: Silence }) {
 }
 
 const SILENCES: Column<Silence>[] = [
-  { title: "Silence", cell: ({ alert, subject, app, comment, meta }) => <Name text={`${alert || "All alerts"} of ${subject || app || "everything"}`} tenant={meta?.tenant} note={comment} /> },
+  {
+    title: "Silence",
+    cell: ({ alert, subject, app, comment, meta }) => (
+      <Name
+        text={`${alert || "All alerts"} of ${subject || app || "everything"}`}
+        tenant={meta?.tenant}
+        note={comment}
+      />
+    ),
+  },
   { title: "By", kind: "extra", cell: ({ createdBy }) => <Actor actor={createdBy} /> },
   { title: "Ends", cell: ({ endsUnixMs }) => <Time unixMs={endsUnixMs} /> },
   { title: "End", kind: "tools", cell: (silence) => <EndSilence silence={silence} /> },
@@ -146,7 +190,13 @@ function Silences({ tenant }: { tenant: string }) {
   return (
     <Card flush>
       <Loaded query={useAlerts(tenant, false, 5000)}>
-        {({ silences }) => (silences.length ? <Table rows={silences} columns={SILENCES} rowKey={({ meta }) => meta?.id ?? ""} /> : <Empty title="No silences" />)}
+        {({ silences }) =>
+          silences.length ? (
+            <Table rows={silences} columns={SILENCES} rowKey={({ meta }) => meta?.id ?? ""} />
+          ) : (
+            <Empty title="No silences" />
+          )
+        }
       </Loaded>
     </Card>
   );
@@ -155,7 +205,13 @@ function Silences({ tenant }: { tenant: string }) {
 export function AlertsView({ tenant = ALL_TENANTS }: { tenant?: string }) {
   return (
     <Page title="Alerts">
-      <Tabs tabs={{ open: <Alerts tenant={tenant} resolved={false} />, resolved: <Alerts tenant={tenant} resolved />, silences: <Silences tenant={tenant} /> }} />
+      <Tabs
+        tabs={{
+          open: <Alerts tenant={tenant} resolved={false} />,
+          resolved: <Alerts tenant={tenant} resolved />,
+          silences: <Silences tenant={tenant} />,
+        }}
+      />
     </Page>
   );
 }

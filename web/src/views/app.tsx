@@ -1,12 +1,12 @@
 // One app.
-import { HistoryCharts } from "../charts";
+
 import { Page, Tabs } from "../components/page";
 import { List } from "../components/table";
 import { Time } from "../components/values";
 import { count } from "../format";
-import { LogView } from "../logs";
 import { Detail } from "./detail";
 import { APPS, EVENTS, ROUTES, SERVICES, TASKS, TenantTag, VOLUMES } from "./listings";
+import { HistoryCharts, LogView } from "./panels";
 import { appStatus } from "./status";
 
 export function AppView({ tenant, app }: { tenant: string; app: string }) {
@@ -17,7 +17,12 @@ export function AppView({ tenant, app }: { tenant: string; app: string }) {
           title={app}
           above={[["Apps", "/apps"]]}
           status={appStatus(row)}
-          about={<>{row.its.ready} of {count(row.its.wanted, "task")} ready · deployed <Time unixMs={row.its.updatedUnixMs} /> <TenantTag tenant={tenant} /></>}
+          about={
+            <>
+              {row.its.ready} of {count(row.its.wanted, "task")} ready · deployed{" "}
+              <Time unixMs={row.its.updatedUnixMs} /> <TenantTag tenant={tenant} />
+            </>
+          }
         >
           <Tabs
             tabs={{

@@ -26,7 +26,9 @@ export function Detail<Case extends DetailsCase>({ of, filter, what, children }:
   if (row.data) return <>{children(rowOf(row.data, of.details))}</>;
   return (
     <Page title={capital(what)} above={[[capital(of.plural), `/${of.plural}`]]}>
-      <Card flush><Loaded query={row}>{() => null}</Loaded></Card>
+      <Card flush>
+        <Loaded query={row}>{() => null}</Loaded>
+      </Card>
     </Page>
   );
 }
@@ -51,7 +53,10 @@ function amounts(cpuMillis: bigint | undefined, memoryBytes: bigint | undefined)
 }
 
 /** For Facts. The environment is left out: it often holds passwords, and screens get shared. */
-export function specFacts(spec: ServiceSpec | undefined, labels?: Record<string, string>): Record<string, ComponentChildren> {
+export function specFacts(
+  spec: ServiceSpec | undefined,
+  labels?: Record<string, string>,
+): Record<string, ComponentChildren> {
   const { container, resources } = spec ?? {};
   return {
     Image: code(container?.image),

@@ -1,5 +1,5 @@
 // What `fairway doctor` finds. It asks every host, so it runs only when the user says so.
-import { useRef } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 import { control } from "../api/client";
 import { useQuery } from "../api/query";
 import { Card } from "../components/card";
@@ -10,7 +10,6 @@ import { capital, count } from "../format";
 import { type DoctorReply, FindingLevel } from "../gen/api_pb";
 import { Name } from "./listings";
 import { UNKNOWN } from "./status";
-import { useState } from "preact/hooks";
 
 const LEVELS: Partial<Record<FindingLevel, Status>> = {
   [FindingLevel.INFO]: ["info", "Note"],
@@ -41,19 +40,39 @@ function Findings({ findings }: DoctorReply) {
 export function DoctorView() {
   const [round, setRound] = useState(0);
   const last = useRef<{ round: number; reply: DoctorReply; unixMs: number } | undefined>(undefined);
-  const report = useQuery(async (signal) => {
-    if (last.current?.round !== round) last.current = { round, reply: await control.doctor({}, { signal }), unixMs: Date.now() };
-    return last.current;
-  }, [round]);
+  const report = useQuery(
+    async (signal) => {
+      if (last.current?.round !== round)
+        last.current = { round, reply: await control.doctor({}, { signal }), unixMs: Date.now() };
+      return last.current;
+    },
+    [round],
+  );
   const { reply, unixMs } = report.data ?? {};
   return (
     <Page
       title="Doctor"
-      about={reply ? <>{reply.hostsAnswered.length} of {count(reply.hostsAsked.length, "host")} answered <Time unixMs={unixMs} /></> : !report.error && "Asking every host…"}
-      actions={<button type="button" class="button" disabled={!reply} onClick={() => setRound(round + 1)}>Check again</button>}
+      about={
+        reply ? (
+          <>
+            {reply.hostsAnswered.length} of {count(reply.hostsAsked.length, "host")} answered <Time unixMs={unixMs} />
+          </>
+        ) : (
+          !report.error && "Asking every host…"
+        )
+      }
+      actions={
+        <button type="button" class="button" disabled={!reply} onClick={() => setRound(round + 1)}>
+          Check again
+        </button>
+      }
     >
-      <Card title="Findings" flush><Loaded query={report}>{(data) => <Findings {...data.reply} />}</Loaded></Card>
-      {reply && <Card title="What was checked">{chips(Object.fromEntries(reply.checks.map((check) => [check, ""])))}</Card>}
+      <Card title="Findings" flush>
+        <Loaded query={report}>{(data) => <Findings {...data.reply} />}</Loaded>
+      </Card>
+      {reply && (
+        <Card title="What was checked">{chips(Object.fromEntries(reply.checks.map((check) => [check, ""])))}</Card>
+      )}
     </Page>
   );
 }

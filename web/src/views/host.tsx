@@ -1,7 +1,6 @@
 // One host.
 import { control } from "../api/client";
 import { useMay } from "../api/rights";
-import { HistoryCharts } from "../charts";
 import { Action } from "../components/action";
 import { Card } from "../components/card";
 import { Page, Tabs } from "../components/page";
@@ -11,6 +10,7 @@ import { bytes, cores, count } from "../format";
 import { Availability } from "../gen/api_pb";
 import { Detail, ProblemNotice, useInspect } from "./detail";
 import { EVENTS, HOSTS, roleText, TASKS, VOLUMES } from "./listings";
+import { HistoryCharts } from "./panels";
 import { hostStatus } from "./status";
 
 function HostActions({ host: { id, name, its } }: { host: Row<"node"> }) {
@@ -20,21 +20,42 @@ function HostActions({ host: { id, name, its } }: { host: Row<"node"> }) {
     const held = node?.availability !== availability && node?.cordons.find(({ holder }) => holder);
     return held ? `${name} is still held by ${held.owner}.` : `${name} ${done}.`;
   };
-  const reason = <label class="field">Reason <input name="reason" maxLength={200} autoComplete="off" /></label>;
+  const reason = (
+    <label class="field">
+      Reason <input name="reason" maxLength={200} autoComplete="off" />
+    </label>
+  );
   return (
     <>
       {its.availability === Availability.ACTIVE ? (
-        <Action label="Cordon" right={right} question={`Cordon ${name}?`} run={set(Availability.CORDONED, "is cordoned")}>
+        <Action
+          label="Cordon"
+          right={right}
+          question={`Cordon ${name}?`}
+          run={set(Availability.CORDONED, "is cordoned")}
+        >
           <p>It keeps its tasks and gets no new ones.</p>
           {reason}
         </Action>
       ) : (
-        <Action label="Activate" look="primary" right={right} question={`Activate ${name}?`} run={set(Availability.ACTIVE, "is active")}>
+        <Action
+          label="Activate"
+          look="primary"
+          right={right}
+          question={`Activate ${name}?`}
+          run={set(Availability.ACTIVE, "is active")}
+        >
           <p>It gets new tasks again. Those that were moved away stay where they are.</p>
         </Action>
       )}
       {its.availability !== Availability.DRAINING && (
-        <Action label="Drain" danger right={right} question={`Drain ${name}?`} run={set(Availability.DRAINING, "is draining")}>
+        <Action
+          label="Drain"
+          danger
+          right={right}
+          question={`Drain ${name}?`}
+          run={set(Availability.DRAINING, "is draining")}
+        >
           <p>This moves its tasks to other hosts, and it gets no new ones. It has {count(its.taskCount, "task")}.</p>
           {reason}
         </Action>
@@ -64,17 +85,22 @@ function Host({ host }: { host: Row<"node"> }) {
   return (
     <Page title={name} above={[["Hosts", "/hosts"]]} status={hostStatus(host)} actions={<HostActions host={host} />}>
       <ProblemNotice text={host.problem} />
-      {node?.conditions.map(({ message }) => message !== host.problem && <ProblemNotice key={message} text={message} />)}
+      {node?.conditions.map(
+        ({ message }) => message !== host.problem && <ProblemNotice key={message} text={message} />,
+      )}
       {node?.cordons.map(({ holder, owner, reason, availability }) => (
         <p key={holder} class="notice info">
-          {availability === Availability.DRAINING ? "Drained" : "Cordoned"} by {owner}{reason && `: ${reason}`}
+          {availability === Availability.DRAINING ? "Drained" : "Cordoned"} by {owner}
+          {reason && `: ${reason}`}
         </p>
       ))}
       <Tabs
         tabs={{
           overview: (
             <>
-              <Card><Facts facts={facts} /></Card>
+              <Card>
+                <Facts facts={facts} />
+              </Card>
               <List of={TASKS} title="Tasks" filter={{ node: id }} without={["Host"]} />
             </>
           ),
@@ -88,5 +114,9 @@ function Host({ host }: { host: Row<"node"> }) {
 }
 
 export function HostView({ name }: { name: string }) {
-  return <Detail of={HOSTS} filter={{ node: name }} what={`host ${name}`}>{(host) => <Host host={host} />}</Detail>;
+  return (
+    <Detail of={HOSTS} filter={{ node: name }} what={`host ${name}`}>
+      {(host) => <Host host={host} />}
+    </Detail>
+  );
 }

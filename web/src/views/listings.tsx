@@ -4,7 +4,13 @@ import { Icon } from "../components/icons";
 import type { Listing } from "../components/table";
 import { Badge, code, Nothing, Ready, Reserved, type Status, Time } from "../components/values";
 import { bytes, capital, cores } from "../format";
-import { AuditRecord_Outcome, type Event, type NodeSummary, type PortSpec, SummaryQuery_Kind as Kind } from "../gen/api_pb";
+import {
+  AuditRecord_Outcome,
+  type Event,
+  SummaryQuery_Kind as Kind,
+  type NodeSummary,
+  type PortSpec,
+} from "../gen/api_pb";
 import { links } from "../links";
 import { appStatus, hostStatus, isJob, serviceStatus, taskStatus, UNKNOWN, volumeStatus } from "./status";
 
@@ -15,14 +21,34 @@ export function fullName({ app, name }: { app: string; name: string }): string {
 }
 
 export function TenantTag({ tenant }: { tenant: string | undefined }) {
-  return tenant && tenant !== "default" ? <span class="tag" title="Tenant">{tenant}</span> : null;
+  return tenant && tenant !== "default" ? (
+    <span class="tag" title="Tenant">
+      {tenant}
+    </span>
+  ) : null;
 }
 
 /** The first cell of a row: a link, with a line below it. */
-export function Name({ href, text, tenant, note }: { href?: string; text: string; tenant?: string; note?: ComponentChildren }) {
+export function Name({
+  href,
+  text,
+  tenant,
+  note,
+}: {
+  href?: string;
+  text: string;
+  tenant?: string;
+  note?: ComponentChildren;
+}) {
   return (
     <>
-      {href ? <a class="name" href={href}>{text}</a> : <span class="name">{text}</span>}
+      {href ? (
+        <a class="name" href={href}>
+          {text}
+        </a>
+      ) : (
+        <span class="name">{text}</span>
+      )}
       <TenantTag tenant={tenant} />
       {note && <div class="note">{note}</div>}
     </>
@@ -42,7 +68,9 @@ export function LogLink({ taskId, of }: { taskId: string; of: string }) {
 }
 
 export function portsText(ports: PortSpec[]): string {
-  return ports.map(({ published, target, protocol }) => `${published ? `${published}:` : ""}${target}/${protocol}`).join(", ");
+  return ports
+    .map(({ published, target, protocol }) => `${published ? `${published}:` : ""}${target}/${protocol}`)
+    .join(", ");
 }
 
 export function roleText(host: NodeSummary): string {
@@ -80,13 +108,25 @@ export const HOSTS: Listing<"node"> = {
     { title: "Role", cell: ({ its }) => roleText(its) },
     { title: "Address", kind: "extra", cell: ({ its }) => code(its.address) },
     { title: "Tasks", cell: ({ its }) => its.taskCount },
-    { title: "Cores reserved", kind: "extra", cell: ({ its }) => <Reserved part={its.cpuReservedMillis} whole={its.cpuMillis} unit={cores} /> },
-    { title: "Memory reserved", kind: "extra", cell: ({ its }) => <Reserved part={its.memoryReservedBytes} whole={its.memoryBytes} unit={bytes} /> },
+    {
+      title: "Cores reserved",
+      kind: "extra",
+      cell: ({ its }) => <Reserved part={its.cpuReservedMillis} whole={its.cpuMillis} unit={cores} />,
+    },
+    {
+      title: "Memory reserved",
+      kind: "extra",
+      cell: ({ its }) => <Reserved part={its.memoryReservedBytes} whole={its.memoryBytes} unit={bytes} />,
+    },
     { title: "Version", kind: "extra", cell: ({ its }) => its.fairwayVersion },
   ],
 };
 
-const DEPLOY_HINT = <>Deploy a Compose file with <code>fairway deploy</code>.</>;
+const DEPLOY_HINT = (
+  <>
+    Deploy a Compose file with <code>fairway deploy</code>.
+  </>
+);
 
 export const APPS: Listing<"appSummary"> = {
   kind: Kind.APP,
@@ -95,7 +135,12 @@ export const APPS: Listing<"appSummary"> = {
   hint: DEPLOY_HINT,
   choices: PROBLEMS,
   columns: [
-    { title: "App", cell: (row) => <Name href={links.app(row.tenant, row.name)} text={row.name} tenant={row.tenant} note={row.problem} /> },
+    {
+      title: "App",
+      cell: (row) => (
+        <Name href={links.app(row.tenant, row.name)} text={row.name} tenant={row.tenant} note={row.problem} />
+      ),
+    },
     { title: "Status", cell: (row) => <Badge status={appStatus(row)} /> },
     { title: "Ready", cell: ({ its }) => <Ready {...its} /> },
     { title: "Services", kind: "extra", cell: ({ its }) => its.serviceCount },
@@ -110,7 +155,17 @@ export const SERVICES: Listing<"service"> = {
   hint: DEPLOY_HINT,
   choices: PROBLEMS,
   columns: [
-    { title: "Service", cell: (row) => <Name href={links.service(row.tenant, row.app, row.name)} text={fullName(row)} tenant={row.tenant} note={row.problem} /> },
+    {
+      title: "Service",
+      cell: (row) => (
+        <Name
+          href={links.service(row.tenant, row.app, row.name)}
+          text={fullName(row)}
+          tenant={row.tenant}
+          note={row.problem}
+        />
+      ),
+    },
     { title: "Status", cell: (row) => <Badge status={serviceStatus(row)} /> },
     { title: "Ready", cell: ({ its }) => (isJob(its.kind) ? <span class="muted">job</span> : <Ready {...its} />) },
     { title: "Image", kind: "extra", cell: ({ its }) => code(its.image) },
@@ -125,7 +180,17 @@ export const TASKS: Listing<"task"> = {
   plural: "tasks",
   choices: { ...PROBLEMS, "Include ended": { ended: true } },
   columns: [
-    { title: "Task", cell: (row) => <Name href={links.task(row.id)} text={fullName(row)} tenant={row.tenant} note={row.problem || row.its.message} /> },
+    {
+      title: "Task",
+      cell: (row) => (
+        <Name
+          href={links.task(row.id)}
+          text={fullName(row)}
+          tenant={row.tenant}
+          note={row.problem || row.its.message}
+        />
+      ),
+    },
     { title: "Status", cell: ({ its }) => <Badge status={taskStatus(its)} /> },
     { title: "Host", kind: "extra", cell: ({ its }) => hostLink(its.node) || <Nothing /> },
     { title: "Image", kind: "extra", cell: ({ its }) => code(its.image) },
@@ -142,10 +207,17 @@ export const VOLUMES: Listing<"volume"> = {
   hint: "Named volumes of Compose files appear here.",
   choices: PROBLEMS,
   columns: [
-    { title: "Volume", cell: (row) => <Name href={links.volume(row.id)} text={fullName(row)} tenant={row.tenant} note={row.problem} /> },
+    {
+      title: "Volume",
+      cell: (row) => <Name href={links.volume(row.id)} text={fullName(row)} tenant={row.tenant} note={row.problem} />,
+    },
     { title: "Status", cell: (row) => <Badge status={volumeStatus(row)} /> },
     { title: "Host", cell: ({ its }) => hostLink(its.node) || <Nothing /> },
-    { title: "Size", kind: "extra", cell: ({ its }) => (its.sizeBytes ? bytes(its.sizeBytes) : <span class="muted">no limit</span>) },
+    {
+      title: "Size",
+      kind: "extra",
+      cell: ({ its }) => (its.sizeBytes ? bytes(its.sizeBytes) : <span class="muted">no limit</span>),
+    },
     { title: "Copies", kind: "extra", cell: ({ its }) => its.copyCount },
     { title: "Snapshots", kind: "extra", cell: ({ its }) => its.snapshotCount },
   ],
@@ -155,12 +227,34 @@ export const ROUTES: Listing<"route"> = {
   kind: Kind.ROUTE,
   details: "route",
   plural: "routes",
-  hint: <>A service declares its routes in <code>x-fairway.http</code>.</>,
+  hint: (
+    <>
+      A service declares its routes in <code>x-fairway.http</code>.
+    </>
+  ),
   choices: PROBLEMS,
   columns: [
-    { title: "Route", cell: ({ its, tenant, app, problem }) => <Name href={links.serviceTab(tenant, app, its.service, "routes")} text={`${its.host || "*"}${its.path}`} tenant={tenant} note={problem} /> },
+    {
+      title: "Route",
+      cell: ({ its, tenant, app, problem }) => (
+        <Name
+          href={links.serviceTab(tenant, app, its.service, "routes")}
+          text={`${its.host || "*"}${its.path}`}
+          tenant={tenant}
+          note={problem}
+        />
+      ),
+    },
     { title: "Status", cell: ({ problem }) => <Badge status={problem ? ["warn", "Degraded"] : ["ok", "Active"]} /> },
-    { title: "Service", kind: "extra", cell: ({ its, tenant, app }) => <a href={links.service(tenant, app, its.service)}>{app}/{its.service}</a> },
+    {
+      title: "Service",
+      kind: "extra",
+      cell: ({ its, tenant, app }) => (
+        <a href={links.service(tenant, app, its.service)}>
+          {app}/{its.service}
+        </a>
+      ),
+    },
     { title: "Endpoints", cell: ({ its }) => its.endpointCount },
     { title: "TLS", kind: "extra", cell: ({ its }) => its.tls || <Nothing /> },
     { title: "Certificate expires", kind: "extra", cell: ({ its }) => <Time unixMs={its.expiresUnixMs} /> },
@@ -173,7 +267,10 @@ export const EVENTS: Listing<"event"> = {
   plural: "events",
   choices: { "Only warnings": { problems: true } },
   columns: [
-    { title: "Subject", cell: ({ its }) => <Name href={subjectUrl(its)} text={its.subject} tenant={its.tenant} note={its.message} /> },
+    {
+      title: "Subject",
+      cell: ({ its }) => <Name href={subjectUrl(its)} text={its.subject} tenant={its.tenant} note={its.message} />,
+    },
     { title: "Event", cell: ({ its }) => <Badge status={eventStatus(its)} /> },
     { title: "By", kind: "extra", cell: ({ its }) => <Actor actor={its.actor} /> },
     { title: "When", cell: ({ its }) => <Time unixMs={its.unixMs} /> },
@@ -197,7 +294,13 @@ export const AUDIT: Listing<"audit"> = {
       cell: ({ its, tenant }) => {
         const details = Object.entries(its.details).map(([name, value]) => `${name}=${value}`);
         const text = `${its.action} ${its.target}${its.count > 1 ? ` (${its.count} times)` : ""}`;
-        return <Name text={text} tenant={tenant} note={[its.reason, ...details, its.command.join(" ")].filter(Boolean).join(" · ")} />;
+        return (
+          <Name
+            text={text}
+            tenant={tenant}
+            note={[its.reason, ...details, its.command.join(" ")].filter(Boolean).join(" · ")}
+          />
+        );
       },
     },
     { title: "By", cell: ({ its }) => <Actor actor={its.actor} /> },

@@ -8,7 +8,15 @@ import { Empty, Loaded } from "../components/states";
 import { type Column, Table } from "../components/table";
 import { Badge, code, Facts, Meter, Nothing, type Status, Time } from "../components/values";
 import { capital } from "../format";
-import { type Maintenance, Maintenance_State, type MaintenanceHost, MaintenanceHost_State, type MaintenanceSchedule, MaintenanceStep, SteerMaintenanceRequest_Verb as Verb } from "../gen/api_pb";
+import {
+  type Maintenance,
+  Maintenance_State,
+  type MaintenanceHost,
+  MaintenanceHost_State,
+  type MaintenanceSchedule,
+  MaintenanceStep,
+  SteerMaintenanceRequest_Verb as Verb,
+} from "../gen/api_pb";
 import { links } from "../links";
 import { ProblemNotice } from "./detail";
 import { Actor, Name } from "./listings";
@@ -30,16 +38,31 @@ const HOST_STATES: Record<MaintenanceHost_State, Status> = {
 };
 
 function useStored(kind: string, name: string, everyMs: number) {
-  return useQuery((signal) => control.inspect({ kind, name }, inTenant(ALL_TENANTS, signal)), [kind, name], { kinds: [kind], everyMs });
+  return useQuery((signal) => control.inspect({ kind, name }, inTenant(ALL_TENANTS, signal)), [kind, name], {
+    kinds: [kind],
+    everyMs,
+  });
 }
 
 function Progress({ hosts, state }: Maintenance) {
   const done = hosts.filter((host) => host.state === MaintenanceHost_State.DONE).length;
-  return <Meter part={done} whole={hosts.length} tone={(RUN_STATES[state] ?? UNKNOWN)[0]} text={`${done} of ${hosts.length}`} />;
+  return (
+    <Meter
+      part={done}
+      whole={hosts.length}
+      tone={(RUN_STATES[state] ?? UNKNOWN)[0]}
+      text={`${done} of ${hosts.length}`}
+    />
+  );
 }
 
 const RUNS: Column<Maintenance>[] = [
-  { title: "Run", cell: ({ meta, message }) => <Name href={links.maintenance(meta?.name ?? "")} text={meta?.name ?? ""} note={message} /> },
+  {
+    title: "Run",
+    cell: ({ meta, message }) => (
+      <Name href={links.maintenance(meta?.name ?? "")} text={meta?.name ?? ""} note={message} />
+    ),
+  },
   { title: "Status", cell: ({ state }) => <Badge status={RUN_STATES[state] ?? UNKNOWN} /> },
   { title: "Hosts done", cell: (run) => <Progress {...run} /> },
   { title: "By", kind: "extra", cell: ({ startedBy }) => <Actor actor={startedBy} /> },
@@ -63,14 +86,22 @@ export function MaintenanceView() {
             maintenances.length ? (
               <Table rows={[...maintenances].sort((a, b) => b.number - a.number)} columns={RUNS} rowKey={idOf} />
             ) : (
-              <Empty title="No maintenance runs">Patch and reboot hosts one by one with <code>fairway maintenance run</code>.</Empty>
+              <Empty title="No maintenance runs">
+                Patch and reboot hosts one by one with <code>fairway maintenance run</code>.
+              </Empty>
             )
           }
         </Loaded>
       </Card>
       <Card title="Schedules" flush>
         <Loaded query={useStored("schedule", "", 30_000)}>
-          {({ schedules }) => (schedules.length ? <Table rows={schedules} columns={SCHEDULES} rowKey={idOf} /> : <Empty title="No schedules" />)}
+          {({ schedules }) =>
+            schedules.length ? (
+              <Table rows={schedules} columns={SCHEDULES} rowKey={idOf} />
+            ) : (
+              <Empty title="No schedules" />
+            )
+          }
         </Loaded>
       </Card>
     </Page>
@@ -86,7 +117,10 @@ function Run({ run }: { run: Maintenance }) {
   const name = run.meta?.name ?? "";
   const open = run.state === Maintenance_State.RUNNING || run.state === Maintenance_State.PAUSED;
   const right = { action: "SteerMaintenance" };
-  const steer = (verb: Verb, done: string, host = "") => () => control.steerMaintenance({ run: idOf(run), verb, host }).then(() => done);
+  const steer =
+    (verb: Verb, done: string, host = "") =>
+    () =>
+      control.steerMaintenance({ run: idOf(run), verb, host }).then(() => done);
   const columns: Column<MaintenanceHost>[] = [
     { title: "Host", cell: (host) => <Name href={links.host(host.name)} text={host.name} note={host.message} /> },
     { title: "Status", cell: ({ state }) => <Badge status={HOST_STATES[state] ?? UNKNOWN} /> },
@@ -96,8 +130,15 @@ function Run({ run }: { run: Maintenance }) {
       title: "Skip",
       kind: "tools",
       cell: (host) =>
-        open && host.state === MaintenanceHost_State.FAILED && (
-          <Action label="Skip" look="small" right={right} question={`Skip ${host.name}?`} run={steer(Verb.SKIP, `Skipped ${host.name}.`, host.name)}>
+        open &&
+        host.state === MaintenanceHost_State.FAILED && (
+          <Action
+            label="Skip"
+            look="small"
+            right={right}
+            question={`Skip ${host.name}?`}
+            run={steer(Verb.SKIP, `Skipped ${host.name}.`, host.name)}
+          >
             <p>The run continues without this host.</p>
           </Action>
         ),
@@ -114,7 +155,13 @@ function Run({ run }: { run: Maintenance }) {
           <p>Hosts in progress finish, and no further one starts.</p>
         </Action>
       )}
-      <Action label="Abort" danger right={right} question={`Abort ${name}?`} run={steer(Verb.ABORT, `Aborted ${name}.`)}>
+      <Action
+        label="Abort"
+        danger
+        right={right}
+        question={`Abort ${name}?`}
+        run={steer(Verb.ABORT, `Aborted ${name}.`)}
+      >
         <p>This ends the run and removes its cordons. A command that has started finishes.</p>
       </Action>
     </>
@@ -124,18 +171,30 @@ function Run({ run }: { run: Maintenance }) {
     Command: code(run.spec?.command),
     Script: code(run.spec?.scriptName),
     Reboot: run.spec?.reboot ? "Yes" : run.spec?.rebootIfNeeded ? "If needed" : "No",
-    Started: <><Time unixMs={run.meta?.createdUnixMs} /> by <Actor actor={run.startedBy} /></>,
+    Started: (
+      <>
+        <Time unixMs={run.meta?.createdUnixMs} /> by <Actor actor={run.startedBy} />
+      </>
+    ),
     Ended: run.endedUnixMs > 0 && <Time unixMs={run.endedUnixMs} />,
   };
   return (
     <Page title={name} above={[["Maintenance", "/maintenance"]]} status={RUN_STATES[run.state]} actions={actions}>
       <ProblemNotice text={open ? run.message : ""} />
-      <Card><Facts facts={facts} /></Card>
-      <Card title="Hosts" flush><Table rows={run.hosts} columns={columns} rowKey={({ nodeId }) => nodeId} /></Card>
+      <Card>
+        <Facts facts={facts} />
+      </Card>
+      <Card title="Hosts" flush>
+        <Table rows={run.hosts} columns={columns} rowKey={({ nodeId }) => nodeId} />
+      </Card>
     </Page>
   );
 }
 
 export function RunView({ name }: { name: string }) {
-  return <Loaded query={useStored("maintenance", name, 3000)}>{({ maintenances: [run] }) => run && <Run run={run} />}</Loaded>;
+  return (
+    <Loaded query={useStored("maintenance", name, 3000)}>
+      {({ maintenances: [run] }) => run && <Run run={run} />}
+    </Loaded>
+  );
 }

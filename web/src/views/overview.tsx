@@ -41,7 +41,12 @@ interface Trouble {
 
 function ofProblem(problem: Problem): Trouble {
   const { kind, id, tenant, app, name } = problem;
-  const trouble = { ...problem, key: `${id}/${kind}`, name: fullName(problem), status: PROBLEMS[kind] ?? ["warn", "Problem"] };
+  const trouble = {
+    ...problem,
+    key: `${id}/${kind}`,
+    name: fullName(problem),
+    status: PROBLEMS[kind] ?? ["warn", "Problem"],
+  };
   if (kind === Problem_Kind.NODE_DOWN || kind === Problem_Kind.NODE_UNFIT) return { ...trouble, url: links.host(name) };
   if (kind === Problem_Kind.VOLUME) return { ...trouble, url: links.volume(id) };
   return { ...trouble, url: links.service(tenant, app, name), whyUrl: links.serviceTab(tenant, app, name, "why") };
@@ -50,7 +55,15 @@ function ofProblem(problem: Problem): Trouble {
 function ofAlert(alert: Alert): Trouble {
   const { meta, subject, reason } = alert;
   const status: Status = [alertStatus(alert)[0], capital(meta?.name.replaceAll("-", " ") ?? "")];
-  return { ...alert, key: meta?.id ?? "", status, name: subject, tenant: meta?.tenant, url: alertUrl(alert), message: reason };
+  return {
+    ...alert,
+    key: meta?.id ?? "",
+    status,
+    name: subject,
+    tenant: meta?.tenant,
+    url: alertUrl(alert),
+    message: reason,
+  };
 }
 
 function Troubles({ troubles, total }: { troubles: Trouble[]; total: number }) {
@@ -73,14 +86,20 @@ function Troubles({ troubles, total }: { troubles: Trouble[]; total: number }) {
           <div class="toolbar">
             {sinceUnixMs > 0 && <Time unixMs={sinceUnixMs} />}
             <LogLink taskId={taskId} of={name} />
-            {!taskId && whyUrl && <a class="button small" href={whyUrl}>Why?</a>}
+            {!taskId && whyUrl && (
+              <a class="button small" href={whyUrl}>
+                Why?
+              </a>
+            )}
           </div>
         </li>
       ))}
       {total > troubles.length && (
         <li>
           <p class="muted">
-            And {total - troubles.length} more: see <a href="/hosts?filter=only-problems">hosts</a>, <a href="/services?filter=only-problems">services</a>, <a href="/volumes?filter=only-problems">volumes</a> and <a href="/alerts">alerts</a>.
+            And {total - troubles.length} more: see <a href="/hosts?filter=only-problems">hosts</a>,{" "}
+            <a href="/services?filter=only-problems">services</a>, <a href="/volumes?filter=only-problems">volumes</a>{" "}
+            and <a href="/alerts">alerts</a>.
           </p>
         </li>
       )}
@@ -93,9 +112,13 @@ function Changes({ changes }: { changes: Event[] }) {
   return (
     <ul class="feed timeline" tabIndex={0} aria-label="Changes">
       {changes.map((event) => (
-        <li key={`${event.revision}/${event.subjectId}/${event.action}`} class={event.warning ? "warn" : event.actor ? "info" : "idle"}>
+        <li
+          key={`${event.revision}/${event.subjectId}/${event.action}`}
+          class={event.warning ? "warn" : event.actor ? "info" : "idle"}
+        >
           <div>
-            <Name href={subjectUrl(event)} text={event.subject} tenant={event.tenant} /> <span class="muted">{eventStatus(event)[1].toLowerCase()}</span>
+            <Name href={subjectUrl(event)} text={event.subject} tenant={event.tenant} />{" "}
+            <span class="muted">{eventStatus(event)[1].toLowerCase()}</span>
             {event.message && <div class="note">{event.message}</div>}
           </div>
           <div class="toolbar">
@@ -108,7 +131,19 @@ function Changes({ changes }: { changes: Event[] }) {
   );
 }
 
-function Tile({ href, icon, title, tone, children }: { href: string; icon: IconName; title: string; tone: Tone; children: ComponentChildren }) {
+function Tile({
+  href,
+  icon,
+  title,
+  tone,
+  children,
+}: {
+  href: string;
+  icon: IconName;
+  title: string;
+  tone: Tone;
+  children: ComponentChildren;
+}) {
   return (
     <a class={`card tile ${tone}`} href={href}>
       <Icon name={icon} />
@@ -123,15 +158,37 @@ function Summary({ overview, alerts }: { overview: Overview; alerts: Alert[] | u
   const listed = new Set(problems.map(({ id }) => id));
   const others = alerts?.filter(({ subjectId, explainedBy }) => !listed.has(subjectId) && !explainedBy) ?? [];
   const troubles = [...problems.map(ofProblem), ...others.map(ofAlert)].slice(0, PROBLEMS_SHOWN_MAX);
-  const share = (part: number, whole: number) => <>{part.toLocaleString("en")} <small>of {whole.toLocaleString("en")}</small></>;
+  const share = (part: number, whole: number) => (
+    <>
+      {part.toLocaleString("en")} <small>of {whole.toLocaleString("en")}</small>
+    </>
+  );
   return (
     <>
       {counts && (
         <div class="tiles">
-          <Tile href="/hosts" icon="host" title="Hosts ready" tone={counts.nodesReady < counts.nodes ? "bad" : "ok"}>{share(counts.nodesReady, counts.nodes)}</Tile>
-          <Tile href="/services" icon="service" title="Services" tone="info">{counts.services.toLocaleString("en")} <small>in {count(counts.apps, "app")}</small></Tile>
-          <Tile href="/tasks" icon="task" title="Tasks ready" tone={counts.tasksReady < counts.tasksWanted ? "warn" : "ok"}>{share(counts.tasksReady, counts.tasksWanted)}</Tile>
-          <Tile href="/alerts" icon="alert" title="Alerts firing" tone={alerts?.length ? "bad" : alerts ? "ok" : "idle"}>{alerts?.length ?? "–"}</Tile>
+          <Tile href="/hosts" icon="host" title="Hosts ready" tone={counts.nodesReady < counts.nodes ? "bad" : "ok"}>
+            {share(counts.nodesReady, counts.nodes)}
+          </Tile>
+          <Tile href="/services" icon="service" title="Services" tone="info">
+            {counts.services.toLocaleString("en")} <small>in {count(counts.apps, "app")}</small>
+          </Tile>
+          <Tile
+            href="/tasks"
+            icon="task"
+            title="Tasks ready"
+            tone={counts.tasksReady < counts.tasksWanted ? "warn" : "ok"}
+          >
+            {share(counts.tasksReady, counts.tasksWanted)}
+          </Tile>
+          <Tile
+            href="/alerts"
+            icon="alert"
+            title="Alerts firing"
+            tone={alerts?.length ? "bad" : alerts ? "ok" : "idle"}
+          >
+            {alerts?.length ?? "–"}
+          </Tile>
         </div>
       )}
       <div class="columns">
@@ -156,7 +213,12 @@ export function OverviewView() {
       <Loaded query={overview}>{(data) => <Summary overview={data} alerts={alerts} />}</Loaded>
       <div class="columns">
         <ShortList of={APPS} title="Apps" all="/apps" without={["Services", "Deployed"]} />
-        <ShortList of={HOSTS} title="Hosts" all="/hosts" without={["Address", "Cores reserved", "Memory reserved", "Version"]} />
+        <ShortList
+          of={HOSTS}
+          title="Hosts"
+          all="/hosts"
+          without={["Address", "Cores reserved", "Memory reserved", "Version"]}
+        />
       </div>
     </Page>
   );

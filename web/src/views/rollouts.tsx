@@ -20,9 +20,17 @@ export function RolloutProgress({ service, rollout }: { service: Row<"service">;
     Change: rollout?.reason,
     State: capital(service.its.rolloutMessage),
     Check: rollout?.checkMessage,
-    Started: rollout && <><Time unixMs={rollout.startedUnixMs} /> by <Actor actor={rollout.actor} /></>,
+    Started: rollout && (
+      <>
+        <Time unixMs={rollout.startedUnixMs} /> by <Actor actor={rollout.actor} />
+      </>
+    ),
   };
-  return <Card title="Rollout" tools={<RolloutActions service={service} />}><Facts facts={facts} /></Card>;
+  return (
+    <Card title="Rollout" tools={<RolloutActions service={service} />}>
+      <Facts facts={facts} />
+    </Card>
+  );
 }
 
 type Version = Pick<Revision, "generation" | "spec" | "startedUnixMs" | "reason" | "failed" | "actor">;
@@ -39,13 +47,31 @@ export function Revisions({ service, stored }: { service: Row<"service">; stored
   };
   const columns: Column<Version>[] = [
     { title: "Revision", cell: (each) => <Name text={`Revision ${each.generation}`} note={each.reason} /> },
-    { title: "Status", cell: (each) => <Badge status={each.failed ? ["warn", "Unfinished"] : each === current ? ["ok", "Current"] : ["idle", "Replaced"]} /> },
+    {
+      title: "Status",
+      cell: (each) => (
+        <Badge
+          status={each.failed ? ["warn", "Unfinished"] : each === current ? ["ok", "Current"] : ["idle", "Replaced"]}
+        />
+      ),
+    },
     { title: "Image", kind: "extra", cell: (each) => code(each.spec?.container?.image) },
     { title: "By", kind: "extra", cell: (each) => <Actor actor={each.actor} /> },
     { title: "Deployed", kind: "extra", cell: (each) => <Time unixMs={each.startedUnixMs} /> },
-    { title: "Roll back", kind: "tools", cell: (each) => each !== current && !isJob(service.its.kind) && <RollBack service={service} revision={each.generation} /> },
+    {
+      title: "Roll back",
+      kind: "tools",
+      cell: (each) =>
+        each !== current && !isJob(service.its.kind) && <RollBack service={service} revision={each.generation} />,
+    },
   ];
-  return <Table rows={[...stored.revisions, current].reverse()} columns={columns} rowKey={(each) => String(each.generation)} />;
+  return (
+    <Table
+      rows={[...stored.revisions, current].reverse()}
+      columns={columns}
+      rowKey={(each) => String(each.generation)}
+    />
+  );
 }
 
 const UNDER_WAY: Listing<"service"> = {
@@ -53,7 +79,17 @@ const UNDER_WAY: Listing<"service"> = {
   plural: "rollouts",
   hint: "A deploy that changes a service's tasks starts one.",
   columns: [
-    { title: "Service", cell: (row) => <Name href={links.service(row.tenant, row.app, row.name)} text={fullName(row)} tenant={row.tenant} note={row.its.rolloutMessage} /> },
+    {
+      title: "Service",
+      cell: (row) => (
+        <Name
+          href={links.service(row.tenant, row.app, row.name)}
+          text={fullName(row)}
+          tenant={row.tenant}
+          note={row.its.rolloutMessage}
+        />
+      ),
+    },
     { title: "Status", cell: ({ its }) => <Badge status={ROLLOUTS[its.rollout] ?? UNKNOWN} /> },
     { title: "Updated", kind: "extra", cell: ({ its }) => <Updated {...its} /> },
     { title: "Image", kind: "extra", cell: ({ its }) => code(its.image) },
@@ -73,8 +109,13 @@ const UNDER_WAY: Listing<"service"> = {
 export function RolloutsView() {
   return (
     <Page title="Rollouts">
-      <List of={UNDER_WAY} title="Under way" filter={{ rolling: true }} />
-      <ShortList of={EVENTS} title="Recent changes of services" filter={{ eventKind: "service", limit: 20 }} all="/events" />
+      <List of={UNDER_WAY} title="Under way" filter={{ rolling: true } as object} />
+      <ShortList
+        of={EVENTS}
+        title="Recent changes of services"
+        filter={{ eventKind: "service", limit: 20 } as object}
+        all="/events"
+      />
     </Page>
   );
 }

@@ -33,7 +33,15 @@ export interface Section {
 }
 
 function listed<Case extends DetailsCase>(title: string, listing: Listing<Case>) {
-  return { title, path: `/${title.toLowerCase()}`, view: () => <Page title={title}><List of={listing} /></Page> };
+  return {
+    title,
+    path: `/${title.toLowerCase()}`,
+    view: () => (
+      <Page title={title}>
+        <List of={listing} />
+      </Page>
+    ),
+  };
 }
 
 export const SECTIONS: Section[] = [
@@ -46,7 +54,14 @@ export const SECTIONS: Section[] = [
   { ...listed("Routes", ROUTES), icon: "route", shortcut: "r" },
   { ...listed("Volumes", VOLUMES), icon: "volume", shortcut: "v" },
   { ...listed("Hosts", HOSTS), icon: "host", shortcut: "h", group: "Cluster" },
-  { title: "Maintenance", path: "/maintenance", icon: "maintenance", shortcut: "m", needs: "Doctor", view: () => <MaintenanceView /> },
+  {
+    title: "Maintenance",
+    path: "/maintenance",
+    icon: "maintenance",
+    shortcut: "m",
+    needs: "Doctor",
+    view: () => <MaintenanceView />,
+  },
   { title: "Doctor", path: "/doctor", icon: "doctor", shortcut: "d", needs: "Doctor", view: () => <DoctorView /> },
   { ...listed("Events", EVENTS), icon: "event", shortcut: "e", group: "Activity" },
   { ...listed("Audit", AUDIT), icon: "audit", shortcut: "i", needs: "ListAudit" },
@@ -83,7 +98,11 @@ export function resolve(path: string, tenant: string): Resolved {
   };
   const missing = (
     <Page title="Not found">
-      <Card flush><Empty title="There is no such page">Go to the <a href="/">overview</a>, or press / to search.</Empty></Card>
+      <Card flush>
+        <Empty title="There is no such page">
+          Go to the <a href="/">overview</a>, or press / to search.
+        </Empty>
+      </Card>
     </Page>
   );
   return { section, ...(objects[`${first}/${rest.length}`] ?? { tenant, view: missing }) };

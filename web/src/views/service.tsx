@@ -1,5 +1,5 @@
 // One service.
-import { HistoryCharts } from "../charts";
+
 import { Card } from "../components/card";
 import { Page, Tabs } from "../components/page";
 import { Loaded } from "../components/states";
@@ -7,9 +7,9 @@ import { List, type Row } from "../components/table";
 import { code, Facts, Ready, Time } from "../components/values";
 import { ServiceKind } from "../gen/api_pb";
 import { links } from "../links";
-import { LogView } from "../logs";
 import { Detail, ProblemNotice, specFacts, useInspect } from "./detail";
 import { EVENTS, fullName, LogLink, ROUTES, SERVICES, TASKS, TenantTag } from "./listings";
+import { HistoryCharts, LogView } from "./panels";
 import { Revisions, RolloutProgress } from "./rollouts";
 import { Restart, RollBack, Scale } from "./service-actions";
 import { isJob, ROLLOUTS, serviceStatus } from "./status";
@@ -38,7 +38,16 @@ function Service({ service }: { service: Row<"service"> }) {
     </>
   );
   return (
-    <Page title={fullName(service)} above={[["Apps", "/apps"], [app, links.app(tenant, app)]]} status={serviceStatus(service)} about={tenant !== "default" && <TenantTag tenant={tenant} />} actions={actions}>
+    <Page
+      title={fullName(service)}
+      above={[
+        ["Apps", "/apps"],
+        [app, links.app(tenant, app)],
+      ]}
+      status={serviceStatus(service)}
+      about={tenant !== "default" && <TenantTag tenant={tenant} />}
+      actions={actions}
+    >
       <ProblemNotice text={service.problem}>
         <LogLink taskId={its.failedTaskId} of="the failed task" />
       </ProblemNotice>
@@ -47,7 +56,9 @@ function Service({ service }: { service: Row<"service"> }) {
         tabs={{
           overview: (
             <>
-              <Card><Facts facts={facts} /></Card>
+              <Card>
+                <Facts facts={facts} />
+              </Card>
               <List of={TASKS} title="Tasks" filter={own} />
             </>
           ),
@@ -73,5 +84,9 @@ function Service({ service }: { service: Row<"service"> }) {
 }
 
 export function ServiceView({ app, name }: { app: string; name: string }) {
-  return <Detail of={SERVICES} filter={{ app, service: name }} what={`service ${app}/${name}`}>{(row) => <Service service={row} />}</Detail>;
+  return (
+    <Detail of={SERVICES} filter={{ app, service: name }} what={`service ${app}/${name}`}>
+      {(row) => <Service service={row} />}
+    </Detail>
+  );
 }

@@ -1,7 +1,18 @@
 // The states of objects, as a colour and a word.
 import type { Row } from "../components/table";
 import type { Status } from "../components/values";
-import { Availability, DesiredState, Health, JobRun_Outcome, NodeState, type NodeSummary, Rollout_State, ServiceKind, TaskState, type TaskSummary } from "../gen/api_pb";
+import {
+  Availability,
+  DesiredState,
+  Health,
+  JobRun_Outcome,
+  NodeState,
+  type NodeSummary,
+  Rollout_State,
+  ServiceKind,
+  TaskState,
+  type TaskSummary,
+} from "../gen/api_pb";
 
 export const UNKNOWN: Status = ["idle", "Unknown"];
 

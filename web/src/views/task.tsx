@@ -1,6 +1,5 @@
 // One task.
 import { control, inTenant } from "../api/client";
-import { HistoryCharts } from "../charts";
 import { Action, IfAllowed } from "../components/action";
 import { Card } from "../components/card";
 import { Icon } from "../components/icons";
@@ -10,9 +9,9 @@ import { code, Facts, Time } from "../components/values";
 import { capital } from "../format";
 import { DesiredState, Health, TaskState } from "../gen/api_pb";
 import { links } from "../links";
-import { LogView } from "../logs";
 import { Detail, ProblemNotice, specFacts, useInspect } from "./detail";
 import { EVENTS, fullName, hostLink, TASKS } from "./listings";
+import { HistoryCharts, LogView } from "./panels";
 import { taskStatus } from "./status";
 import { Why } from "./why";
 
@@ -32,9 +31,16 @@ function TaskActions({ task }: { task: Row<"task"> }) {
       <IfAllowed right={{ action: "Exec", tenant, object: id }}>
         <a class="button" href={links.shell(tenant, id, name)} target="_blank" rel="noopener">
           <Icon name="shell" /> Shell
-        </a></IfAllowed>
+        </a>
+      </IfAllowed>
       {its.desired === DesiredState.RUNNING && (
-        <Action label="Restart" danger right={{ action: "RestartTasks", tenant, object: app }} question={`Restart ${name}?`} run={restart}>
+        <Action
+          label="Restart"
+          danger
+          right={{ action: "RestartTasks", tenant, object: app }}
+          question={`Restart ${name}?`}
+          run={restart}
+        >
           <p>A new task takes its place.</p>
         </Action>
       )}
@@ -52,7 +58,11 @@ function Task({ task }: { task: Row<"task"> }) {
     Health: HEALTH[its.health],
     Started: its.startedUnixMs > 0 && <Time unixMs={its.startedUnixMs} />,
     Ended: its.finishedUnixMs > 0 && <Time unixMs={its.finishedUnixMs} />,
-    "Exit code": its.startedUnixMs > 0 && its.finishedUnixMs > 0 && !stored?.status?.endUnseen && `${its.exitCode}${stored?.status?.outOfMemory ? " (out of memory)" : ""}`,
+    "Exit code":
+      its.startedUnixMs > 0 &&
+      its.finishedUnixMs > 0 &&
+      !stored?.status?.endUnseen &&
+      `${its.exitCode}${stored?.status?.outOfMemory ? " (out of memory)" : ""}`,
     Message: capital(its.message),
     "Stopped because": stored?.desiredMessage,
     "Earlier failures": its.attempt > 0 && String(its.attempt),
@@ -61,13 +71,24 @@ function Task({ task }: { task: Row<"task"> }) {
     ID: code(id),
   };
   return (
-    <Page title={fullName(task)} above={[["Apps", "/apps"], [app, links.app(tenant, app)], [its.service, serviceUrl]]} status={taskStatus(its)} actions={its.state === TaskState.RUNNING && <TaskActions task={task} />}>
+    <Page
+      title={fullName(task)}
+      above={[
+        ["Apps", "/apps"],
+        [app, links.app(tenant, app)],
+        [its.service, serviceUrl],
+      ]}
+      status={taskStatus(its)}
+      actions={its.state === TaskState.RUNNING && <TaskActions task={task} />}
+    >
       <ProblemNotice text={task.problem} />
       <Tabs
         tabs={{
           overview: (
             <>
-              <Card><Facts facts={facts} /></Card>
+              <Card>
+                <Facts facts={facts} />
+              </Card>
               <List of={EVENTS} title="Events" filter={{ id }} />
             </>
           ),
@@ -81,5 +102,9 @@ function Task({ task }: { task: Row<"task"> }) {
 }
 
 export function TaskView({ id }: { id: string }) {
-  return <Detail of={TASKS} filter={{ id, ended: true }} what={`task ${id}`}>{(task) => <Task task={task} />}</Detail>;
+  return (
+    <Detail of={TASKS} filter={{ id, ended: true }} what={`task ${id}`}>
+      {(task) => <Task task={task} />}
+    </Detail>
+  );
 }

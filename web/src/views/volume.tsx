@@ -1,7 +1,6 @@
 // One volume.
 import { control, inTenant } from "../api/client";
 import { useQuery } from "../api/query";
-import { HistoryCharts } from "../charts";
 import { Card } from "../components/card";
 import { Page, Tabs } from "../components/page";
 import { Loaded } from "../components/states";
@@ -12,6 +11,7 @@ import type { VolumeSnapshot } from "../gen/api_pb";
 import { links } from "../links";
 import { Detail, ProblemNotice, useInspect } from "./detail";
 import { EVENTS, fullName, hostLink, VOLUMES } from "./listings";
+import { HistoryCharts } from "./panels";
 import { volumeStatus } from "./status";
 
 const SNAPSHOTS: Column<VolumeSnapshot>[] = [
@@ -22,7 +22,10 @@ const SNAPSHOTS: Column<VolumeSnapshot>[] = [
 function Volume({ volume }: { volume: Row<"volume"> }) {
   const { id, tenant, app, version, its } = volume;
   const stored = useInspect("volume", volume).data?.volumes[0];
-  const why = useQuery((signal) => control.explainVolume({ volume: id }, inTenant(tenant, signal)), [id], { version, everyMs: 15_000 });
+  const why = useQuery((signal) => control.explainVolume({ volume: id }, inTenant(tenant, signal)), [id], {
+    version,
+    everyMs: 15_000,
+  });
   const facts = {
     App: app && <a href={links.app(tenant, app)}>{app}</a>,
     Host: hostLink(its.node),
@@ -41,10 +44,16 @@ function Volume({ volume }: { volume: Row<"volume"> }) {
         tabs={{
           overview: (
             <>
-              <Card><Facts facts={facts} /></Card>
-              <Card title="State"><Loaded query={why}>{({ lines }) => <pre>{lines.join("\n")}</pre>}</Loaded></Card>
+              <Card>
+                <Facts facts={facts} />
+              </Card>
+              <Card title="State">
+                <Loaded query={why}>{({ lines }) => <pre>{lines.join("\n")}</pre>}</Loaded>
+              </Card>
               {!!stored?.snapshots.length && (
-                <Card title="Snapshots" flush><Table rows={stored.snapshots} columns={SNAPSHOTS} rowKey={(each) => each.id} /></Card>
+                <Card title="Snapshots" flush>
+                  <Table rows={stored.snapshots} columns={SNAPSHOTS} rowKey={(each) => each.id} />
+                </Card>
               )}
             </>
           ),
@@ -57,5 +66,9 @@ function Volume({ volume }: { volume: Row<"volume"> }) {
 }
 
 export function VolumeView({ id }: { id: string }) {
-  return <Detail of={VOLUMES} filter={{ id }} what={`volume ${id}`}>{(volume) => <Volume volume={volume} />}</Detail>;
+  return (
+    <Detail of={VOLUMES} filter={{ id }} what={`volume ${id}`}>
+      {(volume) => <Volume volume={volume} />}
+    </Detail>
+  );
 }

@@ -41,13 +41,22 @@ function Answer({ answer: { tasks, state, node, reason, hosts, hostsLeftOutCount
 }
 
 export function Why({ target, tenant }: { target: string; tenant: string }) {
-  const why = useQuery((signal) => control.why({ target }, inTenant(tenant, signal)), [target], { kinds: ["task", "node"], everyMs: 10_000 });
+  const why = useQuery((signal) => control.why({ target }, inTenant(tenant, signal)), [target], {
+    kinds: ["task", "node"],
+    everyMs: 10_000,
+  });
   return (
     <Loaded query={why}>
       {({ tasks, leftOutCount }) => (
         <>
-          {tasks.map((answer) => <Answer key={answer.tasks.join()} answer={answer} />)}
-          {!tasks.length && <Card flush><Empty title="No task is waiting" /></Card>}
+          {tasks.map((answer) => (
+            <Answer key={answer.tasks.join()} answer={answer} />
+          ))}
+          {!tasks.length && (
+            <Card flush>
+              <Empty title="No task is waiting" />
+            </Card>
+          )}
           {leftOutCount > 0 && <p class="muted">Not looked at: {count(leftOutCount, "pending task")}</p>}
         </>
       )}
