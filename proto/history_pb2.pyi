@@ -333,10 +333,13 @@ class ReadHostHistoryRequest(_message.Message):
     SUMMARY_OF_FIELD_NUMBER: _builtins.int
     LINES_MAX_FIELD_NUMBER: _builtins.int
     PARTS_FIELD_NUMBER: _builtins.int
+    UNTIL_TICK_FIELD_NUMBER: _builtins.int
     kind: Global___HistoryKind.ValueType
     summary_of: _builtins.str
     """id of a node; empty: the callee's own history"""
     lines_max: _builtins.int
+    until_tick: _builtins.int
+    """later ticks are left out; 0: none is"""
     @_builtins.property
     def span(self) -> Global___HistorySpan: ...
     @_builtins.property
@@ -357,10 +360,11 @@ class ReadHostHistoryRequest(_message.Message):
         summary_of: _builtins.str = ...,
         lines_max: _builtins.int = ...,
         parts: _abc.Iterable[_builtins.str] | None = ...,
+        until_tick: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["span", b"span"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "lines_max", b"lines_max", "metrics", b"metrics", "owner_ids", b"owner_ids", "parts", b"parts", "span", b"span", "summary_of", b"summary_of"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "lines_max", b"lines_max", "metrics", b"metrics", "owner_ids", b"owner_ids", "parts", b"parts", "span", b"span", "summary_of", b"summary_of", "until_tick", b"until_tick"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -64,7 +64,7 @@ class Archive:
         span, summaries = unpack_span(request.span), self._kept()
         lines_max = min(request.lines_max, POINTS_MAX // span.cells)
         owner_ids, parts, metrics = map(frozenset, (request.owner_ids, request.parts, request.metrics))
-        choice = Choice(request.kind, owner_ids, parts, metrics, lines_max)
+        choice = Choice(request.kind, owner_ids, parts, metrics, lines_max, request.until_tick)
         store = summaries.get(request.summary_of) if request.summary_of else self._own
         lines, truncated = store.read(span, choice) if store is not None else ({}, False)
         reply = history.ReadHostHistoryReply(extract=pack(span, lines), truncated=truncated)

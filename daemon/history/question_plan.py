@@ -8,15 +8,26 @@ from dataclasses import dataclass
 from daemon import lookup
 from daemon.errors import Kind, Refused
 from daemon.history.packing import CELLS_MAX, pack_span
-from daemon.history.series import DAY_TICKS, KEPT_TICKS, TICK_MS, WIDTHS_TICKS, Key, Lines, Span, span_over
+from daemon.history.series import (
+    DAY_TICKS,
+    KEPT_TICKS,
+    TICK_MS,
+    TICK_SLACK_MS,
+    WIDTHS_TICKS,
+    Key,
+    Lines,
+    Span,
+    span_over,
+)
 from daemon.history.store import OWN
-from daemon.state.tenants import name_in_cluster, tenant_of
+from daemon.state.tenants import tenant_of
 from proto import history_pb2 as history
 from proto import objects_pb2 as objects
 from proto.rules.history import UNITS
 from raft.store import Store
 from raft.view import nameable
 from spec.volumes.storage import full_name
+from spec.words import in_tenant
 
 LAST_MS, POINTS, LINES = 3_600_000, 240, 100  # unless the request says otherwise
 REPLY_POINTS_MAX = 200_000
@@ -37,16 +48,19 @@ class Owner:
 class Question:
     kind: history.HistoryKind.ValueType
     span: Span  # of the reply
+    until_tick: int
     metrics: Sequence[str]
     owners: Mapping[str, Owner]  # by id, in the order of their names
     lines_max: int
     truncated: bool
     node_ids: frozenset[str]  # where the owners are now
+    all_tenants: bool
 
     def for_hosts(self) -> history.ReadHostHistoryRequest:
         slots = [owner.parts for owner in self.owners.values()]
         return history.ReadHostHistoryRequest(
             span=pack_span(self.gathered_span()),
+            until_tick=self.until_tick,
             kind=self.kind,
             owner_ids=self.owners,
             metrics=self.metrics,
@@ -79,24 +93,28 @@ def question_of(store: Store, request: history.ReadHistoryRequest, now_unix_ms: 
         raise Refused(f"this history has no metric {unknown[0][:64]!r}; it has {', '.join(units)}")
     if len(request.targets) > TARGETS_MAX:
         raise Refused(f"at most {TARGETS_MAX} targets can be named")
-    metrics, span = list(dict.fromkeys(request.metrics or units)), span_of(request, now_unix_ms)
+    metrics = list(dict.fromkeys(request.metrics or units))
+    span, until_tick = span_of(request, now_unix_ms)
     lines_max = min(request.lines_max or LINES, REPLY_POINTS_MAX // (len(metrics) * span.cells))
     owners: dict[str, Owner] = {}
     for stored, slot in _targets(store, request.kind, request.targets):
         if isinstance(stored, objects.Node):
             owners[stored.meta.id] = Owner(stored.meta.name, "")
             continue
-        name = name_in_cluster(stored) if all_tenants else full_name(stored)  # type: ignore[arg-type]
         before = owners.get(stored.meta.id)
         parts = (before.parts if before else frozenset()) | {slot} if slot and (not before or before.parts) else ()
+        name = full_name(stored) if isinstance(stored, objects.Volume) else f"{stored.app}/{stored.meta.name}"
         owners[stored.meta.id] = Owner(name, tenant_of(stored), frozenset(parts))
-    chosen = dict(sorted(owners.items(), key=lambda item: item[1].name)[:lines_max])
+    chosen = dict(sorted(owners.items(), key=lambda item: (item[1].name, item[1].tenant))[:lines_max])
     node_ids = frozenset(_whereabouts(store, request.kind, chosen)) - {""}
-    return Question(request.kind, span, metrics, chosen, lines_max, len(owners) > lines_max, node_ids)
+    return Question(
+        request.kind, span, until_tick, metrics, chosen, lines_max, len(owners) > lines_max, node_ids, all_tenants
+    )
 
 
-def span_of(request: history.ReadHistoryRequest, now_unix_ms: int) -> Span:
-    """The range in the smallest cells that `points_max` allows, without what is in the future or no longer kept."""
+def span_of(request: history.ReadHistoryRequest, now_unix_ms: int) -> tuple[Span, int]:
+    """The range in the smallest cells that `points_max` allows, and its last tick plus one. What is in the future
+    or no longer kept is left out."""
     if min(request.since_unix_ms, request.until_unix_ms, request.last_ms) < 0:
         raise Refused("times and durations cannot be negative")
     until_ms = min(request.until_unix_ms or now_unix_ms, now_unix_ms)
@@ -107,10 +125,14 @@ def span_of(request: history.ReadHistoryRequest, now_unix_ms: int) -> Span:
     start = max(since_ms // TICK_MS, now - KEPT_TICKS, 0)
     if start >= end:
         raise Refused(f"history is kept for {KEPT_TICKS // DAY_TICKS} days, and the range ends before that")
+    if request.kind in (history.HISTORY_KIND_SERVICE, history.HISTORY_KIND_ROUTE):
+        # Only some hosts have measured the current tick: every sum would end with a dip.
+        end = min(end, (now_unix_ms - TICK_SLACK_MS) // TICK_MS)
+        start = max(min(start, end - 1), 0)
     points = min(max(request.points_max or POINTS, 2), CELLS_MAX)  # a short range can still lie across two cells
     narrowest = 1 if start >= now - OWN.fine.kept_ticks else OWN.coarse.width
     spans = [span_over(start, end, width) for width in WIDTHS_TICKS if width >= narrowest]
-    return next((span for span in spans if span.cells <= points), spans[-1])
+    return next((span for span in spans if span.cells <= points), spans[-1]), end
 
 
 def _targets(
@@ -172,9 +194,11 @@ def reply_of(question: Question, lines: Lines, hosts: Mapping[Key, set[str]]) ->
         start_unix_ms=span.start * TICK_MS, step_ms=span.width * TICK_MS, points=span.cells
     )
     between = "." if question.kind == history.HISTORY_KIND_SLOT else "/"
-    for key in sorted(lines, key=lambda key: (question.owners[key.owner_id].name, len(key.part), key)):
+    places = {owner_id: place for place, owner_id in enumerate(question.owners)}
+    for key in sorted(lines, key=lambda key: (places[key.owner_id], len(key.part), key.part)):
         owner = question.owners[key.owner_id]
         name = f"{owner.name}{between}{key.part}" if key.part else owner.name
+        name = in_tenant(name, owner.tenant) if question.all_tenants and owner.tenant else name
         line = reply.lines.add(name=name, id=key.owner_id, tenant=owner.tenant, nodes=sorted(hosts[key]))
         for metric in question.metrics:
             if series := lines[key].get(metric):

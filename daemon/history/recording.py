@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from daemon.history.series import TICK_MS, TICK_S, Key, Lines, Series
+from daemon.history.series import TICK_MS, TICK_S, TICK_SLACK_MS, Key, Lines, Series
 from daemon.usage.samples import Rates, UsageSample
 from net.proxy.traffic import Counts, Flow
 from proto import history_pb2 as history
@@ -23,7 +23,7 @@ class Ticks:
         tick = unix_ms // TICK_MS
         if self._last is not None:
             counted = self._last[0] + round((monotonic_s - self._last[1]) / TICK_S)
-            tick = counted if abs(counted - tick) <= 1 else tick
+            tick = counted if -TICK_SLACK_MS <= unix_ms - counted * TICK_MS < TICK_MS + TICK_SLACK_MS else tick
         self._last = tick, monotonic_s
         return tick
 

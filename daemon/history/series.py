@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 TICK_S = 15
 TICK_MS = TICK_S * 1000
+TICK_SLACK_MS = 3_000  # by which a sample may lie outside its tick
 DAY_TICKS = 24 * 3600 // TICK_S
 KEPT_TICKS = 30 * DAY_TICKS
 # Each divides, or is a multiple of, every width at which history is stored.

@@ -73,6 +73,7 @@ class Choice:
     parts: frozenset[str] = frozenset()
     metrics: frozenset[str] = frozenset()
     lines_max: int = LINES_MAX
+    until_tick: int = 0
 
     def takes(self, key: Key) -> bool:
         return (
@@ -160,7 +161,8 @@ class HistoryStore:
         """The lines that have measurements in the span, and whether some were left out."""
         found: Lines = {}
         truncated = False
-        for key, line in self._pieces(span, choice):
+        end = min(span.end, choice.until_tick or span.end)
+        for key, line in self._pieces(span, end, choice) if end > span.start else ():
             if key in found or len(found) < choice.lines_max:
                 add_line(found.setdefault(key, {}), line, span)
             else:
@@ -174,7 +176,7 @@ class HistoryStore:
         stored = self._select(keys, coarse.width, coarse.period(span.start).start, span.end)
         return any(map(choice.takes, self._open)) or any(choice.takes(Key(*row)) for row in stored)
 
-    def _pieces(self, span: Span, choice: Choice) -> Iterator[tuple[Key, Line]]:
+    def _pieces(self, span: Span, until: int, choice: Choice) -> Iterator[tuple[Key, Line]]:
         """Each moment once, from the fine tier where that is needed and has it."""
         fine, coarse = self.layout.fine, self.layout.coarse
         self._connect()
@@ -183,10 +185,11 @@ class HistoryStore:
             periods.add(self._period)
         rest, start = [], span.start
         for period in sorted(periods):
-            rest.append((start, period.start))
+            rest.append((start, min(period.start, until)))
             start = period.end
-        rest.append((start, span.end))
-        for period in sorted(periods, reverse=True):  # if lines are left out, then those that ended long ago
+        rest.append((start, until))
+        # Newest first: if lines are left out, then those that ended long ago.
+        for period in sorted((each for each in periods if each.start < until), reverse=True):
             lines = dict(self._stored(period, choice))
             for key, line in self._open.items() if period == self._period else ():
                 if choice.takes(key):
@@ -195,7 +198,7 @@ class HistoryStore:
                         overlay_line(lines[key], newer, period)
                     else:
                         lines[key] = newer
-            yield from _within(lines.items(), span.start, span.end)
+            yield from _within(lines.items(), span.start, until)
         for period in reversed(self._periods(coarse, span)):
             if ranges := [(a, b) for a, b in rest if max(a, period.start) < min(b, period.end)]:
                 stored = list(self._stored(period, choice))
