@@ -124,7 +124,7 @@ def test_tenant_sees_neither_others_nor_hosts_nor_its_namesake(make_cluster: Cal
     assert anna.fairway("stats", "--by", "host", ok=False).returncode != 0
 
     cluster.fairway("rm", "site", "--tenant", "red")
-    cluster.fairway("tenant", "rm", "red", "--yes")
+    cluster.fairway("tenant", "rm", "red")
     create("red")
     cluster.sleep(35)
     (line,) = memory(cluster, "--tenant", "red")["lines"]
