@@ -30,7 +30,7 @@ class Users(dict[str, User]):
 
     def __init__(self, cluster: Cluster, chromium: Browser, stack: contextlib.ExitStack) -> None:
         super().__init__()
-        self._sign_in = lambda role: stack.enter_context(signed_in(cluster, chromium, role, "--role", role))
+        self._sign_in = lambda role: stack.enter_context(signed_in(cluster, chromium, f"web-{role}", "--role", role))
 
     def __missing__(self, role: str) -> User:
         return self.setdefault(role, self._sign_in(role))

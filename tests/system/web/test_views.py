@@ -70,7 +70,7 @@ def _store(cluster: Cluster) -> Iterator[None]:
 
 
 def is_admin(user: User) -> bool:
-    return user.actor == "token/admin"
+    return user.actor == "token/web-admin"
 
 
 def row(within: Page | Locator, text: str) -> Locator:

@@ -109,11 +109,11 @@ const UNDER_WAY: Listing<"service"> = {
 export function RolloutsView() {
   return (
     <Page title="Rollouts">
-      <List of={UNDER_WAY} title="Under way" filter={{ rolling: true } as object} />
+      <List of={UNDER_WAY} title="Under way" filter={{ rolling: true }} />
       <ShortList
         of={EVENTS}
         title="Recent changes of services"
-        filter={{ eventKind: "service", limit: 20 } as object}
+        filter={{ eventKind: "service", limit: 20 }}
         all="/events"
       />
     </Page>
