@@ -79,6 +79,7 @@ class Alert(_message.Message):
     SILENCED_BY_FIELD_NUMBER: _builtins.int
     EXPLAINED_BY_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
+    RULE_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     subject_kind: _builtins.str
     """"node", "service", "volume", "certificate", "maintenance" or "cluster" """
@@ -114,6 +115,10 @@ class Alert(_message.Message):
     def log_lines(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """of that task, oldest first; cleaned of control characters"""
 
+    @_builtins.property
+    def rule(self) -> Global___AlertRule:
+        """absent for a default alert"""
+
     def __init__(
         self,
         *,
@@ -136,10 +141,11 @@ class Alert(_message.Message):
         silenced_by: _builtins.str = ...,
         explained_by: _builtins.str = ...,
         group: _builtins.str = ...,
+        rule: Global___AlertRule | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "rule", b"rule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "app", b"app", "explained_by", b"explained_by", "fired_unix_ms", b"fired_unix_ms", "group", b"group", "log_lines", b"log_lines", "meta", b"meta", "node", b"node", "reason", b"reason", "resolved_unix_ms", b"resolved_unix_ms", "severity", b"severity", "silenced_by", b"silenced_by", "since_unix_ms", b"since_unix_ms", "state", b"state", "subject", b"subject", "subject_id", b"subject_id", "subject_kind", b"subject_kind", "task", b"task", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "app", b"app", "explained_by", b"explained_by", "fired_unix_ms", b"fired_unix_ms", "group", b"group", "log_lines", b"log_lines", "meta", b"meta", "node", b"node", "reason", b"reason", "resolved_unix_ms", b"resolved_unix_ms", "rule", b"rule", "severity", b"severity", "silenced_by", b"silenced_by", "since_unix_ms", b"since_unix_ms", "state", b"state", "subject", b"subject", "subject_id", b"subject_id", "subject_kind", b"subject_kind", "task", b"task", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -445,6 +451,7 @@ class Symptom(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     ADVICE_FIELD_NUMBER: _builtins.int
     LOG_LINES_FIELD_NUMBER: _builtins.int
+    NEAR_FIELD_NUMBER: _builtins.int
     alert: _builtins.str
     """the name of the rule"""
     subject_id: _builtins.str
@@ -453,6 +460,8 @@ class Symptom(_message.Message):
     severity: Global___AlertSeverity.ValueType
     reason: _builtins.str
     advice: _builtins.str
+    near: _builtins.bool
+    """just short of its threshold: it keeps a firing alert, and begins none"""
     @_builtins.property
     def log_lines(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -465,10 +474,11 @@ class Symptom(_message.Message):
         reason: _builtins.str = ...,
         advice: _builtins.str = ...,
         log_lines: _abc.Iterable[_builtins.str] | None = ...,
+        near: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "alert", b"alert", "log_lines", b"log_lines", "reason", b"reason", "severity", b"severity", "subject_id", b"subject_id", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "alert", b"alert", "log_lines", b"log_lines", "near", b"near", "reason", b"reason", "severity", b"severity", "subject_id", b"subject_id", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -52,11 +52,8 @@ class Durations:
             self.last_s[key] = now_s
         for key in [key for key, last_s in self.last_s.items() if now_s - last_s > GAP_S_MAX]:
             del self.since_s[key], self.last_s[key]
-
-        def holds(key: Key) -> bool:
-            return key in problems and (stored[key].state == Alert.STATE_FIRING or not problems[key].excused)
-
-        self.gone_s = {key: self.gone_s.get(key, now_s) for key in stored if not holds(key)}
+        gone = (key for key, alert in stored.items() if key not in problems or not problems[key].holds(alert))
+        self.gone_s = {key: self.gone_s.get(key, now_s) for key in gone}
 
 
 @dataclass(frozen=True)
@@ -167,7 +164,8 @@ def _fire(current: Mapping[Key, Alert], look: Look, logs: Mapping[str, Sequence[
         if (alert := current.get(problem.key)) is None or fired >= FIRED_AT_ONCE_MAX:
             continue
         if alert.state == Alert.STATE_FIRING:
-            if alert.severity or not problem.critical:  # it only ever rises, or it would change with each restart
+            rises = problem.critical and not alert.severity  # if it fell too, it would change with each restart
+            if not rises and problem.rule in (None, alert.rule):
                 continue
         elif look.lasted_s(problem.key) < problem.timing.fire_s or _cause_is_pending(problem, current, look):
             continue
@@ -175,7 +173,7 @@ def _fire(current: Mapping[Key, Alert], look: Look, logs: Mapping[str, Sequence[
             alert.state, alert.fired_unix_ms = Alert.STATE_FIRING, now_unix_ms
         fired += 1
         problem.describe(alert)
-        alert.log_lines[:] = problem.log_lines or logs.get(alert.task_id, ())
+        alert.log_lines[:] = problem.log_lines or logs.get(alert.task_id, [*alert.log_lines])
         if problem.key in effects:
             alert.reason += f". Affected: {several(sorted(effects[problem.key]))}"
 

@@ -9,9 +9,9 @@ from typing import Any
 from daemon.state.history import kind_word_of, name_of
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
-from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, Alert
+from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, Alert, AlertRule
 from proto.http_pb2 import Certificate
-from spec.alerts import DEFAULT_ALERTS, HOST_DOWN, Timing
+from spec.alerts import DEFAULT_ALERTS, HOST_DOWN, Timing, timing_of
 
 Key = tuple[str, str]  # the subject's id, and the name of the rule
 
@@ -35,7 +35,7 @@ class Problem:
     task: objects.Task | None = None
     node: str = ""
     log_lines: Sequence[str] = ()
-    own_timing: Timing | None = None
+    rule: AlertRule | None = None  # None: a default alert
 
     @property
     def key(self) -> Key:
@@ -43,7 +43,7 @@ class Problem:
 
     @property
     def timing(self) -> Timing:
-        return self.own_timing or DEFAULT_ALERTS[self.name]
+        return DEFAULT_ALERTS[self.name] if self.rule is None else timing_of(self.rule)
 
     @property
     def tenant(self) -> str:
@@ -64,6 +64,12 @@ class Problem:
         alert.reason = " ".join(self.reason.split())[:REASON_CHARACTERS_MAX]
         alert.advice = self.advice[:REASON_CHARACTERS_MAX]
         alert.task_id, alert.task = (self.task.meta.id, self.task.meta.name) if self.task is not None else ("", "")
+        if self.rule is not None:
+            alert.rule.CopyFrom(self.rule)
+
+    def holds(self, alert: Alert) -> bool:
+        """Whether its alert stays. One of a rule that has changed must reach the new threshold."""
+        return not self.excused or (alert.state == Alert.STATE_FIRING and self.rule in (None, alert.rule))
 
 
 def key_of(alert: Alert) -> Key:

@@ -17,7 +17,6 @@ from daemon.doctor.route_ca_findings_plan import route_ca_expiry
 from daemon.doctor.service_findings_plan import ServiceHealth, Trouble, start_period_ms
 from daemon.host import conditions
 from daemon.state.cordons import OPERATORS, cordons_of
-from daemon.state.dependencies import waits_for
 from daemon.state.tasks import age_key, alive, assigned, ended, wanted
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Symptom
@@ -130,8 +129,9 @@ def _found(name: str, subject: Any, finding: Finding | None, **more: Any) -> Ite
         yield Problem(name, subject, finding.message, finding.advice, finding.level == FINDING_LEVEL_ERROR, **more)
 
 
-def _reported(subject: Any, symptom: Symptom, node: str, **more: Any) -> Problem:
-    return Problem(symptom.alert, subject, symptom.reason, symptom.advice, bool(symptom.severity), node=node, **more)
+def _reported(subject: Any, symptom: Symptom, node: str, excused: bool = False, **more: Any) -> Problem:
+    critical, excused = bool(symptom.severity), excused or symptom.near
+    return Problem(symptom.alert, subject, symptom.reason, symptom.advice, critical, excused, node=node, **more)
 
 
 def _host_causes(node_ids: Collection[str], *rules: str) -> list[Key]:
@@ -224,27 +224,20 @@ def _of_tasks(health: ServiceHealth, around: Surroundings) -> Iterator[Problem]:
         node = around.name_of(trouble.task.node_id) if trouble.task is not None else ""
         return Problem(name, service, trouble.message, trouble.advice, critical, task=trouble.task, node=node, **more)
 
-    hosts = _last_hosts(health)
-    planned = around.any_planned(hosts)
-    causes = _host_causes(hosts, names.HOST_UNHEALTHY)
+    planned, causes = _outside_causes(health, around) if health.unready or health.crashes else (False, [])
     if oom := health.oom_kill():
         yield problem(names.OOM_KILL, oom)
         causes += [(own, names.OOM_KILL)] if oom.task is health.crashes[-1] else []
     if loop := health.restart_loop():
-        yield problem(names.RESTART_LOOP, loop, causes=causes)
+        yield problem(names.RESTART_LOOP, loop, excused=planned, causes=causes)
         causes = [*causes, (own, names.RESTART_LOOP)]
     elif health.crashes:
         yield Problem(names.RESTART_LOOP, service, excused=True)
     if short := health.shortfall():
-        waited_for = [(each, name) for each in _awaited(health, around.store) for name in names.OF_SERVICES]
-        excused = planned or _is_starting(health)
-        yield problem(names.BELOW_REPLICAS, short, excused=excused, causes=[*causes, *waited_for])
+        yield problem(names.BELOW_REPLICAS, short, excused=planned or _is_starting(health), causes=causes)
     if stuck := health.stuck_rollout():
-        if service.rollout.state == objects.Rollout.STATE_GOING:
-            waited_for = [(each, name) for each in _awaited(health, around.store) for name in names.OF_SERVICES]
-            yield problem(names.ROLLOUT_STUCK, stuck, causes=[*causes, (own, names.BELOW_REPLICAS), *waited_for])
-        else:
-            yield problem(names.ROLLOUT_STUCK, stuck)
+        waits = service.rollout.state == objects.Rollout.STATE_GOING
+        yield problem(names.ROLLOUT_STUCK, stuck, causes=[*causes, (own, names.BELOW_REPLICAS)] if waits else [])
     if failed := health.failed_run():
         yield problem(names.JOB_FAILED, failed, causes=causes)
     elif service.runs and not service.runs[-1].outcome:  # whether it fails again is not known yet
@@ -258,16 +251,21 @@ def _last_hosts(health: ServiceHealth) -> set[str]:
     return set({task.slot: task.node_id for task in placed}.values())
 
 
-def _awaited(health: ServiceHealth, store: Store) -> list[str]:
-    """Ids of the services that it depends on, while one of them holds it back."""
-    service = health.service
-
-    def find(name: str) -> objects.Service | None:
-        return store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
-
-    if not waits_for(service, find, lambda service_id: store.table(objects.Task).by("service", service_id)):
-        return []
-    return [other.meta.id for each in service.spec.depends_on if (other := find(each.service)) is not None]
+def _outside_causes(health: ServiceHealth, around: Surroundings) -> tuple[bool, list[Key]]:
+    """The hosts of its missing tasks, and what it depends on if that is down. True if one of them is away on purpose."""
+    store, service = around.store, health.service
+    hosts, causes = _last_hosts(health), list[Key]()
+    for dependency in service.spec.depends_on:
+        other = store.table(objects.Service).unique("name", (service.meta.tenant, service.app, dependency.service))
+        if other is None:
+            continue
+        its = ServiceHealth(other, store.table(objects.Task).by("service", other.meta.id), around.now_unix_ms)
+        if its.is_down:
+            hosts |= _last_hosts(its)
+            causes += [(other.meta.id, name) for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
+        elif not any(map(assigned, health.unready)):  # it may be waiting for a migration
+            causes.append((other.meta.id, names.JOB_FAILED))
+    return around.any_planned(hosts), [*_host_causes(hosts, names.HOST_UNHEALTHY), *causes]
 
 
 def _is_starting(health: ServiceHealth) -> bool:
@@ -298,15 +296,15 @@ def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], around
             continue
         problem = _reported(service, symptom, around.name_of(node_id), task=task)
         if (rule := rules.get(symptom.alert)) is not None:
-            timing = names.timing_of(rule)
-            yield replace(problem, critical=bool(rule.severity), own_timing=timing, log_lines=symptom.log_lines)
+            yield replace(problem, critical=bool(rule.severity), rule=rule, log_lines=symptom.log_lines)
         elif symptom.alert == names.OOM_KILL:
             yield problem
         elif symptom.alert == names.ROUTE_FAILING and health.wanted:
+            planned, causes = _outside_causes(health, around)
             down = [each for each in known if health.is_down and each.name == names.BELOW_REPLICAS]
             yield replace(
                 problem,
                 task=next((task for task in health.tasks if task.status.ready), None),
-                excused=any(each.excused for each in down),
-                causes=[key for each in down for key in (*each.causes, each.key)],
+                excused=planned or any(each.excused for each in down),
+                causes=[*causes, *(each.key for each in down)],
             )

@@ -1,7 +1,7 @@
 """The problems that only a host can see, from a sample of its usage. Pure.
 
-Each ends at a mark that is further away than the one at which it begins. While it lasts it keeps its first words, so
-that the host has nothing new to report.
+A value just short of its threshold is reported too, as `near`, so that an alert ends further away than it began, also
+across restarts. A symptom keeps its first words while it lasts: the host then has nothing new to report.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
 from spec import alerts as names
 from spec.words import advice_in, bytes_text
 
-FREE_MARGIN = 0.8  # a disk that has been short of space is judged by this share of what is free
+FREE_MARGIN = 0.8  # a disk is near its threshold if it would reach it with this share of what is free
 USAGE_MARGIN = 0.9  # of a threshold
 
 _OF_CHECKS = {
@@ -40,13 +40,16 @@ class Seen:
 
 
 def symptoms_of(seen: Seen, before: Iterable[Symptom]) -> list[Symptom]:
-    """One for each rule and subject; the host's own first."""
-    found, lingering = _by_key(_judged(seen, margin=False)), _by_key(_judged(seen, margin=True))
+    """One for each rule and subject; the most important first."""
+    found = _by_key(_judged(seen, margin=False))
+    for key, near in _by_key(_judged(seen, margin=True)).items():
+        found.setdefault(key, Symptom(alert=near.alert, subject_id=near.subject_id, near=True))
     for old in before:
-        key = old.subject_id, old.alert
-        if (new := lingering.get(key)) is not None and found.get(key, old).severity <= old.severity:
-            found[key] = old if new.task_id == old.task_id else new
-    return [found[key] for key in sorted(found)][: names.SYMPTOMS_MAX]
+        new = found.get(key := (old.subject_id, old.alert))
+        same = new is not None and (new.near, new.severity, new.task_id) == (old.near, old.severity, old.task_id)
+        if same:
+            found[key] = old
+    return [found[key] for key in sorted(found, key=lambda key: (found[key].near, key))][: names.SYMPTOMS_MAX]
 
 
 def _by_key(symptoms: Iterable[Symptom]) -> dict[tuple[str, str], Symptom]:

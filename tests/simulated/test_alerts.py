@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from proto.alerts_pb2 import Alert
 from proto.maintenance_pb2 import Maintenance
 from tests.simulated.alerts import Watch
+from tests.simulated.volumes import Data, compose, image
 from tests.simulated.world.cluster import Cluster
 
 pytestmark = pytest.mark.usefixtures("image")
@@ -76,4 +79,32 @@ def test_new_leader_neither_repeats_nor_resolves(cluster: Cluster) -> None:
     cluster.sleep(120)
     assert [each.meta.name for each in watch.open] == ["disk-filling"]
     cluster["host-5"].kernel.system.disk_used_bytes = 80 << 30
+    watch.all_resolve()
+
+
+def test_what_depends_on_a_lost_host_is_explained_by_it(cluster: Cluster) -> None:
+    watch, home = Watch(cluster), cluster.followers()[0]
+    services = {
+        "db": {"volumes": ["data:/data"], "deploy": {"placement": {"constraints": [f"node.hostname == {home.name}"]}}},
+        "web": {"depends_on": ["db"], "deploy": {"placement": {"constraints": [f"node.hostname != {home.name}"]}}},
+    }
+    services = {name: {"image": "static-web:1", "init": True, **each} for name, each in services.items()}
+    cluster.deploy(json.dumps({"name": "shop", "services": services, "volumes": {"data": {}}}))
+    home.cut_power()
+    for _ in range(3):
+        cluster.sleep(5)
+        cluster.wait_serving("shop/web", 1)
+        cluster.container(cluster.serving("shop/web")[0]).kill(1)
+    assert watch.fires("restart-loop").explained_by == watch.fires("host-down").meta.id
+    assert watch.news == [("host-down", home.name)]
+
+
+def test_copy_that_lags(cluster: Cluster) -> None:
+    watch = Watch(cluster)
+    cluster.deploy(compose("shop", {"data": image("btrfs", copies=2, interval="30s")}))
+    data = Data(cluster, "shop/data")
+    cluster.wait_stored(lambda: len(data.copies) == 2, "it has its copies")
+    cluster.links.partition([data.home], [data.copies[0]])
+    assert watch.fires("copy-lagging").subject == "shop/data"
+    cluster.links.heal()
     watch.all_resolve()
