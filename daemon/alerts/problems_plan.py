@@ -17,7 +17,8 @@ from daemon.doctor.route_ca_findings_plan import route_ca_expiry
 from daemon.doctor.service_findings_plan import ServiceHealth, Trouble, start_period_ms
 from daemon.host import conditions
 from daemon.state.cordons import OPERATORS, cordons_of
-from daemon.state.tasks import age_key, alive, assigned, ended, wanted
+from daemon.state.services import volume_of
+from daemon.state.tasks import age_key, alive, assigned, ended, named_volumes, wanted
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Symptom
 from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
@@ -252,9 +253,15 @@ def _last_hosts(health: ServiceHealth) -> set[str]:
 
 
 def _outside_causes(health: ServiceHealth, around: Surroundings) -> tuple[bool, list[Key]]:
-    """The hosts of its missing tasks, and what it depends on if that is down. True if one of them is away on purpose."""
+    """The hosts and volumes of its missing tasks, and what it depends on if that is down. With whether one of these
+    hosts is away on purpose."""
     store, service = around.store, health.service
     hosts, causes = _last_hosts(health), list[Key]()
+    for task in (each for each in health.unready if each.status.state != objects.TASK_STATE_RUNNING):
+        for name in named_volumes(task.spec):
+            if (volume := volume_of(store, service.meta.tenant, service.app, task.spec, name)) is not None:
+                hosts.add(volume.node_id)
+                causes.append((volume.meta.id, names.VOLUME_FAILING))
     for dependency in service.spec.depends_on:
         other = store.table(objects.Service).unique("name", (service.meta.tenant, service.app, dependency.service))
         if other is None:
@@ -265,7 +272,9 @@ def _outside_causes(health: ServiceHealth, around: Surroundings) -> tuple[bool, 
             causes += [(other.meta.id, name) for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
         elif not any(map(assigned, health.unready)):  # it may be waiting for a migration
             causes.append((other.meta.id, names.JOB_FAILED))
-    return around.any_planned(hosts), [*_host_causes(hosts, names.HOST_UNHEALTHY), *causes]
+    broken = (node for node in filter(None, map(around.node, sorted(hosts))) if conditions.left_since_unix_ms(node))
+    causes += [(node.meta.id, names.HOST_UNHEALTHY) for node in broken]
+    return around.any_planned(hosts), [*_host_causes(hosts), *causes]
 
 
 def _is_starting(health: ServiceHealth) -> bool:

@@ -99,6 +99,7 @@ def test_what_depends_on_a_lost_host_is_explained_by_it(cluster: Cluster) -> Non
     assert watch.news == [("host-down", home.name)]
 
 
+@pytest.mark.release
 def test_copy_that_lags(cluster: Cluster) -> None:
     watch = Watch(cluster)
     cluster.deploy(compose("shop", {"data": image("btrfs", copies=2, interval="30s")}))
@@ -107,4 +108,53 @@ def test_copy_that_lags(cluster: Cluster) -> None:
     cluster.links.partition([data.home], [data.copies[0]])
     assert watch.fires("copy-lagging").subject == "shop/data"
     cluster.links.heal()
+    watch.all_resolve()
+
+
+@pytest.mark.release
+def test_host_that_comes_and_goes_is_one_alert(cluster: Cluster) -> None:
+    watch, host = Watch(cluster), cluster.followers()[0]
+    for _ in range(6):
+        host.cut_power()
+        cluster.sleep(28)
+        host.power_on()
+        cluster.sleep(4)
+    watch.all_resolve()
+    assert watch.news == [("host-down", host.name)]
+
+
+@pytest.mark.release
+def test_drains_restarts_and_a_power_cut_of_all_hosts_are_no_alert(cluster: Cluster) -> None:
+    watch = Watch(cluster)
+    cluster.deploy(APP % "host-1")
+    for host in cluster.hosts:
+        host.cut_power()
+    for host in cluster.hosts:
+        host.power_on()
+        cluster.sleep(55)
+    cluster["host-1"].stop_daemon()
+    cluster.sleep(170)
+    cluster.make_whole()
+    cluster.fairway("node", "drain", "host-3")
+    cluster["host-3"].cut_power()
+    cluster.sleep(170)
+    assert not watch.news
+    watch.fires("majority-at-risk")  # it stays away
+    assert watch.news == [("majority-at-risk", "simulated")]
+    cluster["host-3"].power_on()
+    watch.all_resolve()
+
+
+@pytest.mark.release
+def test_volume_on_a_failing_disk(cluster: Cluster) -> None:
+    watch = Watch(cluster)
+    cluster.deploy(compose("shop", {"data": image("ext4")}))
+    home = Data(cluster, "shop/data").home
+    home.cut_power()
+    home.disks.fail()
+    home.power_on()
+    watch.fires("volume-failing", "shop/data")
+    cluster.sleep(30)
+    assert len(watch.news) == 1
+    home.disks.repair()
     watch.all_resolve()

@@ -55,7 +55,9 @@ def test_default_alerts_of_services_fire_and_resolve(cluster: Cluster, monkeypat
     cluster.deploy(app(**sound), "--detach")
     cluster.sleep(5)
     broken = {
-        "crash": runs("echo password=hunter2 is wrong; sleep 2; exit 3", deploy={"update_config": {"order": "stop-first"}}),
+        "crash": runs(
+            "echo password=hunter2 is wrong; sleep 2; exit 3", deploy={"update_config": {"order": "stop-first"}}
+        ),
         "nowhere": {"deploy": NOWHERE | {"update_config": {"order": "stop-first"}}},
         "stuck": runs("exit 1", deploy=pausing, restart="no"),
         "job": sound["job"] | runs("echo no such table; exit 1"),
@@ -174,7 +176,12 @@ def test_alerts_of_disks_backups_and_maintenance(make_cluster: MakeCluster, tmp_
     passphrase.write_text("correct horse battery staple\n")
     cluster.fairway("maintenance", "abort")
     watch.all_resolve()
-    assert sorted(name for name, _ in watch.news) == ["backup-overdue", "disk-filling", "maintenance-stuck", "volume-filling"]
+    assert sorted(name for name, _ in watch.news) == [
+        "backup-overdue",
+        "disk-filling",
+        "maintenance-stuck",
+        "volume-filling",
+    ]
 
 
 def test_silences_end_and_need_the_right_role(cluster: Cluster) -> None:

@@ -257,6 +257,12 @@ services:
     image: shop-api
     networks: {default: null}
     x-fairway:
+      alerts:
+        rules:
+          - {name: busy, cpu: 150%, for: 10m}
+          - {name: large, memory: 400m}
+          - {name: panic, log: "(?i)panic", count: 3, within: 1m, severity: critical}
+        ignore: [restart-loop]
       http:
         port: 8000
         protocol: grpc

@@ -340,3 +340,21 @@
     - "volumes.c.x-fairway.lease: has no effect without copies"
     - "volumes.d.driver: needs driver_opts with the type nfs"
     - "services.web.volumes: the volume 'e' is a device; mount it below /dev, without a subpath"
+- web:
+    x-fairway:
+      alerts:
+        rules:
+          - {name: host-down, cpu: 80%}
+          - {name: both, cpu: 80%, log: x}
+          - {name: share, memory: 90%}
+          - {name: behind, log: "(?<=a)b"}
+          - {cpu: 80%, count: 2}
+        ignore: [host-down]
+  says:
+    - "services.web.x-fairway.alerts.rules[0].name: 'host-down' is the name of another alert"
+    - "services.web.x-fairway.alerts.rules[1]: needs exactly one of cpu, memory and log"
+    - "services.web.x-fairway.alerts.rules[2].memory: is a share of the limit"
+    - "services.web.x-fairway.alerts.rules[3].log: not a regular expression in RE2 syntax"
+    - "services.web.x-fairway.alerts.rules[4]: needs a name"
+    - "services.web.x-fairway.alerts.rules[4]: has count or within"
+    - "services.web.x-fairway.alerts.ignore[0]: 'host-down' is not below-replicas"

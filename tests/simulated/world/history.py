@@ -85,7 +85,7 @@ class _Log(logging.Handler):
             return
         who, message = process.name if process is not None else "", record.getMessage()
         self._lines.append((simulation.now_s, who, f"{record.levelname} {message}"))
-        if record.exc_info is not None:
+        if record.exc_info:
             simulation.fail(f"{who} logged an unexpected error: {message}", record.exc_info[1])
 
 
