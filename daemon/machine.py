@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
@@ -23,6 +23,7 @@ from daemon.rpc.server import port_server, unix_server
 from daemon.upgrade.versions import Versions
 from daemon.volumes.disks import Disks, holds_of
 from daemon.volumes.renewing import RenewalThread
+from daemon.web_page.process import serve_page
 from net.network import Network
 from net.overlay.floating import FloatingAddresses
 from net.probes.socket import OnNote
@@ -31,6 +32,7 @@ from net.proxy.proxy import Proxy
 from proto.process.clock import Clock
 from proto.process.grpc_trio import Portal
 from proto.process.sockets import Sockets
+from proto.web_page_pb2 import WebPageOrder
 from raft.member import Member
 from raft.settings import Peer, RaftSettings
 from runtime.runtime import Runtime
@@ -74,6 +76,9 @@ class Machine:
         """Blocking. Raises StorageFailure, OSError."""
         mount_memory(settings.folder, settings.user_id)
         return Proxy(settings)
+
+    async def serve_page(self, orders: AsyncIterable[WebPageOrder]) -> int:
+        return await serve_page(orders)
 
     def programs(self) -> Programs:
         return Programs(self._config.host.state_folder, self._config.host.run_folder)

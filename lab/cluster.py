@@ -39,7 +39,7 @@ from lab.layout import (
     lab_paths,
 )
 from lab.machine import check_machine, check_state_folder
-from lab.processes import ProcessMark, alive, kill_and_wait
+from lab.processes import ProcessMark, alive, kill_and_wait, mark
 from lab.record import ClientRecord, HostRecord, LabRecord
 
 Progress = Callable[[str], None]
@@ -384,6 +384,27 @@ class Lab:
             switch.configure(entry.holder, [f"route replace {pool} {nexthops}" for pool in CLUSTER_POOLS])
             return name
 
+    def serve_page(self) -> str:
+        """Starts `fairway ui`, which runs until the lab goes down. Returns its one-time link."""
+        host = next(filter(self.is_on, self.hosts()))
+        command = [str(hosts_on.program_folder() / "fairway"), "--socket", str(self.socket(host)), "ui", "--no-browser"]
+        log = self._paths.log(host, "ui")
+        reading, writing = os.pipe()
+        files = [
+            (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
+            (os.POSIX_SPAWN_DUP2, writing, 1),
+            (os.POSIX_SPAWN_OPEN, 2, str(log), os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600),
+        ]
+        with self._changing() as record, os.fdopen(reading) as output:
+            with os.fdopen(writing):
+                if record.page is not None:
+                    kill_and_wait(record.page)
+                record.page = mark(os.posix_spawn(command[0], command, os.environ, file_actions=files, setsid=True))
+            link = output.readline().strip()
+        if not link:
+            raise LabError(f"the web page does not start: {log.read_text().strip()}")
+        return link
+
     def down(self) -> None:
         """Removes everything: processes, namespaces, mounts, control groups, state. Safe to repeat."""
         with records.locked(self.name):
@@ -395,8 +416,8 @@ class Lab:
                     hosts_on.end_processes(entry.init)
             for client in record.clients.values():
                 kill_and_wait(client.holder)
-            if record.switch is not None:
-                kill_and_wait(record.switch)
+            for process in filter(None, (record.page, record.switch)):
+                kill_and_wait(process)
             for host in record.hosts:
                 disk.unmount(self._paths.disk(host))
             left = cgroups.remove(f"/fairway-lab-{record.name}")

@@ -43,6 +43,7 @@ class LabRecord:
     host_cpu_millis: int = 4000
     host_memory_bytes: int = 4 << 30
     switch: ProcessMark | None = None
+    page: ProcessMark | None = None  # `fairway ui`, on the machine's own loopback
     hosts: dict[str, HostRecord] = field(default_factory=dict)
     clients: dict[str, ClientRecord] = field(default_factory=dict)
     partition_count: int = 0  # bridges made for partitions since the last heal
@@ -78,7 +79,7 @@ def load(name: str) -> tuple[LabRecord, LabPaths]:
     except ValueError as error:
         raise LabError(f"{file} cannot be read ({error}); remove the lab: fairway lab down {name}") from None
     record = LabRecord(**value)
-    record.switch = _mark(value["switch"])
+    record.switch, record.page = _mark(value["switch"]), _mark(value.get("page"))
     record.hosts = {
         host: HostRecord(**{**entry, "init": _mark(entry["init"])}) for host, entry in value["hosts"].items()
     }
@@ -87,7 +88,7 @@ def load(name: str) -> tuple[LabRecord, LabPaths]:
         for client, entry in value["clients"].items()
     }
     if record.boot_id != boot_id():
-        record.switch = None
+        record.switch = record.page = None
         record.clients = {}
         for host_record in record.hosts.values():
             host_record.init = None

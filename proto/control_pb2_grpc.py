@@ -35,6 +35,7 @@ from proto import storage_pb2 as proto_dot_storage__pb2
 from proto import summaries_pb2 as proto_dot_summaries__pb2
 from proto import tenants_api_pb2 as proto_dot_tenants__api__pb2
 from proto import volume_data_pb2 as proto_dot_volume__data__pb2
+from proto import web_page_pb2 as proto_dot_web__page__pb2
 from proto import webhooks_pb2 as proto_dot_webhooks__pb2
 from proto import why_pb2 as proto_dot_why__pb2
 
@@ -1062,6 +1063,11 @@ class ControlStub:
                 request_serializer=proto_dot_route__ca__pb2.RotateRouteCaRequest.SerializeToString,
                 response_deserializer=proto_dot_route__ca__pb2.RouteCaReply.FromString,
                 _registered_method=True)
+        self.SetWebPage = channel.unary_unary(
+                '/fairway.v1.Control/SetWebPage',
+                request_serializer=proto_dot_web__page__pb2.SetWebPageRequest.SerializeToString,
+                response_deserializer=proto_dot_web__page__pb2.SetWebPageReply.FromString,
+                _registered_method=True)
         self.ReadTraffic = channel.unary_unary(
                 '/fairway.v1.Control/ReadTraffic',
                 request_serializer=proto_dot_http__pb2.ReadTrafficRequest.SerializeToString,
@@ -1769,6 +1775,12 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetWebPage(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ReadTraffic(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -2395,6 +2407,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RotateRouteCa,
                     request_deserializer=proto_dot_route__ca__pb2.RotateRouteCaRequest.FromString,
                     response_serializer=proto_dot_route__ca__pb2.RouteCaReply.SerializeToString,
+            ),
+            'SetWebPage': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetWebPage,
+                    request_deserializer=proto_dot_web__page__pb2.SetWebPageRequest.FromString,
+                    response_serializer=proto_dot_web__page__pb2.SetWebPageReply.SerializeToString,
             ),
             'ReadTraffic': grpc.unary_unary_rpc_method_handler(
                     servicer.ReadTraffic,
@@ -4918,6 +4935,33 @@ class Control:
             '/fairway.v1.Control/RotateRouteCa',
             proto_dot_route__ca__pb2.RotateRouteCaRequest.SerializeToString,
             proto_dot_route__ca__pb2.RouteCaReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetWebPage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/SetWebPage',
+            proto_dot_web__page__pb2.SetWebPageRequest.SerializeToString,
+            proto_dot_web__page__pb2.SetWebPageReply.FromString,
             options,
             channel_credentials,
             insecure,

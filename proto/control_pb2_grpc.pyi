@@ -40,6 +40,7 @@ from proto import storage_pb2 as _storage_pb2
 from proto import summaries_pb2 as _summaries_pb2
 from proto import tenants_api_pb2 as _tenants_api_pb2
 from proto import volume_data_pb2 as _volume_data_pb2
+from proto import web_page_pb2 as _web_page_pb2
 from proto import webhooks_pb2 as _webhooks_pb2
 from proto import why_pb2 as _why_pb2
 from proto.budgets_api_pb2 import ListQuotasReply as ListQuotasReply
@@ -479,6 +480,7 @@ class ControlStub:
     """HTTP routes, and the requests that all proxies have handled."""
     GetRouteCa: _grpc.UnaryUnaryMultiCallable[_route_ca_pb2.GetRouteCaRequest, _route_ca_pb2.RouteCaReply]
     RotateRouteCa: _grpc.UnaryUnaryMultiCallable[_route_ca_pb2.RotateRouteCaRequest, _route_ca_pb2.RouteCaReply]
+    SetWebPage: _grpc.UnaryUnaryMultiCallable[_web_page_pb2.SetWebPageRequest, _web_page_pb2.SetWebPageReply]
     ReadTraffic: _grpc.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]
     CreateFile: _grpc.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]
     """Secrets and configs. What is in a secret is never told."""
@@ -640,6 +642,7 @@ class ControlAsyncStub(ControlStub):
     """HTTP routes, and the requests that all proxies have handled."""
     GetRouteCa: _aio.UnaryUnaryMultiCallable[_route_ca_pb2.GetRouteCaRequest, _route_ca_pb2.RouteCaReply]  # type: ignore[assignment]
     RotateRouteCa: _aio.UnaryUnaryMultiCallable[_route_ca_pb2.RotateRouteCaRequest, _route_ca_pb2.RouteCaReply]  # type: ignore[assignment]
+    SetWebPage: _aio.UnaryUnaryMultiCallable[_web_page_pb2.SetWebPageRequest, _web_page_pb2.SetWebPageReply]  # type: ignore[assignment]
     ReadTraffic: _aio.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]  # type: ignore[assignment]
     CreateFile: _aio.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]  # type: ignore[assignment]
     """Secrets and configs. What is in a secret is never told."""
@@ -1326,6 +1329,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _route_ca_pb2.RotateRouteCaRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_route_ca_pb2.RouteCaReply, _abc.Awaitable[_route_ca_pb2.RouteCaReply]]: ...
+
+    @_abc_1.abstractmethod
+    def SetWebPage(
+        self,
+        request: _web_page_pb2.SetWebPageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_web_page_pb2.SetWebPageReply, _abc.Awaitable[_web_page_pb2.SetWebPageReply]]: ...
 
     @_abc_1.abstractmethod
     def ReadTraffic(

@@ -228,6 +228,7 @@ class Cluster(_message.Message):
     REVOCATION_KEY_SEALED_FIELD_NUMBER: _builtins.int
     AUDIT_AGE_MS_MAX_FIELD_NUMBER: _builtins.int
     AUDIT_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    WEB_PAGE_FIELD_NUMBER: _builtins.int
     ca_certificate_pem: _builtins.bytes
     """of the CA that signs"""
     ca_private_key_sealed: _builtins.bytes
@@ -268,6 +269,10 @@ class Cluster(_message.Message):
 
     @_builtins.property
     def rotation(self) -> _rotation_pb2.Rotation: ...
+    @_builtins.property
+    def web_page(self) -> Global___WebPage:
+        """absent: it has no route; needs feature level 7"""
+
     def __init__(
         self,
         *,
@@ -289,14 +294,44 @@ class Cluster(_message.Message):
         revocation_key_sealed: _builtins.bytes = ...,
         audit_age_ms_max: _builtins.int = ...,
         audit_bytes_max: _builtins.int = ...,
+        web_page: Global___WebPage | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "meta", b"meta", "network", b"network", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "rotation", b"rotation"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "meta", b"meta", "network", b"network", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "rotation", b"rotation", "web_page", b"web_page"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_age_ms_max", b"audit_age_ms_max", "audit_bytes_max", b"audit_bytes_max", "authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "revocation_key_sealed", b"revocation_key_sealed", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "strict", b"strict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_age_ms_max", b"audit_age_ms_max", "audit_bytes_max", b"audit_bytes_max", "authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "revocation_key_sealed", b"revocation_key_sealed", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "strict", b"strict", "web_page", b"web_page"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Cluster: _TypeAlias = Cluster  # noqa: Y015
+
+@_typing.final
+class WebPage(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HOST_FIELD_NUMBER: _builtins.int
+    ISSUER_FIELD_NUMBER: _builtins.int
+    ALLOW_FROM_FIELD_NUMBER: _builtins.int
+    host: _builtins.str
+    issuer: _builtins.str
+    """as in RouteTls"""
+    @_builtins.property
+    def allow_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """CIDRs; empty: all"""
+
+    def __init__(
+        self,
+        *,
+        host: _builtins.str = ...,
+        issuer: _builtins.str = ...,
+        allow_from: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_from", b"allow_from", "host", b"host", "issuer", b"issuer"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WebPage: _TypeAlias = WebPage  # noqa: Y015
 
 @_typing.final
 class EncryptionState(_message.Message):

@@ -20,6 +20,7 @@ class Page(enum.Enum):
     OPERATIONS = "operations"
     TROUBLESHOOTING = "troubleshooting"
     UPGRADE = "upgrade"
+    WEB = "web"
 
     def __str__(self) -> str:
         return str(_folder() / f"{self.value}.md")

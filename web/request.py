@@ -54,6 +54,7 @@ class Request:
         self.method: str = scope.get("method", "GET")
         self.path: str = scope["path"]
         self.query = dict(parse_qsl(scope["query_string"].decode("latin-1")))
+        self.subprotocols: list[str] = scope.get("subprotocols") or []
         self.has_begun = False  # the response
 
     def header(self, name: str) -> str:
@@ -92,7 +93,19 @@ class Request:
         await self.send({"type": "http.response.start", "status": status, "headers": listed})
 
     async def write(self, data: bytes, *, last: bool = False) -> None:
-        await self.send({"type": "http.response.body", "body": data, "more_body": not last})
+        await (self.end if last else self.send)({"type": "http.response.body", "body": data, "more_body": not last})
+
+    async def end(self, last: Event) -> None:
+        """hypercorn waits for room in the queue of what the client has sent, also if that was refused unread."""
+
+        async def discard() -> None:
+            while True:
+                await self.receive()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(discard)
+            await self.send(last)
+            nursery.cancel_scope.cancel()
 
     async def respond(self, status: int, headers: Headers, body: bytes = b"") -> None:
         await self.begin(status, headers if status in (204, 304) else {**headers, "content-length": str(len(body))})

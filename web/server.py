@@ -5,12 +5,18 @@ from __future__ import annotations
 import contextlib
 import logging
 import socket
+import ssl
 from collections.abc import Awaitable, Callable
 from typing import Any, cast
 
-import hypercorn.trio
+import h11
 import trio
+from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config
+from hypercorn.protocol.h11 import H11Protocol
+from hypercorn.trio.tcp_server import TCPServer
+from hypercorn.trio.worker_context import WorkerContext
+from hypercorn.typing import ConnectionState
 
 from web import connect, methods, pages, websocket
 from web.failure import Failure, denied, invalid
@@ -18,11 +24,13 @@ from web.files import CSS, Files
 from web.request import SHELL_HEADERS, Disconnected, Event, Request
 from web.site import Site
 
+logger = logging.getLogger(__name__)
+
 EXPIRY_INTERVAL_S = 30.0
-KEEP_ALIVE_S = 75.0
+KEEP_ALIVE_S = 330.0  # longer than the proxies keep a connection
 PING_INTERVAL_S = 25.0  # of WebSockets; proxies and balancers drop silent connections after a minute
 HEADER_BYTES_MAX = 128 << 10  # the cookies of all programs on localhost come along
-BACKLOG_CONNECTIONS = 512
+CONNECTIONS_MAX, BACKLOG_CONNECTIONS = 4096, 512
 
 
 class Gateway:
@@ -32,23 +40,20 @@ class Gateway:
     async def __call__(
         self, scope: Event, receive: Callable[[], Awaitable[Event]], send: Callable[[Event], Awaitable[None]]
     ) -> None:
-        if scope["type"] == "lifespan":
-            for _ in ("startup", "shutdown"):
-                await send({"type": f"{(await receive())['type']}.complete"})
-            return
         request = Request(scope, receive, send)
-        with contextlib.suppress(Disconnected):
+        with contextlib.suppress(Disconnected, h11.LocalProtocolError):  # hypercorn has refused it already
             try:
                 self._check_origin(request)
                 await (self._call(request) if request.path.startswith(methods.PREFIX) else self._page(request))
             except Failure as failure:
-                await (send({"type": "websocket.close"}) if request.is_websocket else request.refuse(failure))
+                await (request.end({"type": "websocket.close"}) if request.is_websocket else request.refuse(failure))
 
     def _check_origin(self, request: Request) -> None:
         """Other sites may link to the page, and nothing else. To a browser another port or subdomain is the same site,
         so the cookie's SameSite is not enough."""
         own, origin = self._site.origin(request.header("host").lower()), request.header("origin").lower()
-        foreign = origin not in ("", own) or request.header("sec-fetch-site") not in ("", "none", "same-origin")
+        said = request.header("sec-fetch-site")  # still right where a proxy in front has dropped the port from Host
+        foreign = said not in ("none", "same-origin") if said else origin not in ("", own)
         is_link = request.method == "GET" and request.header("sec-fetch-mode") == "navigate"
         if foreign and not is_link:
             raise denied("requests from other sites are not allowed")
@@ -82,22 +87,41 @@ class Gateway:
             await self._files.serve(request, "index.html")
 
 
-async def serve(site: Site, files: Files, listener: socket.socket) -> None:
+async def _stay_with_http1(*_: object) -> None:
+    """hypercorn has no setting against upgrades to HTTP/2, and a malformed one hangs its connection."""
+
+
+async def serve(site: Site, files: Files, listener: socket.socket, tls: ssl.SSLContext | None = None) -> None:
     """Until cancelled. Takes the socket over."""
+    H11Protocol._check_protocol = _stay_with_http1  # type: ignore[assignment,method-assign]
     config = Config()
-    config.bind = [f"fd://{listener.detach()}"]
-    config.backlog = BACKLOG_CONNECTIONS
-    config.errorlog = logging.getLogger(__name__)
+    config.errorlog = logger
     config.include_server_header = False
     config.keep_alive_timeout = KEEP_ALIVE_S
     config.h11_max_incomplete_size = HEADER_BYTES_MAX
     config.websocket_max_message_size = websocket.MESSAGE_BYTES_MAX
     config.websocket_ping_interval = PING_INTERVAL_S
-    try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(hypercorn.trio.serve, cast("Any", Gateway(site, files)), config)
+    app, context = ASGIWrapper(cast("Any", Gateway(site, files))), WorkerContext(None)
+    connections = trio.CapacityLimiter(CONNECTIONS_MAX)
+
+    async def connected(plain: trio.SocketStream) -> None:
+        """hypercorn's own loop has no limit, and ends the process for an error in one connection."""
+        if not connections.available_tokens:
+            return
+        stream: Any = trio.SSLStream(plain, tls, server_side=True, https_compatible=True) if tls else plain
+        try:
+            async with connections:
+                await TCPServer(app, config, context, ConnectionState({}), stream).run()
+        except* Exception:
+            logger.debug("a connection has failed", exc_info=True)
+
+    listener.listen(BACKLOG_CONNECTIONS)
+    accepting = trio.SocketListener(trio.socket.socket(fileno=listener.detach()))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.serve_listeners, connected, [accepting])
+        try:
             while True:
                 await trio.sleep(EXPIRY_INTERVAL_S)
                 site.expire()
-    finally:
-        site.close()
+        finally:
+            site.close()

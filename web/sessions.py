@@ -24,7 +24,7 @@ class Session:
     upstream: Upstream
     owner: str = ""  # the account
     key: str = field(default="", repr=False)  # that the page must send beside the cookie
-    on_end: Callable[[], None] = lambda: None
+    log_out: Callable[[], None] = lambda: None  # at its provider; blocks
     began_s: float = field(default_factory=now_s)
     used_s: float = field(default_factory=now_s)
 
@@ -33,7 +33,7 @@ class Sessions:
     """By a secret, of which only the hash is kept."""
 
     def __init__(self, age_s_max: float, idle_s_max: float) -> None:
-        self.age_s_max, self._idle_s_max = age_s_max, idle_s_max
+        self._age_s_max, self._idle_s_max = age_s_max, idle_s_max
         self._sessions: dict[bytes, Session] = {}
 
     def add(self, secret: str, session: Session) -> None:
@@ -70,12 +70,11 @@ class Sessions:
     def _is_over(self, session: Session) -> bool:
         if session.upstream.is_busy:
             session.used_s = now_s()
-        return now_s() - session.began_s > self.age_s_max or now_s() - session.used_s > self._idle_s_max
+        return now_s() - session.began_s > self._age_s_max or now_s() - session.used_s > self._idle_s_max
 
     def _end(self, digest: bytes) -> None:
         if (session := self._sessions.pop(digest, None)) is not None:
             session.upstream.close()
-            session.on_end()
 
 
 def _digest(secret: str) -> bytes:

@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import abc
+import contextlib
 import hmac
 import secrets
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
 
 import trio
 
 from proto.accounts_api_pb2 import GetCallerReply
+from proto.process.fair_slots import FairSlots
 from web.failure import exhausted, not_found, unauthenticated
 from web.methods import method_at
 from web.request import Request
 from web.sessions import Session, Sessions
-from web.upstream import Call, Connection, Upstream
+from web.upstream import Call, Connection, Upstream, in_thread
 
 BEARER_S_MAX, BEARER_IDLE_S_MAX = float("inf"), 300.0  # of the connection that is kept for a token
-SIGN_INS_AT_ONCE_MAX = 64
+SIGN_INS_AT_ONCE_MAX = 16  # each takes a connection to the join port
+WAITING_MAX, CLIENT_WAITING_MAX = 512, 64  # sign-ins
 SIGN_IN_S_MAX = 60.0
 _KEY_PROTOCOL = "key."
 
@@ -34,7 +38,8 @@ class Site(abc.ABC):
         """`with_token` raises Failure for a text that is no token."""
         self._sessions, self._with_token = sessions, with_token
         self._bearers = Sessions(BEARER_S_MAX, BEARER_IDLE_S_MAX)
-        self._signing_in = trio.CapacityLimiter(SIGN_INS_AT_ONCE_MAX)
+        self._signing_in = FairSlots(SIGN_INS_AT_ONCE_MAX)
+        self._waiting: Counter[str] = Counter()  # by client
         self._first_calls: dict[str, trio.Event] = {}  # by token
 
     @abc.abstractmethod
@@ -55,8 +60,11 @@ class Site(abc.ABC):
             await self.session_of(request)
             await request.respond_json(self.description())
         elif (request.method, request.path) == ("POST", "/auth/signout"):
-            self._sessions.end(request.cookie(self.cookie_name))
-            await request.respond(204, self.cookie("", 0))
+            session = self._sessions.find(secret := request.cookie(self.cookie_name))
+            self._sessions.end(secret)
+            if session is not None:
+                await in_thread(session.log_out)
+            await request.respond(204, self.cookie(""))
         elif not await self.sign_in(request):
             raise not_found("there is no such page")
 
@@ -64,9 +72,9 @@ class Site(abc.ABC):
         """Raises Failure."""
         scheme, _, token = request.header("authorization").partition(" ")
         if scheme.lower() == "bearer":
-            return await self._bearer(token.strip())
+            return await self._bearer(request, token.strip())
         session = self._sessions.find(request.cookie(self.cookie_name))
-        offered = (each for each in request.scope.get("subprotocols", ()) if each.startswith(_KEY_PROTOCOL))
+        offered = (each for each in request.subprotocols if each.startswith(_KEY_PROTOCOL))
         key = next(offered, "").removeprefix(_KEY_PROTOCOL) or request.header("fairway-key")
         if session is None or (session.key and not hmac.compare_digest(key.encode(), session.key.encode())):
             raise unauthenticated("sign in, or send a token as 'Authorization: Bearer TOKEN'")
@@ -80,38 +88,53 @@ class Site(abc.ABC):
         self._sessions.close()
         self._bearers.close()
 
-    def cookie(self, value: str, age_s: float, name: str = "") -> dict[str, str]:
-        return {"set-cookie": f"{name or self.cookie_name}={value}; Max-Age={age_s:.0f}; {self.cookie_flags}"}
+    def cookie(self, value: str, name: str = "") -> dict[str, str]:
+        """It lasts until the browser closes; an empty one is deleted."""
+        return {"set-cookie": f"{name or self.cookie_name}={value or '; Max-Age=0'}; {self.cookie_flags}"}
+
+    def client_of(self, request: Request) -> str:
+        return str(request.scope["client"][0])
 
     async def _begin(self, request: Request, session: Session, location: str) -> None:
         """Replaces the browser's session."""
         self._sessions.end(request.cookie(self.cookie_name))
         self._sessions.add(secret := new_secret(), session)
-        await request.respond(303, {"location": location, **self.cookie(secret, self._sessions.age_s_max)})
+        await request.respond(303, {"location": location, **self.cookie(secret)})
 
-    async def _bearer(self, token: str) -> Session:
+    async def _bearer(self, request: Request, token: str) -> Session:
         while (first := self._first_calls.get(token)) is not None:  # a script's parallel calls share one exchange
             await first.wait()
         if (session := self._bearers.find(token)) is None:
             self._first_calls[token] = trio.Event()
             try:
-                session = await self._verified(self._with_token(token))
+                session = await self._verified(request, self._with_token(token))
                 self._bearers.add(token, session)
             finally:
                 self._first_calls.pop(token).set()
         return session
 
-    async def _verified(self, connection: Connection) -> Session:
-        """The cluster says who this is. Raises Failure."""
-        if not self._signing_in.available_tokens:
+    @contextlib.asynccontextmanager
+    async def _turn(self, request: Request) -> AsyncIterator[None]:
+        """For what a stranger can make this process ask of the cluster. Raises Failure."""
+        client = self.client_of(request)
+        if self._waiting.total() >= WAITING_MAX or self._waiting[client] >= CLIENT_WAITING_MAX:
             raise exhausted("too many sign-ins at once; try again")
+        self._waiting[client] += 1
+        try:
+            async with self._signing_in.taken(client):
+                yield
+        finally:
+            self._waiting -= Counter([client])
+
+    async def _verified(self, request: Request, connection: Connection) -> Session:
+        """The cluster says who this is. Raises Failure."""
         session = Session(Upstream(connection))
 
         async def note(reply: bytes) -> None:
             session.owner = GetCallerReply.FromString(reply).actor
 
         try:
-            async with self._signing_in:
+            async with self._turn(request):
                 call = Call(method_at("/fairway.v1.Control/GetCaller"), timeout_s=SIGN_IN_S_MAX)
                 await session.upstream.call(call, b"", note)
         except BaseException:

@@ -20,6 +20,7 @@ from web.upstream import Call, Upstream
 PROTOCOL = "fairway.v1"
 MESSAGE_BYTES_MAX = 4 << 20
 QUEUED_MESSAGES_MAX = 8
+LINGER_S = 0.5  # closing while the client still sends resets the connection, which may lose the last message
 
 
 async def serve_websocket(request: Request, method: Method, upstream: Upstream) -> None:
@@ -45,16 +46,16 @@ async def serve_websocket(request: Request, method: Method, upstream: Upstream) 
     async def deliver(reply: bytes) -> None:
         await request.send({"type": "websocket.send", "bytes": reply})
 
+    failure = None
     with receiving:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(read)
             try:
                 await upstream.call(Call(method, request.query.get("tenant", "")), messages(), deliver)
-            except Failure as failure:
-                await _end(request, failure)
-            else:
-                await _end(request, None)
+            except Failure as error:
+                failure = error
             nursery.cancel_scope.cancel()
+    await _end(request, failure)
 
 
 async def refuse_websocket(request: Request, failure: Failure) -> None:
@@ -67,10 +68,13 @@ async def refuse_websocket(request: Request, failure: Failure) -> None:
 async def _accept(request: Request) -> None:
     request.has_begun = True
     await request.receive()
-    offered = PROTOCOL in request.scope["subprotocols"]
+    offered = PROTOCOL in request.subprotocols
     await request.send({"type": "websocket.accept", "subprotocol": PROTOCOL if offered else None})
 
 
 async def _end(request: Request, failure: Failure | None) -> None:
     await request.send({"type": "websocket.send", "text": end_of_stream(failure)})
-    await request.send({"type": "websocket.close", "code": 1000})
+    with trio.move_on_after(LINGER_S):
+        while (await request.receive())["type"] == "websocket.receive":
+            pass
+    await request.end({"type": "websocket.close", "code": 1000})

@@ -53,6 +53,7 @@ FAMILIES = {
     "net encryption": "manage the encryption of traffic between hosts",
     "net policy": "manage network policies",
     "route": "inspect HTTP routes",
+    "ui": "open the web page, or serve it to your team",
     "node": "manage nodes",
     "maintenance": "patch and reboot hosts without downtime",
     "maintenance schedule": "manage maintenance windows",

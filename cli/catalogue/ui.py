@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import Command, flag, option
+from cli.catalogue.command import OUTPUT, Command, flag, option, repeated
 
 UI: tuple[Command, ...] = (
     Command(
@@ -19,5 +19,41 @@ UI: tuple[Command, ...] = (
                 help="listen on this port of 127.0.0.1 (default 7480, or any free one)",
             ),
         ),
+    ),
+    Command(
+        "ui enable",
+        "cli.commands.ui.route:enable",
+        "Serve the web page at a host name, with sign-in by token or OIDC.",
+        (
+            "fairway ui enable fairway.example.com --tls letsencrypt",
+            "fairway ui enable fairway.internal --allow-from 10.0.0.0/8",
+        ),
+        (
+            option("hostname", metavar="HOSTNAME", help="a name that points at your hosts"),
+            option(
+                "--tls",
+                metavar="ISSUER",
+                default="",
+                help="cluster, letsencrypt or another issuer (default: as before, at first cluster)",
+            ),
+            repeated(
+                "--allow-from", metavar="CIDR", help="refuse other addresses; may be repeated; 'all' lifts the limit"
+            ),
+            OUTPUT,
+        ),
+    ),
+    Command(
+        "ui disable",
+        "cli.commands.ui.route:disable",
+        "Remove the web page's route, and end all its sessions.",
+        ("fairway ui disable",),
+        (OUTPUT,),
+    ),
+    Command(
+        "ui status",
+        "cli.commands.ui.route:status",
+        "Show where the web page is served, and what is wrong with it.",
+        ("fairway ui status",),
+        (OUTPUT,),
     ),
 )

@@ -18,15 +18,20 @@ SLOW_DOWN_SECONDS = 5  # section 3.5
 INTERVAL_SECONDS_MAX = 60  # of the back-off while the provider or the cluster does not answer
 
 
-def log_in(asked: str, link: Ticket, key: keys.PrivateKey) -> Result:
+def begin(asked: str, link: Ticket, key: keys.PrivateKey) -> tuple[OidcReply.Device, OidcStep]:
+    """What to show to the person, and the step that asks whether they have confirmed it."""
     verifier = secrets.token_urlsafe(32)
     challenge = base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest()).decode().rstrip("=")
     device = take_step(asked, link, OidcStep(code_challenge=challenge), key).require_done(asked).reply.device
+    return device, OidcStep(poll=OidcStep.Poll(device_code=device.device_code, code_verifier=verifier))
+
+
+def log_in(asked: str, link: Ticket, key: keys.PrivateKey) -> Result:
+    device, poll = begin(asked, link, key)
     print(f"Open {device.verification_uri_complete or device.verification_uri}", file=sys.stderr)
     print(
         f"and {'confirm' if device.verification_uri_complete else 'enter'} the code {device.user_code}", file=sys.stderr
     )
-    poll = OidcStep(poll=OidcStep.Poll(device_code=device.device_code, code_verifier=verifier))
     until_s, interval_s, pause_s = time.monotonic() + device.expires_in_s, device.interval_s, device.interval_s
     expired = problem = CommandFailed(asked, "the code expired before the login was confirmed", EXIT_TIMED_OUT)
     while time.monotonic() < until_s:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from cli import contexts
 from cli.credentials import ca_rotation
@@ -15,8 +15,14 @@ from cli.oidc import sessions
 from cli.transport import ssh
 from cli.transport.addresses import SOCKET_DEFAULT, host_port
 
-if TYPE_CHECKING:
-    from cli.credentials.token_session import TokenSession
+
+class Session(Protocol):
+    """Short-lived certificates that stay in memory."""
+
+    @property
+    def addresses(self) -> list[str]: ...
+
+    def current(self, *, outdated: bool = False) -> tuple[list[str], dict[str, bytes]]: ...
 
 
 @dataclass(frozen=True)
@@ -73,7 +79,7 @@ def _token_target(environment: Mapping[str, str]) -> Target:
     return session_target(session)
 
 
-def session_target(session: TokenSession) -> Target:
+def session_target(session: Session) -> Target:
     def refresh(target: Target, outdated: bool = False) -> Target:
         addresses, pem = session.current(outdated=outdated)
         return replace(target, addresses=addresses, pem=pem)

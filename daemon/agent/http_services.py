@@ -8,6 +8,7 @@ from daemon.host.view import HostView
 from daemon.state.tasks import ended
 from net.model import Mesh
 from net.proxy.model import mesh_port
+from net.proxy.web_page import WEB_PAGE, page_endpoints, page_frontends
 from proto.objects_pb2 import Endpoint, Frontend
 
 
@@ -18,17 +19,17 @@ class HttpServices:
         self.services: list[Frontend] = []  # of the apps that use the proxy
         self.members: dict[str, list[str]] = {}  # service id -> addresses of its tasks on this host
         self._current: list[Frontend] = []
-        self._counts_cluster_wide = False
-        self._version = -1
+        self._proxies_call_hosts = False
+        self._version = (-1, -1)
 
     def follow(self, view: HostView) -> None:
-        if self._version != view.version("frontend"):
-            self._version = view.version("frontend")
-            every = [item.frontend for _, item in view.items_of("frontend")]
+        if self._version != (version := (view.version("frontend"), view.version("cluster"))):
+            self._version = version
+            every = [item.frontend for _, item in view.items_of("frontend")] + page_frontends(view.cluster)
             apps = {(each.tenant, each.app) for each in every if each.HasField("http")}
             self._current = sorted((e for e in every if (e.tenant, e.app) in apps), key=lambda each: each.service_id)
-            self._counts_cluster_wide = any(
-                route.rate_limit.cluster_wide
+            self._proxies_call_hosts = any(
+                route.rate_limit.cluster_wide or each.service_id == WEB_PAGE
                 for each in self._current
                 for route in (*each.http.routes, each.http.mesh.calls)
             )
@@ -46,7 +47,7 @@ class HttpServices:
     def mesh(self, view: HostView) -> Mesh | None:
         """For the kernel."""
         if not self.members:
-            return Mesh() if self._counts_cluster_wide else None
+            return Mesh() if self._proxies_call_hosts else None
         targets = [each for each in self.services if mesh_port(each)]
         endpoints, ports = endpoints_of(view, targets), set()
         for each in targets:
@@ -60,6 +61,8 @@ def endpoints_of(view: HostView, services: Iterable[Frontend]) -> dict[str, list
     for _, item in view.items_of("endpoint") if found else ():
         if item.endpoint.service_id in found:
             found[item.endpoint.service_id].append(item.endpoint)
+    if WEB_PAGE in found:
+        found[WEB_PAGE] = page_endpoints(view.nodes)
     return found
 
 

@@ -96,6 +96,7 @@ from daemon.upgrade.fetching import PackageFetcher
 from daemon.volumes.importing import VolumeImports
 from daemon.volumes.metrics import volume_metrics
 from daemon.volumes.serving import VolumeServing
+from daemon.web_page.keeper import PageKeeper
 from daemon.webhooks.alerts import AlertSender
 from daemon.webhooks.events import AuditSender, WebhookSender
 from daemon.webhooks.heartbeat import Heartbeats
@@ -333,6 +334,8 @@ def routes(parts: Parts) -> Iterator[Feature]:
     )
     if (voter := parts.voter) is not None:
         yield Feature(leader_loops=IngressKeeper(voter).loops(), control_handlers=[ControlRoutes()])
+        page = PageKeeper(voter, parts.reports, parts.config.proxy.page_user_id, parts.machine.serve_page)
+        yield Feature(side_loops={"web page": page.run})
 
 
 def maintenance(parts: Parts) -> Iterator[Feature]:

@@ -13,7 +13,7 @@ from daemon.state.claims import outlives_host
 from daemon.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
 from daemon.state.draft import Draft
 from daemon.state.leases import leases_held_by
-from daemon.state.routes import serves_ingress
+from daemon.state.routes import routed_services, serves_ingress
 from daemon.state.task_steps import mark_lost
 from daemon.state.tasks import ended
 from daemon.state.tenants import name_in_cluster
@@ -120,7 +120,7 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
         message += f" Other hosts take over {_volumes(kept)}."
     if volumes := [each for each in volumes if each not in kept]:
         message += f" What it held of {_volumes(volumes)} is no longer in the cluster; they start empty on other hosts."
-    routes = (route for each in store.table(objects.Service) for route in each.spec.http.routes)
+    routes = (route for each in routed_services(store) for route in each.spec.http.routes)
     if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):
         message += " It had the keys of routes: issued certificates are replaced now; rotate your own and passwords."
     return message, builder

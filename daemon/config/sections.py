@@ -110,6 +110,9 @@ class ProxyConfig:
     user_id: int = _setting(
         1_900_019_711, check.between(1, 2_147_483_647), "UID and GID of the proxy. Nothing else may use them"
     )
+    page_user_id: int = _setting(
+        1_900_019_710, check.between(1, 2_147_483_647), "the same for the process of the web page on a voter"
+    )
     program: str = _setting(
         "", check.absolute_path_or_empty, "another build of Envoy, 1.40 or later; empty: Fairway's own"
     )

@@ -24,6 +24,7 @@ from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance
 from proto.storage_pb2 import VolumeProblem
 from proto.webhooks_pb2 import Webhook
+from spec.http.service import WEB_PAGE_CONDITION
 from spec.pages import Page
 from spec.volumes.storage import full_name
 from spec.words import in_tenant, names_text
@@ -369,6 +370,7 @@ _PAGES = {
     "device specification": Page.DEVICES,
     CPU: Page.OPERATIONS,
     PROXY: Page.INGRESS,
+    WEB_PAGE_CONDITION: Page.WEB,
     FAILING_ROUTES: Page.INGRESS,
     REBOOT_NEEDED: Page.MAINTENANCE,
     SECURITY_UPDATES: Page.MAINTENANCE,

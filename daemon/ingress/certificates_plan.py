@@ -7,6 +7,7 @@ from collections.abc import Callable
 from cryptography import x509
 
 from daemon.identity.certificates import validity_unix_ms
+from daemon.state.routes import routed_services
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate, Fault, Issuer
@@ -26,7 +27,7 @@ def wanted_certificates(store: Store) -> dict[str, tuple[str, str]]:
     """Host name -> issuer and tenant."""
     return {
         host: (route.tls.issuer, tenant_of(service))
-        for service in store.table(objects.Service)
+        for service in routed_services(store)
         if not service.removing
         for route in service.spec.http.routes
         if route.tls.issuer

@@ -16,7 +16,7 @@ from daemon.identity.identity import Identity
 from daemon.ingress.held_secrets import NAMES_AT_ONCE_MAX, Source
 from daemon.ingress.issuing import workload_identity
 from daemon.rpc.peers import Peers
-from daemon.state.routes import serves_ingress
+from daemon.state.routes import routed_services, serves_ingress
 from daemon.state.tasks import ended
 from net.proxy.model import INGRESS, SecretName, spiffe_id
 from proto import objects_pb2 as objects
@@ -52,7 +52,7 @@ def give_secrets(
     node = store.get(objects.Node, node_id)
     if node is None:
         raise Refused("who asks is not a host of this cluster", Kind.DENIED)
-    routed = [each.spec.http for each in store.table(objects.Service) if each.spec.http.routes and serves_ingress(node)]
+    routed = [each.spec.http for each in routed_services(store) if serves_ingress(node)]
     files = {file.file_id for http in routed for file in proxy_files(http)}
     hosts = {host for http in routed for route in http.routes for host in route.hosts}
     names = _identities(store, identity.cluster_id, node_id) | (

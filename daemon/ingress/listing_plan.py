@@ -5,6 +5,7 @@ from __future__ import annotations
 from daemon.ingress.route_names import RouteNames
 from daemon.state.endpoints import endpoint_of, frontend_of
 from net.proxy.table import Entry, certified_as, route_table, tls_of, withheld_names
+from net.proxy.web_page import WEB_PAGE, page_endpoints, page_frontends
 from proto import http_pb2 as http
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -52,11 +53,16 @@ def is_served_by_others(store: Store, host: str) -> bool:
 
 def _table(store: Store) -> dict[str, list[Entry]]:
     routed = (frontend_of(store, each) for each in store.table(objects.Service) if each.spec.http.routes)
-    return route_table(filter(None, routed))
+    clusters = store.table(objects.Cluster) if store is whole(store) else ()  # the page belongs to no tenant
+    return route_table([*filter(None, routed), *(each for one in clusters for each in page_frontends(one))])
 
 
 def _backends(store: Store, entry: Entry) -> list[http.BackendView]:
     route, found = entry.route, []
+    if entry.service.service_id == WEB_PAGE:
+        up = page_endpoints(each for each in store.table(objects.Node) if each.state != objects.NODE_STATE_DOWN)
+        addresses = [f"{each.address}:{entry.service.http.port}" for each in up]
+        return [http.BackendView(service=entry.service.service, weight=1, addresses=addresses)]
     own = http.RouteBackend(service=entry.service.service, port=route.port, weight=1)
     for backend in (route.backends or [own]) if forwards(route) else ():
         found.append(http.BackendView(service=backend.service, weight=backend.weight))

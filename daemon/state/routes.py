@@ -9,13 +9,24 @@ from daemon.state.domains import Domains
 from daemon.state.host_listeners import listener_at, program_of
 from daemon.state.route_ca import route_ca_problem
 from daemon.state.tenants import grant_hint, isolated_tenant, isolated_tenants
+from net.proxy.web_page import page_frontends
 from proto import objects_pb2 as objects
-from proto.http_pb2 import Issuer, Route
+from proto.http_pb2 import Http, Issuer, Route
 from raft.store import Store
 from raft.view import nameable, whole
+from spec.app import DEFAULT_TENANT
 from spec.http.matching import names_covering
 from spec.http.routes import CLUSTER_ISSUER, LETS_ENCRYPT, match_of
-from spec.http.service import ANY_HOST, INGRESS_LABEL, INGRESS_PORTS, PROXY_PROGRAM, hosts_of, route_name, tls_source
+from spec.http.service import (
+    ANY_HOST,
+    INGRESS_LABEL,
+    INGRESS_PORTS,
+    PROXY_PROGRAM,
+    WEB_PAGE_APP,
+    hosts_of,
+    route_name,
+    tls_source,
+)
 
 ROUTES_MAX = 10_000  # of the cluster, counted once for each host name
 Specs = Mapping[str, objects.ServiceSpec]
@@ -25,13 +36,40 @@ def serves_ingress(node: objects.Node) -> bool:
     return node.meta.labels.get(INGRESS_LABEL) != "false"
 
 
+def routed_services(store: Store) -> list[objects.Service]:
+    """The services that have routes, and Fairway's own page in the form of one."""
+    return [each for each in store.table(objects.Service) if each.spec.http.routes] + _page_services(store)
+
+
+def _page_services(store: Store) -> list[objects.Service]:
+    return [
+        objects.Service(
+            meta=objects.Meta(id=each.service_id, name=each.service, tenant=each.tenant),
+            app=each.app,
+            spec=objects.ServiceSpec(http=each.http),
+        )
+        for cluster in store.table(objects.Cluster)
+        for each in page_frontends(cluster)
+    ]
+
+
+def check_page_route(store: Store, route: Route) -> None:
+    """The page has its host name to itself: any other content there could act as its users. Raises Refused."""
+    host = route.hosts[0]
+    for other in whole(store).table(objects.Service):
+        if any(host in each.hosts for each in other.spec.http.routes):
+            raise Refused(f"{_name(store, other)} has a route for {host}; choose another name", Kind.CONFLICT)
+    spec = objects.ServiceSpec(http=Http(routes=[route]))
+    check_routes(store, DEFAULT_TENANT, WEB_PAGE_APP, {"ui": spec})
+
+
 def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app: bool = True) -> None:
     """`specs`: services of the app as they will be, by name. Raises Refused."""
     routes = any(spec.http.routes for spec in specs.values())
     publishing = next(_publishing(specs), "")
     if not routes and not publishing:
         return
-    everybody = whole(store).table(objects.Service)
+    everybody = [*whole(store).table(objects.Service), *_page_services(store)]
     others = [
         each
         for each in everybody
@@ -57,7 +95,7 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
 
 
 def _is_named(store: Store, service: objects.Service) -> bool:
-    return service.meta.id in nameable(store).table(objects.Service)
+    return service.app == WEB_PAGE_APP or service.meta.id in nameable(store).table(objects.Service)
 
 
 def _name(store: Store, service: objects.Service) -> str:
@@ -96,12 +134,15 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
             sources.update(dict.fromkeys(route.hosts if route.HasField("tls") else (), tls_source(route)))
             if other.meta.tenant != tenant:
                 (foreign if isolated.isdisjoint((tenant, other.meta.tenant)) else granted).update(hosts_of(route))
+    of_page = {host for each in others if each.app == WEB_PAGE_APP for host in each.spec.http.routes[0].hosts}
     above_foreign = {name for host in foreign for name in names_covering(host)[:-1]}
     for service in sorted(specs):
         for index, route in enumerate(specs[service].http.routes):
             where = f"route {service}/{route_name(route, index)}"
             _check_issuer(store, tenant, route, where)
             for host in hosts_of(route):
+                if host in of_page:
+                    raise Refused(f"{where}: {host} is the name of Fairway's web page", Kind.CONFLICT)
                 domains.check(route, host, where)
                 if host in granted or host in above_foreign or foreign.intersection(names_covering(host)) - {ANY_HOST}:
                     raise Refused(f"{where}: another tenant has routes for {host}", Kind.CONFLICT)

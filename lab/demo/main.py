@@ -47,7 +47,18 @@ def main(down: bool, keep: bool) -> int:
     if keep and finished:
         _look_around(screen)
     screen.finish()
+    if keep and finished and story.lab is not None and not _show_page(story.lab, screen):
+        return 1
     return 0 if finished and not story.shortcomings else 1
+
+
+def _show_page(lab: Lab, screen: Screen) -> bool:
+    try:
+        print(f"\nSee it in your browser (the link works once): {lab.serve_page()}")
+    except LabError as error:
+        screen.bad(str(error))
+        return False
+    return True
 
 
 def _show_logs(lab: Lab) -> None:
@@ -62,6 +73,7 @@ def _look_around(screen: Screen) -> None:
     fairway = str(hosts_on.program_folder() / "fairway")
     for words in (
         f'eval "$({fairway} lab env --name {NAME})"',
+        f"{fairway} ui",
         f"{fairway} node ls",
         f"{fairway} ps shop",
         f"{fairway} logs shop/web",

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from net.firewall.balancing import packed, port_key_bytes
 from net.firewall.chains import FIXED_SETS, port_key, rule
 from net.firewall.vouching import BEFORE_FILTERS, MARK
-from net.model import COUNTER_PORT, MESH_IN_PORT, MESH_OUT_PORT, Mesh
+from net.model import COUNTER_PORT, MESH_IN_PORT, MESH_OUT_PORT, WEB_PAGE_PORT, Mesh
 from net.nftables import expressions as nft
 from net.nftables.families import Family
 from net.nftables.ruleset import FORWARD, INPUT, OUTPUT, PREROUTING, Chain, Hook, Rule
@@ -65,7 +65,7 @@ def advance_mesh(mesh: Mesh | None, families: Sequence[Family], veths: str, tunn
 
 def _input(family: Family, veths: str, tunnel: str) -> Iterator[Rule]:
     let_in = MARK + nft.verdict(nft.ACCEPT)
-    for port in (MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT):
+    for port in (MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT, WEB_PAGE_PORT):
         to_proxy = family.to_own(port)
         if port == MESH_OUT_PORT:
             yield rule("members", to_proxy, nft.from_interface(veths), family.source_in("mesh_tasks"), let_in)

@@ -8,6 +8,7 @@ from net.model import COUNTER_PORT, MESH_IN_PORT
 from net.proxy.model import INGRESS, full_name, mesh_port, spiffe_id
 from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import Json, extension, seconds, socket_address, some, typed
+from net.proxy.web_page import WEB_PAGE
 from proto.http_pb2 import Http
 from proto.objects_pb2 import Endpoint, Frontend
 from spec.rollout import MILLION
@@ -31,9 +32,10 @@ def cluster_of(parts: Parts, target: Frontend, port: int = 0, caller: Frontend |
     name = f"{full_name(caller) if caller is not None else INGRESS}>{full_name(target)}/{port}"
     if name not in parts.clusters:
         meshed = port == mesh_port(target)
+        secured = meshed or target.service_id == WEB_PAGE  # tokens and cookies cross the network
         subsets = {"fallback_policy": "ANY_ENDPOINT", "subset_selectors": [{"keys": [CANARY]}]}
         parts.clusters[name] = {
-            **(_through_mesh(parts, name, target, caller) if meshed else _plain(name, http)),
+            **(_through_mesh(parts, name, target, caller) if secured else _plain(name, http)),
             "lb_policy": Http.Balance.Name(http.balance).removeprefix("BALANCE_"),
             "load_assignment": _assignment(parts, name, target, MESH_IN_PORT if meshed else port),
             "outlier_detection": _outliers(http),

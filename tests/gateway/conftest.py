@@ -22,7 +22,7 @@ API = "/fairway.v1.Control/"
 
 
 def browser(origin: str) -> httpx.Client:
-    return httpx.Client(base_url=origin, trust_env=False, timeout=30, verify=False)  # noqa: S501 - CAs are slow to load
+    return httpx.Client(base_url=origin, trust_env=False, timeout=30, verify=False)
 
 
 @dataclass
@@ -58,7 +58,7 @@ def running_ui(*arguments: str, **environment: str) -> Iterator[Ui]:
             yield Ui(ui, link)
             ui.terminate()
             assert ui.wait(30) == 0
-            assert ui.stderr.read().splitlines()[1:] == []
+            assert len((said := ui.stderr.read()).splitlines()) == 1, said
         finally:
             ui.kill()
 

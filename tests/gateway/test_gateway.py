@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import gzip
 import json
+import os
 import struct
 import threading
+from socket import SHUT_WR, create_connection
 
 import grpc
 import pytest
@@ -17,7 +19,8 @@ from proto import control_pb2 as control
 from proto.host_pb2 import ExecInput, ExecOutput, LogChunk
 from proto.rules.metadata import MISSING_RIGHT, REFUSAL_CODE, REVOKED, TENANT, TOO_FAST
 from tests.cli.control_server import stream_of
-from tests.gateway.conftest import API, browser
+from tests.gateway.conftest import API, browser, running_ui
+from web.files import FOLDER
 from web.methods import METHODS, REQUEST_BYTES_MAX
 from web.pages import next_path
 
@@ -255,3 +258,53 @@ def test_a_link_works_once(ui):
 def test_signing_in_leads_only_to_a_view(text):
     assert next_path(text) == "/"
     assert next_path("/\\x.example\r\n/ü?q=a%20b&r=1#x") == "/%5Cx.example%0D%0A/%C3%BC?q=a%20b&r=1"
+
+
+def test_a_proxy_that_drops_the_port_from_host_does_no_harm(server, page):
+    headers = {"host": "localhost", "origin": "http://localhost:9000", "sec-fetch-site": "same-origin"}
+    assert page.post(f"{API}GetCaller", json={}, headers=headers).status_code == 200
+
+
+UPGRADE = b"Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: " + b"A" * 22
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        b"GET /fairway.v1.Control/Exec HTTP/1.1\r\nHost: localhost\r\n" + UPGRADE + b"==\r\n\r\nx\n",
+        b"GET / HTTP/1.1\r\nHost: localhost\r\n" + UPGRADE + b"==\r\nSec-WebSocket-Protocol: \xff\r\n\r\n",
+        b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: h2c\r\nHTTP2-Settings: \xff\r\n\r\n",
+        b"\x16\x03\x01\x02\x00\r\n\r\n",
+        b"POST /fairway.v1.Control/ListApps HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n"
+        b"Connection: close\r\n\r\n" + b"1\r\nx\r\n" * 100 + b"0\r\n\r\n",
+    ],
+    ids=["data after an upgrade", "odd protocol", "odd settings", "TLS", "refused unread"],
+)
+def test_a_broken_request_ends_only_its_own_connection(server, ui, page, sent):
+    with create_connection(("127.0.0.1", page.base_url.port), 30) as connection, contextlib.suppress(ConnectionError):
+        connection.sendall(sent)
+        connection.shutdown(SHUT_WR)
+        while connection.recv(4096):
+            pass
+    assert page.post(f"{API}GetCaller", json={}).status_code == 200
+
+
+def test_files_are_served_with_their_policies(page):
+    index = page.get("/services/shop/web.v2", headers={"sec-fetch-site": "cross-site", "sec-fetch-mode": "navigate"})
+    assert index.content == (FOLDER / "index.html").read_bytes()
+    assert "unsafe" not in index.headers["content-security-policy"]
+    script = page.get("/static/app.js")
+    assert (script.headers["content-encoding"], script.content) == ("gzip", (FOLDER / "app.js").read_bytes())
+    assert page.get("/static/app.js", headers={"if-none-match": script.headers["etag"]}).status_code == 304
+    for path in ("/static/..%2Ffiles.py", "/static/%00", "/static/"):
+        assert page.get(path).status_code == 404
+
+
+def test_the_browser_gets_a_link_of_its_own(server, tmp_path):
+    os.mkfifo(opened := tmp_path / "opened")
+    (program := tmp_path / "browser").write_text(f'#!/bin/sh\necho "$1" > {opened}\n')
+    program.chmod(0o755)
+    with running_ui(FAIRWAY_SOCKET=str(server.socket), BROWSER=str(program)) as ui:
+        for link in (opened.read_text().strip(), ui.first_link):
+            with contextlib.closing(browser(ui.origin)) as client:
+                assert client.get(link).status_code == 303

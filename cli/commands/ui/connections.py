@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 import grpc
 
 from cli.connection import Cluster
+from cli.credentials.exchange import ExchangeRefused
 from cli.credentials.token_session import TokenSession
 from cli.failure import EXIT_UNREACHABLE, CommandFailed
 from cli.transport.targets import session_target
@@ -64,3 +65,14 @@ def with_token(voters: Sequence[VoterAddress], text: str) -> ClusterConnection:
 
 class _SentToken(TokenSession):
     variable = "token"
+
+    def current(self, *, outdated: bool = False) -> tuple[list[str], dict[str, bytes]]:
+        """Strangers may send tokens, so the voters' addresses stay out of the message."""
+        try:
+            return super().current(outdated=outdated)
+        except ExchangeRefused as refused:
+            raise CommandFailed("", refused.reply.error) from None
+        except CommandFailed as failure:
+            unreachable = failure.exit_code == EXIT_UNREACHABLE
+            problem = "no voter can check the token now" if unreachable else "the token is not of this cluster"
+            raise CommandFailed("", problem, failure.exit_code) from None

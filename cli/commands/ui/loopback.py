@@ -80,13 +80,16 @@ async def _serve(site: LoopbackSite, listener: socket.socket, caller: str, opens
 
 
 def _open_browser(site: LoopbackSite) -> None:
-    if sys.platform != "linux":
-        link = site.new_link()
-    elif any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")):
-        link = site.new_link({os.getuid(), int(os.environ.get("SUDO_UID") or os.getuid())})
-    else:  # a text browser would take the terminal
-        return
-    threading.Thread(target=webbrowser.open, args=(link,), daemon=True).start()
+    is_linux = sys.platform == "linux"
+    has_screen = not is_linux or any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))
+    runs_here = is_linux and "WSL_DISTRO_NAME" not in os.environ  # the browser, as a process that has a user
+    link = site.new_link({os.getuid(), int(os.environ.get("SUDO_UID") or os.getuid())} if runs_here else ())
+
+    def start() -> None:
+        if not has_screen or not webbrowser.open(link):  # without a screen, a text browser would take the terminal
+            print("No browser could be started; open the link yourself.", file=sys.stderr)
+
+    threading.Thread(target=start, daemon=True).start()
 
 
 def _print_links(site: LoopbackSite, token: trio.lowlevel.TrioToken) -> None:

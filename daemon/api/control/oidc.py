@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from copy import deepcopy
 
-from daemon.access.accounts import cluster_ticket, grant_warnings
+from daemon.access.accounts import grant_warnings
 from daemon.access.call import Call
 from daemon.access.level import require_access_level
 from daemon.errors import Kind, Refused
@@ -12,13 +12,12 @@ from daemon.identity.field_sealing import opened_field, seal_fields
 from daemon.identity.sealing import new_key
 from daemon.ids import new_id
 from daemon.oidc import providers_plan as plan
-from daemon.oidc.claims import PLATFORMS
 from daemon.oidc.issuer import Issuer
+from daemon.oidc.links import link_of
 from daemon.oidc.web import Web
 from proto import objects_pb2 as objects
 from proto import oidc_api_pb2 as api
-from proto.formats.envelopes import public_key_of
-from proto.oidc_pb2 import OidcLink, OidcProvider
+from proto.oidc_pb2 import OidcProvider
 from raft.schema import without_secrets
 from raft.store import Store
 from raft.transaction import TransactionBuilder
@@ -88,17 +87,9 @@ class ControlOidc:
 
 
 def _view(call: Call, provider: OidcProvider) -> api.ProviderView:
-    own = OidcLink(
-        provider=provider.meta.name,
-        kind=provider.kind,
-        audience=provider.audience if provider.kind in PLATFORMS else "",
-        public_key=public_key_of(opened_field(call.identity, provider, "sealed_session_key")),
-    )
-    link = cluster_ticket(call.store)
-    link.oidc.CopyFrom(own)
     return api.ProviderView(
         provider=without_secrets(provider),
         rules=plan.rules_of(call.store, provider),
-        link=link,
+        link=link_of(call.store, call.identity, provider),
         has_client_secret=bool(provider.sealed_client_secret),
     )

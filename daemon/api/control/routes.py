@@ -11,10 +11,12 @@ from daemon.ingress.listing_plan import is_served_by_others, list_routes
 from daemon.ingress.route_names import RouteNames
 from daemon.ingress.traffic import LOG_LINES_MAX
 from daemon.rpc.asking import ask_each
+from daemon.web_page.settings_plan import plan_web_page
 from proto import http_pb2 as http
 from proto import objects_pb2 as objects
 from proto.process.grpc_trio import call as answered
 from proto.route_ca_pb2 import GetRouteCaRequest, RotateRouteCaRequest, RouteCaReply
+from proto.web_page_pb2 import SetWebPageReply, SetWebPageRequest
 
 HOST_S_MAX = 5.0
 HOST_CHARACTERS_MAX = 253
@@ -37,6 +39,10 @@ class ControlRoutes:
             lambda store, now, new_id: (route_ca.plan_rotation(store, call.identity, request, now, new_id), None)
         )
         return route_ca.describe(call.store)
+
+    async def set_web_page(self, request: SetWebPageRequest, call: Call) -> SetWebPageReply:
+        await call.change(lambda store: plan_web_page(store, request))
+        return SetWebPageReply()
 
     async def read_traffic(self, request: http.ReadTrafficRequest, call: Call) -> http.ReadTrafficReply:
         if request.log_lines > LOG_LINES_MAX:

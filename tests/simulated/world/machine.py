@@ -58,6 +58,10 @@ class SimulatedMachine:
         self._host.simulation.fail("routes and the mesh need Envoy, which is not simulated")
         raise NotImplementedError("Envoy is not simulated")
 
+    async def serve_page(self, _orders: object) -> NoReturn:
+        self._host.simulation.fail("the web page needs Envoy, which is not simulated")
+        raise NotImplementedError("the web page is not simulated")
+
     def programs(self) -> SimulatedPrograms:
         return SimulatedPrograms(self._host)
 

@@ -1,0 +1,75 @@
+"""A login at an OIDC provider, for a session of the page. Key, certificate and refresh token stay in memory."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Callable
+
+from cli.commands.ui.connections import ClusterConnection, as_failures
+from cli.connection import Cluster
+from cli.credentials.exchange import Answer
+from cli.failure import EXIT_UNREACHABLE, CommandFailed
+from cli.oidc import device_flow
+from cli.oidc.steps import take_step
+from cli.transport.targets import session_target
+from proto.accounts_api_pb2 import Ticket
+from proto.formats import keys
+from proto.oidc_pb2 import OidcReply, OidcSession, OidcStep
+
+
+class BrowserLogin:
+    """A web.team.Login, and then the source of its certificates."""
+
+    def __init__(self, link: Callable[[], Ticket]) -> None:
+        """`link`: the provider's, with the voters and the CA of the moment. Raises Failure."""
+        self._link, self._key = link, keys.new_private_key()
+        with as_failures():
+            device, self._poll = device_flow.begin("", link(), self._key)
+        self.url, self.code = device.verification_uri_complete or device.verification_uri, device.user_code
+        self.interval_s = device.interval_s
+        self.addresses: list[str] = []
+        self._answer: Answer | None = None
+        self._answered_s = 0.0
+        self._session: OidcSession | None = None
+        self._lock = threading.Lock()
+
+    def poll(self) -> ClusterConnection | None:
+        with as_failures():
+            try:
+                self._take(self._poll)
+            except CommandFailed as failure:
+                if failure.exit_code != EXIT_UNREACHABLE:
+                    raise
+        return ClusterConnection(Cluster(session_target(self))) if self._answer is not None else None
+
+    def current(self, *, outdated: bool = False) -> tuple[list[str], dict[str, bytes]]:
+        """Refreshed from half of the certificate's lifetime on, as a context is. Raises CommandFailed."""
+        with self._lock:
+            assert self._answer is not None
+            used_share = (time.time_ns() / 1e9 - self._answered_s) * 1000 / self._answer.reply.credential.valid_ms
+            if outdated or used_share > 0.5:
+                try:
+                    if self._session is None:
+                        raise CommandFailed("", "the login has expired, and its provider gave no refresh token")
+                    self._take(OidcStep(refresh=self._session))
+                except CommandFailed:
+                    if outdated or used_share >= 1:
+                        raise
+            return self._answer.addresses, self._answer.pem(self._key)
+
+    def log_out(self) -> None:
+        with self._lock, contextlib.suppress(CommandFailed):
+            if self._session is not None:
+                take_step("", self._link(), OidcStep(logout=self._session), self._key, patient=False)
+
+    def _take(self, step: OidcStep) -> None:
+        result = take_step("", self._link(), step, self._key)
+        if result.reply.HasField("session"):
+            self._session = result.reply.session
+        if result.reply.outcome == OidcReply.OUTCOME_SLOW_DOWN:
+            self.interval_s += device_flow.SLOW_DOWN_SECONDS
+        elif result.reply.outcome != OidcReply.OUTCOME_PENDING:
+            self._answer, self._answered_s = result.require_done("").answer, time.time_ns() / 1e9
+            self.addresses = self._answer.addresses

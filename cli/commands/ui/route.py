@@ -1,0 +1,82 @@
+"""`fairway ui enable`, `disable` and `status`: the page behind a route."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any
+
+from cli.connection import Cluster, connect
+from cli.failure import EXIT_OK
+from cli.feature_level import MONITORING_LEVEL, require_level
+from cli.printing import output
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.http_pb2 import ListRoutesRequest
+from proto.nodes_pb2 import WebPage
+from proto.web_page_pb2 import SetWebPageRequest
+from spec.http.routes import CLUSTER_ISSUER
+from spec.http.service import WEB_PAGE_CONDITION
+
+
+def enable(options: argparse.Namespace) -> int:
+    """Options that are left out keep their values, so that a new name does not open the page to all addresses."""
+    cluster, asked = connect(options, all_tenants=True), "enable the web page"
+    require_level(cluster, asked, MONITORING_LEVEL, "web pages behind a route")
+    before = cluster.read(asked).GetCluster(control.GetClusterRequest()).cluster.web_page
+    allowed = [] if options.allow_from == ["all"] else options.allow_from or before.allow_from
+    page = WebPage(host=options.hostname, issuer=options.tls or before.issuer, allow_from=allowed)
+    cluster.ask(asked, repeatable=True).SetWebPage(SetWebPageRequest(page=page))
+    state = _state(cluster, asked)
+    if options.output == "json":
+        output.print_json(state)
+        return EXIT_OK
+    print(f"The web page is at {state['url']}. Point that name at any of your hosts.")
+    if state["tls"] == CLUSTER_ISSUER:
+        print("Browsers must trust the CA that `fairway route ca` prints. For a public name, use --tls letsencrypt.")
+    return EXIT_OK
+
+
+def disable(options: argparse.Namespace) -> int:
+    cluster, asked = connect(options, all_tenants=True), "disable the web page"
+    cluster.ask(asked, repeatable=True).SetWebPage(SetWebPageRequest())
+    return _show(options, _state(cluster, asked))
+
+
+def status(options: argparse.Namespace) -> int:
+    return _show(options, _state(connect(options, all_tenants=True), "show the web page's state"))
+
+
+def _show(options: argparse.Namespace, state: dict[str, Any]) -> int:
+    if options.output == "json":
+        output.print_json(state)
+    elif not state["enabled"]:
+        print("The web page has no route. `fairway ui` serves it on this machine.")
+    else:
+        print(f"URL:          {state['url']}")
+        print(f"Certificate:  {state['tls']}")
+        print(f"Allowed from: {', '.join(state['allow_from']) or 'all addresses'}")
+        print(f"Served by:    {', '.join(state['voters']) or 'no voter'}")
+        for problem in state["problems"]:
+            print(f"Problem:      {problem}")
+    return EXIT_OK
+
+
+def _state(cluster: Cluster, asked: str) -> dict[str, Any]:
+    page = cluster.read(asked).GetCluster(control.GetClusterRequest()).cluster.web_page
+    voters, problems = [], []
+    if page.host:
+        routes = cluster.read(asked).ListRoutes(ListRoutesRequest()).routes
+        problems += [each.problem for each in routes if each.host == page.host and each.problem]
+        for node in (each.node for each in cluster.read(asked).ListNodes(control.ListNodesRequest()).nodes):
+            own = [f"{node.meta.name}: {each.message}" for each in node.conditions if each.kind == WEB_PAGE_CONDITION]
+            if node.role == objects.NODE_ROLE_VOTER and node.state != objects.NODE_STATE_DOWN:
+                voters += [] if own else [node.meta.name]
+                problems += own
+    return {
+        "enabled": bool(page.host),
+        "url": page.host and f"https://{page.host}/",
+        "tls": page.issuer,
+        "allow_from": list(page.allow_from),
+        "voters": sorted(voters),
+        "problems": problems,
+    }

@@ -1,0 +1,106 @@
+"""The process that a voter starts for `fairway ui enable`. daemon/web_page/process.py is the other end."""
+
+from __future__ import annotations
+
+import encodings.idna  # noqa: F401 - this and the next are loaded on first use, when the files may be out of reach
+import logging
+import os
+import resource
+import socket
+import ssl
+import sys
+import threading
+from functools import partial
+
+import cryptography.hazmat.backends.openssl.backend  # noqa: F401
+import trio
+
+from cli.commands.ui.connections import ClusterConnection, with_token
+from cli.commands.ui.logins import BrowserLogin
+from cli.failure import CommandFailed
+from proto.accounts_api_pb2 import Ticket
+from proto.web_page_pb2 import WebPageOrder
+from web import server
+from web.files import Files
+from web.team import TeamSite
+
+IP_FREEBIND = 15  # of Linux: the tunnel's address may come later
+OPEN_FILES_MAX = 16_384
+
+
+class _Credentials:
+    """A web.team.Credentials, by the latest order."""
+
+    def __init__(self, order: WebPageOrder) -> None:
+        self.order = order
+
+    @property
+    def cluster_name(self) -> str:
+        return self.order.cluster_name
+
+    @property
+    def providers(self) -> list[str]:
+        return [each.oidc.provider for each in self.order.logins]
+
+    def with_token(self, text: str) -> ClusterConnection:
+        return with_token(self.order.voters, text)
+
+    def begin_login(self, provider: str) -> BrowserLogin:
+        return BrowserLogin(partial(self._link, provider))
+
+    def _link(self, provider: str) -> Ticket:
+        for link in self.order.logins:
+            if link.oidc.provider == provider:
+                return Ticket(addresses=self.order.voters, ca_sha256=link.ca_sha256, oidc=link.oidc)
+        raise CommandFailed("", "the cluster has no such provider")
+
+
+def main() -> None:
+    logging.basicConfig(format="fairway-ui: %(message)s")
+    order, files, tls = _next_order(), Files(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.minimum_version = ssl.TLSVersion.TLSv1_3
+    _give_up_root(order.user_id)
+    _load_identity(tls, order.identity_pem)
+    listener = socket.socket()
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    listener.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+    try:
+        listener.bind((order.address, order.port))
+    except OSError as error:
+        sys.exit(f"fairway-ui: cannot listen on {order.address}:{order.port}: {error.strerror}")
+    credentials = _Credentials(order)
+
+    def follow(token: trio.lowlevel.TrioToken) -> None:
+        while True:
+            credentials.order = _next_order()
+            token.run_sync_soon(_load_identity, tls, credentials.order.identity_pem)
+
+    async def serve() -> None:
+        threading.Thread(target=follow, args=(trio.lowlevel.current_trio_token(),), daemon=True).start()
+        await server.serve(TeamSite(order.host, credentials), files, listener, tls)
+
+    trio.run(serve)
+
+
+def _next_order() -> WebPageOrder:
+    if not (line := sys.stdin.readline()).endswith("\n"):
+        os._exit(0)  # the daemon has ended
+    return WebPageOrder.FromString(bytes.fromhex(line))
+
+
+def _give_up_root(user_id: int) -> None:
+    """A process that has changed its user also dumps no core, and cannot be traced by that user."""
+    with open("/proc/self/oom_score_adj", "w") as file:  # noqa: PTH123
+        file.write("0")  # the daemon's protection is inherited
+    files_max = min(OPEN_FILES_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    os.setgroups([])
+    os.setresgid(user_id, user_id, user_id)
+    os.setresuid(user_id, user_id, user_id)
+
+
+def _load_identity(tls: ssl.SSLContext, pem: bytes) -> None:
+    """The module ssl reads keys only from files."""
+    with os.fdopen(os.memfd_create("identity"), "wb", 0) as file:
+        file.write(pem)
+        tls.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

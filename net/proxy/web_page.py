@@ -1,0 +1,37 @@
+"""Fairway's web page as the proxies see it: a service with one route, whose tasks are processes on the voters. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from net.model import WEB_PAGE_PORT
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Http, Route, RouteTls
+from spec.app import DEFAULT_TENANT
+from spec.http.routes import CLUSTER_ISSUER, DAY_MS
+from spec.http.service import WEB_PAGE_APP
+
+WEB_PAGE = "web-page"  # in place of a service's id
+HSTS_S = 30 * 86_400
+
+
+def page_frontends(cluster: objects.Cluster | None) -> list[objects.Frontend]:
+    """One, or none."""
+    if cluster is None or not cluster.web_page.host:
+        return []
+    page = cluster.web_page
+    route = Route(hosts=[page.host], tls=RouteTls(issuer=page.issuer), allow_from=page.allow_from)
+    route.idle_timeout_ms, route.access_log = DAY_MS, True  # a followed log may be silent for long
+    if page.issuer != CLUSTER_ISSUER:  # else a browser that lacks the CA could not be told to go on
+        route.response_headers.set["strict-transport-security"] = f"max-age={HSTS_S}"
+    http = Http(port=WEB_PAGE_PORT, routes=[route], sticky_cookie="fairway-voter")  # a session is on one voter
+    return [objects.Frontend(service_id=WEB_PAGE, tenant=DEFAULT_TENANT, app=WEB_PAGE_APP, service="ui", http=http)]
+
+
+def page_endpoints(nodes: Iterable[objects.Node]) -> list[objects.Endpoint]:
+    """Hosts do not know which voter is down: a proxy that cannot connect tries another."""
+    return [
+        objects.Endpoint(service_id=WEB_PAGE, node_id=each.meta.id, address=each.network.tunnel_address, ready=True)
+        for each in sorted(nodes, key=lambda each: each.meta.id)
+        if each.role == objects.NODE_ROLE_VOTER and each.network.tunnel_address
+    ]

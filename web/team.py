@@ -1,0 +1,148 @@
+"""The page behind a route. People sign in with a token or by OIDC; the process has no rights of its own."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Protocol
+from urllib.parse import parse_qsl, urlencode
+
+from web import pages
+from web.failure import Failure, invalid, unauthenticated
+from web.request import Request
+from web.sessions import Sessions, now_s
+from web.site import Site, new_secret
+from web.upstream import Connection, in_thread
+
+SESSION_S_MAX, IDLE_S_MAX = 12 * 3600.0, 2 * 3600.0
+FORM_BYTES_MAX = 32 << 10
+LOGINS_MAX = 1000  # that wait for their confirmation
+LOGIN_S_MAX = 900.0
+_WAIT = "/auth/wait"
+_LOGIN_COOKIE = "__Host-fairway-login"
+
+
+class Login(Protocol):
+    """A device authorization (RFC 8628), as `fairway auth login` makes it. The methods block."""
+
+    url: str
+    code: str
+    interval_s: int
+
+    def poll(self) -> Connection | None:
+        """None until it is confirmed. Raises Failure."""
+
+    def log_out(self) -> None: ...
+
+
+class Credentials(Protocol):
+    @property
+    def cluster_name(self) -> str: ...
+
+    @property
+    def providers(self) -> Sequence[str]: ...
+
+    def with_token(self, text: str) -> Connection:
+        """Raises Failure."""
+
+    def begin_login(self, provider: str) -> Login:
+        """Blocks. Raises Failure."""
+
+
+@dataclass
+class _Pending:
+    login: Login
+    provider: str
+    client: str
+    began_s: float = field(default_factory=now_s)
+    polled_s: float = field(default_factory=now_s)
+    is_polling: bool = False
+
+
+class TeamSite(Site):
+    cookie_name = "__Host-fairway"  # with this prefix no other subdomain can set it
+    cookie_flags = f"{Site.cookie_flags}; Secure"
+
+    def __init__(self, host: str, credentials: Credentials) -> None:
+        super().__init__(Sessions(SESSION_S_MAX, IDLE_S_MAX), credentials.with_token)
+        self._host, self._credentials = host, credentials
+        self._pending: dict[str, _Pending] = {}
+
+    def origin(self, host: str) -> str:
+        if host.partition(":")[0] != self._host:  # a balancer in front may have another port
+            raise invalid("this page has another host name", status=421)
+        return f"https://{host}"
+
+    def client_of(self, request: Request) -> str:
+        return request.header("x-real-ip")  # set by the proxy
+
+    def description(self) -> dict[str, str]:
+        return {"mode": "team", "context": self._credentials.cluster_name}
+
+    async def sign_in(self, request: Request) -> bool:
+        then = pages.next_path(request.query.get("next", ""))
+        try:
+            if (request.method, request.path) == ("GET", pages.SIGN_IN):
+                await pages.show(request, pages.choices(self._credentials.providers, then))
+            elif (request.method, request.path) == ("POST", pages.SIGN_IN):
+                form = dict(parse_qsl((await request.body(FORM_BYTES_MAX)).decode("latin-1")))
+                then = pages.next_path(form.get("next", ""))
+                await self._submit(request, form, then)
+            elif (request.method, request.path) == ("GET", _WAIT):
+                await self._wait(request, then)
+            else:
+                return False
+        except Failure as failure:
+            choices = pages.choices(self._credentials.providers, then)
+            await pages.show(request, choices, str(failure), 403 if failure.status == 401 else failure.status)
+        return True
+
+    async def _submit(self, request: Request, form: dict[str, str], then: str) -> None:
+        if "provider" not in form:
+            await self._begin(request, await self._verified(request, self._with_token(form.get("token", ""))), then)
+            return
+        provider, secret = form["provider"], request.cookie(_LOGIN_COOKIE)
+        self._make_room()
+        if secret not in self._pending or self._pending[secret].provider != provider:  # else another tab has begun
+            async with self._turn(request):
+                login = await in_thread(self._credentials.begin_login, provider)
+            self._pending[secret := new_secret()] = _Pending(login, provider, self.client_of(request))
+        location = f"{_WAIT}?{urlencode({'next': then})}"
+        await request.respond(303, {"location": location, **self.cookie(secret, _LOGIN_COOKIE)})
+
+    async def _wait(self, request: Request, then: str) -> None:
+        """The browser asks again and again; only that makes this process ask the provider."""
+        secret = request.cookie(_LOGIN_COOKIE)
+        pending = self._pending.get(secret)
+        if pending is None and self._sessions.find(request.cookie(self.cookie_name)) is not None:
+            await request.respond(303, {"location": then})  # another tab has finished
+            return
+        if pending is None or now_s() - pending.began_s > LOGIN_S_MAX:
+            raise unauthenticated("the login was not confirmed in time; begin again")
+        login = pending.login
+        if now_s() - pending.polled_s >= login.interval_s and not pending.is_polling:
+            pending.is_polling, waits = True, False
+            try:
+                async with self._turn(request):
+                    connection = await in_thread(login.poll)
+                if connection is not None:
+                    session = await self._verified(request, connection)
+                    session.log_out = login.log_out
+                    await self._begin(request, session, then)
+                    return
+                waits = True
+            finally:
+                pending.is_polling, pending.polled_s = False, now_s()
+                if not waits:
+                    self._pending.pop(secret, None)
+        wait_s = max(1, math.ceil(pending.polled_s + login.interval_s - now_s()))
+        await pages.show(request, pages.confirmation(login.url, login.code), headers={"refresh": str(wait_s)})
+
+    def _make_room(self) -> None:
+        """At the cost of the address that has begun the most."""
+        self._pending = {key: each for key, each in self._pending.items() if now_s() - each.began_s < LOGIN_S_MAX}
+        if len(self._pending) >= LOGINS_MAX:
+            counts = Counter(each.client for each in self._pending.values())
+            del self._pending[max(self._pending, key=lambda key: counts[self._pending[key].client])]
