@@ -53,7 +53,7 @@ def headers_in(text: str) -> dict[str, str]:
 
 
 def content_type(template: str, headers: Mapping[str, str]) -> str:
-    return headers.get("content-type") or (JSON if re.match(r'(\[\s*)?\{\s*("|\{\{)', template) else TEXT)
+    return headers.get("content-type") or (JSON if re.match(r'\[\s*"|(\[\s*)?\{\s*("|\}|\{\{)', template) else TEXT)
 
 
 def filled(template: str, headers: Mapping[str, str], values: Placeholders) -> str:

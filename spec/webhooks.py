@@ -28,7 +28,7 @@ ALERTS_LEVEL = 7  # see raft/features.py
 TYPES = Choice({name.removeprefix("TYPE_").lower(): number for name, number in Webhook.Type.items()})
 
 _MAIL_ADDRESS = re.compile(r"[\w!#$%&'*+/=?^`{|}~-]+(\.[\w!#$%&'*+/=?^`{|}~-]+)*@[\w-]+(\.[\w-]+)*", re.ASCII)
-_CHAT = re.compile(r"-?\d{1,20}|@\w{1,64}", re.ASCII)
+_CHAT = re.compile(r"(-?\d{1,20}|@\w{1,64})(:\d{1,10})?", re.ASCII)
 _HTTP = frozenset(Webhook.Type.values()) - {Webhook.TYPE_EMAIL}
 _TYPES_WITH = {  # options that only some types use
     "secret": _HTTP - {Webhook.TYPE_HEARTBEAT},
@@ -121,8 +121,8 @@ def _route_problems(webhook: Webhook, url: str) -> Iterator[tuple[str, str]]:
         yield "type", "must be email for a mail server"
     elif webhook.type == Webhook.TYPE_EMAIL and (parts.scheme not in MAIL_PORTS or parts.path[1:] or parts.query):
         yield "url", "must be smtp://HOST[:PORT] for STARTTLS, or smtps://HOST[:PORT] for implicit TLS"
-    elif (parts.scheme, parts.port) in ((STARTTLS, 465), (IMPLICIT_TLS, 587), (IMPLICIT_TLS, 25)):
-        yield "url", "has the wrong scheme for its port: use smtps:// with 465, and smtp:// with 587 and 25"
+    elif webhook.type == Webhook.TYPE_NTFY and not parts.path.strip("/"):
+        yield "url", "must end with the topic, as in https://ntfy.sh/TOPIC"
     if bool(webhook.user) != bool(webhook.sealed_password):
         yield "password" if webhook.user else "user", "is missing; a login needs user and password"
     if parts.scheme in ("http", PLAIN_SMTP):
@@ -140,7 +140,7 @@ def _content_problems(webhook: Webhook, url: str) -> Iterator[tuple[str, str]]:
     elif webhook.type == Webhook.TYPE_TELEGRAM:
         chats = [*webhook.recipients, *parse_qs(urlsplit(url).query).get("chat_id", ())]
         if len(chats) != 1 or not _CHAT.fullmatch(chats[0]):
-            yield "to", "must name one chat, such as --to=-1001234567890 or --to @channel"
+            yield "to", "must name one chat, such as --to=-1001234567890, --to=CHAT:TOPIC or --to @channel"
     headers = webhook.sealed_headers.decode(errors="replace")
     template = "" if read_by(headers_in)(headers) else webhook.sealed_template.decode(errors="replace")
     if template and (problem := template_problem(template, headers_in(headers))):
@@ -149,7 +149,10 @@ def _content_problems(webhook: Webhook, url: str) -> Iterator[tuple[str, str]]:
 
 def _warning(webhook: Any) -> str:
     url = webhook.sealed_url.decode()
-    if not is_loopback(urlsplit(url).hostname or ""):
+    parts = urlsplit(url)
+    if (parts.scheme, parts.port) in ((STARTTLS, 465), (IMPLICIT_TLS, 587), (IMPLICIT_TLS, 25)):
+        return "most mail servers need smtps:// on port 465, and smtp:// on 587 and 25; check with `fairway alert test`"
+    if not is_loopback(parts.hostname or ""):
         return ""
     return (
         "events go to a port of whichever host is the leader; a strict cluster sends them only after "

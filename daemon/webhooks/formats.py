@@ -168,9 +168,11 @@ def _telegram(message: Message, envelope: Envelope) -> Request:
     """Without `parse_mode`, nothing is markup."""
     url = urlsplit(envelope.url)
     path = url.path.rstrip("/").removesuffix("/sendMessage") + "/sendMessage"
-    body = {"text": _with_title(message, envelope, _TELEGRAM), "link_preview_options": {"is_disabled": True}}
+    text = _with_title(message, envelope, _TELEGRAM)
+    body: dict[str, Any] = {"text": text, "link_preview_options": {"is_disabled": True}}
     if envelope.webhook.recipients:  # or else the URL names the chat
-        body["chat_id"] = envelope.webhook.recipients[0]
+        chat, _, topic = envelope.webhook.recipients[0].partition(":")
+        body |= {"chat_id": chat, "message_thread_id": int(topic)} if topic else {"chat_id": chat}
     return _as_json(url._replace(path=path).geturl(), body)
 
 

@@ -92,11 +92,10 @@ async def _beginning(response: httpx.Response) -> str:
     import httpx
 
     said = b""
-    with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError, httpx.HTTPError):
-        async with contextlib.aclosing(response.aiter_raw()) as pieces:  # type: ignore[type-var]
-            async for piece in pieces:
-                if len(said := said + piece) >= ANSWER_BYTES_MAX:
-                    break
+    with trio.move_on_after(ANSWER_S_MAX) as reading, contextlib.suppress(OSError, httpx.HTTPError):
+        async for piece in response.aiter_raw():
+            if len(said := said + piece) >= ANSWER_BYTES_MAX:
+                reading.cancel()  # unlike `break`, this ends all of httpx's nested generators
     await response.aclose()
     return said[:ANSWER_BYTES_MAX].decode(errors="replace")
 

@@ -121,7 +121,7 @@ def _converse(connection: socket.socket, server: Server, mail: Mail) -> Answer:
     """Blocking. Raises OSError."""
     parts, own_name = urlsplit(server.url), socket.gethostname()
     host = parts.hostname or ""
-    if "." not in own_name or not own_name.isascii():  # relays refuse a name that is not qualified
+    if "." not in own_name or own_name.startswith("localhost") or not own_name.isascii():  # which relays refuse
         own_name = mail.sender.rpartition("@")[2]
     connection.settimeout(TRY_S_MAX)
     with contextlib.closing(_Session(connection, host, own_name)) as session:

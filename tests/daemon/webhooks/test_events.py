@@ -5,11 +5,8 @@ from __future__ import annotations
 import hashlib
 import hmac
 import json
-import threading
 from collections.abc import Iterator
 from functools import partial
-from http.server import BaseHTTPRequestHandler, HTTPServer
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -36,6 +33,8 @@ from raft.transaction import TransactionBuilder
 from spec.webhooks import WEBHOOK, address_problem
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.permissions import allow, make_strict
+from tests.daemon.webhooks.servers import Got, http_server
+from tests.daemon.webhooks.voter import create, voter
 
 
 class Receiver:
@@ -44,68 +43,19 @@ class Receiver:
     def __init__(self) -> None:
         self.got: list[tuple[Any, bytes]] = []
         self.statuses: list[int] = []
-        receiver = self
+        self.url = ""
 
-        class Handler(BaseHTTPRequestHandler):
-            def do_POST(self) -> None:
-                body = self.rfile.read(int(self.headers["Content-Length"]))
-                receiver.got.append((self.headers, body))
-                self.send_response(receiver.statuses.pop(0) if receiver.statuses else 200)
-                self.send_header("Location", "/elsewhere")
-                self.end_headers()
-
-            def log_message(self, *_: Any) -> None:
-                pass
-
-        self.server = HTTPServer(("127.0.0.1", 0), Handler)
-        self.url = f"http://localhost:{self.server.server_port}/hooks/key"
-        self.thread = threading.Thread(target=self.server.serve_forever, args=(0.01,))
-        self.thread.start()
-
-    def close(self) -> None:
-        self.server.shutdown()
-        self.thread.join()
-        self.server.server_close()
+    def answer(self, got: Got) -> tuple[int, dict[str, str], bytes]:
+        self.got.append((got.headers, got.body))
+        return self.statuses.pop(0) if self.statuses else 200, {"Location": "/elsewhere"}, b""
 
 
 @pytest.fixture
 def receiver() -> Iterator[Receiver]:
     found = Receiver()
-    yield found
-    found.close()
-
-
-class Writer:
-    """Commits to the store of a model at once."""
-
-    def __init__(self, model: ClusterModel) -> None:
-        self.model = model
-        self.store = model.store
-
-    async def commit(self, plan: Any, actor: str) -> tuple[Any, int]:
-        builder, value = plan(self.store, self.model.now_unix_ms, self.model.new_id)
-        if len(builder):
-            self.model.apply(builder)
-        return value, self.store.revision
-
-
-def voter(model: ClusterModel) -> Any:
-    leading = SimpleNamespace(writer=Writer(model))
-    return SimpleNamespace(
-        store=model.store,
-        identity=SimpleNamespace(cluster_id="c", cluster_key=b"k" * 32),
-        leadership=SimpleNamespace(current=leading),
-        leading=lambda: leading,
-        tenant="default",
-        is_for_tenant=False,
-        change=lambda plan: leading.writer.commit(lambda store, *_: (plan(store), None), "test"),
-    )
-
-
-async def create(context: Any, **fields: Any) -> Webhook:
-    request = control.CreateObjectRequest(object=control.InspectReply(webhooks=[Webhook(**fields)]))
-    reply = await ControlObjects().create_object(request, context)
-    return reply.object.webhooks[0]
+    with http_server(found.answer) as url:
+        found.url = f"{url.replace('127.0.0.1', 'localhost')}/hooks/key"
+        yield found
 
 
 def test_events_reach_the_receiver_signed_and_a_failure_is_stored(
@@ -252,3 +202,17 @@ def test_a_webhook_gets_the_events_that_it_names() -> None:
         webhook = Webhook(meta=objects.Meta(id="1"), events=events, only_app=app)
         assert (wants(webhook, failed), wants(webhook, back)) == expected
     assert TransactionBuilder().create(webhook).build("r", "a", 1).feature_level == 3
+
+
+def test_alerts_are_no_events_for_a_webhook() -> None:
+    fired, created = objects.Event(kind="alert", action="firing"), objects.Event(subject_id="1", action="created")
+    for events, greeted in ((["all"], True), (["alert", "node"], True), (["alert"], False)):
+        webhook = Webhook(meta=objects.Meta(id="1"), events=events)
+        assert (wants(webhook, fired), wants(webhook, created)) == (False, greeted)
+
+
+def test_the_body_of_an_event_has_the_fields_of_earlier_releases() -> None:
+    event = objects.Event(kind="node", subject="a", action="down", message="x" * 5000)
+    body = json.loads(request_for(Message(events=[event]), Envelope(Webhook(), "", "c", 5)).body)
+    assert list(body) == ["text", "cluster", "events", "sent_unix_ms"]
+    assert body["text"] == f"node a down: {event.message}"

@@ -1,0 +1,28 @@
+"""`fairway alert test`."""
+
+from __future__ import annotations
+
+import argparse
+
+from cli.connection import connect
+from cli.failure import EXIT_FAILED, EXIT_OK
+from cli.feature_level import MONITORING_LEVEL, require_level
+from cli.printing import output
+from proto import webhooks_pb2
+from spec.webhooks import TYPES
+
+TIMEOUT_S = 60.0  # more than the leader gives a mail server
+
+
+def send_test(options: argparse.Namespace) -> int:
+    cluster, asked = connect(options), "test the receivers of alerts"
+    require_level(cluster, asked, MONITORING_LEVEL, "alerts")
+    request = webhooks_pb2.TestWebhooksRequest(names=options.names)
+    results = cluster.call(asked, lambda control: control.TestWebhooks(request, timeout=TIMEOUT_S)).results
+    if options.output == "json":
+        output.print_items(results)
+    else:
+        for each in results:  # no table, which would shorten the answer
+            outcome = "delivered" if each.delivered else "FAILED"
+            print(f"{each.name} ({TYPES.words(each.type)}): {outcome}, {each.answer}")
+    return EXIT_OK if all(each.delivered for each in results) else EXIT_FAILED
