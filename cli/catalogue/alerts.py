@@ -44,6 +44,13 @@ ALERTS: tuple[Command, ...] = (
         ),
     ),
     Command(
+        "alert test",
+        "cli.commands.webhooks:send_test",
+        "Send a test alert to the webhooks that get alerts, and show their answers. Exits with 1 if one fails.",
+        ("fairway alert test", "fairway alert test team mail"),
+        (option("names", metavar="WEBHOOK", nargs="*", help="only these webhooks"), OUTPUT),
+    ),
+    Command(
         "alert silences",
         "cli.commands.alerts:silences",
         "List the silences.",

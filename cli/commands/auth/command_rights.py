@@ -52,6 +52,7 @@ _COMMANDS_OF = {
     "CreatePart": "network",
     "ApplyPolicies": "net policy",
     "CreateObject": "webhook, fault",
+    "TestWebhooks": "alert test",
     "RunChaos": "chaos",
     "ListAudit": "audit",
     Verb.ADMIN.value: "node, token, quota, allow, tenant, rebalance, prune, net encryption, upgrade, maintenance, raft,"
