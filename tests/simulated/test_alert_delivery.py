@@ -13,7 +13,7 @@ import trio
 
 from daemon.webhooks import http
 from daemon.webhooks.reaching import Answer
-from proto.webhooks_pb2 import Notice
+from proto.webhooks_pb2 import Notice, Webhook
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.world.cluster import Cluster
 
@@ -75,7 +75,7 @@ def fail_a_job(cluster: Cluster) -> None:
     cluster.deploy(FAILING_JOB, ok=False)
 
 
-@pytest.mark.parametrize("led", [False, True])
+@pytest.mark.parametrize("led", [pytest.param(False, marks=pytest.mark.release), True])
 def test_a_power_cut_is_one_message_and_the_return_another(cluster: Cluster, receivers: Receivers, led: bool) -> None:
     lost = cluster.wait_leader() if led else cluster.followers()[0]
     cluster.load_image()
@@ -92,15 +92,16 @@ def test_a_power_cut_is_one_message_and_the_return_another(cluster: Cluster, rec
     assert not len(cluster.store.table(Notice))
 
 
+@pytest.mark.release
 def test_maintenance_of_all_hosts_sends_nothing(cluster: Cluster, receivers: Receivers) -> None:
     cluster.load_image()
     cluster.deploy(APP.replace("HOST", "host-2"))
     create(cluster, "chat")
     for host in cluster.hosts:
-        host.kernel.shell.boot_s = 70.0
-    cluster.fairway("maintenance", "run", "--command", "true", "--reboot", "--detach")
+        host.kernel.shell.boot_s = 50.0
+    cluster.fairway("maintenance", "run", "--command", "true", "--reboot", "--allow-downtime", "--detach")
     cluster.wait(lambda: all(host.boots == 2 for host in cluster.hosts), "all have rebooted", 600)
-    cluster.sleep(60)
+    cluster.sleep(100)
     assert cluster.json("maintenance", "show")["state"] == "done" and not receivers.tried_s["chat"]
 
 
@@ -128,7 +129,7 @@ def test_a_message_that_is_under_way_as_the_leader_dies_is_repeated_with_its_id(
 ) -> None:
     create(cluster, "program", "json", "--event", "alert.job-failed")
     leader = cluster.wait_leader()
-    receivers.on_taken = lambda: cluster.simulation.later(0.01, leader.cut_power) if leader.daemon_runs() else None
+    receivers.on_taken = lambda: cluster.simulation.later(0.01, leader.cut_power) if leader.daemon_runs else None
     fail_a_job(cluster)
     cluster.sleep(40)
     first, second = receivers.bodies["program"]
@@ -159,7 +160,7 @@ def test_the_heartbeat_needs_a_majority_and_no_critical_alert(cluster: Cluster, 
     other.cut_power()
     assert beats(20) == 0
     cluster.links.heal()
-    cluster.wait(lambda: "host-down" in cluster.fairway("webhook", "ls", ok=False).stdout, "it is held back")
+    cluster.wait_stored(lambda: any("host-down" in each.problem for each in cluster.store.table(Webhook)), "it stops")
     assert beats(20) == 0
     cluster.fairway("alert", "silence", other.name)
     assert beats(25) >= 2

@@ -59,7 +59,13 @@ _COMMANDS_OF = {
     "backup, signer, issuer, auth, route rotate-ca, audit retention, registry set, ui enable, ui disable",
 }
 # Methods whose objects belong to no app, and the word for them where the command does not begin with it.
-_OF_TENANTS = {"CreateFile": "", "CreatePart": "", "UpdateRegistry": "", "ApplyPolicies": "policy"}
+_OF_TENANTS = {
+    "CreateFile": "",
+    "CreatePart": "",
+    "UpdateRegistry": "",
+    "ApplyPolicies": "policy",
+    "TestWebhooks": "webhook",
+}
 _WITH_KIND = ("secret", "config", "volume", "network")
 ACTIONS = {
     **{command.strip(): method for method, commands in _COMMANDS_OF.items() for command in commands.split(",")},
