@@ -41,7 +41,8 @@ from runtime.images.store import ImageStore
 from runtime.images.users import ProcessUser
 from runtime.logs import policy as log_policy
 from runtime.logs.choice import ALL, LogChoice
-from runtime.logs.logs import LogLines, TaskLogs
+from runtime.logs.lines import LogLines
+from runtime.logs.logs import TaskLogs
 from runtime.model import (
     EXIT_CODE_UNKNOWN,
     ContainerEvent,

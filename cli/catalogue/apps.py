@@ -232,6 +232,7 @@ APPS: tuple[Command, ...] = (
             "fairway logs --since 10m --stderr shop/web shop/db",
             "fairway logs -t --since 2026-01-31T12:00 --until 2026-01-31T12:05 shop",
             "fairway logs -f --where level=error --fields time,msg web",
+            "fairway logs --grep 'timeout|refused' -i -C 3 --since 2h shop",
         ),
         (
             flag("-f", "--follow", help="follow log output"),
@@ -240,7 +241,7 @@ APPS: tuple[Command, ...] = (
                 "--tail",
                 metavar="N",
                 default="all",
-                help="number of lines to show from the end of each task's log (default: all)",
+                help="number of lines to show from the end of each task's log; with --grep, of hits (default: all)",
                 also=("--lines",),
             ),
             SINCE,
@@ -248,6 +249,11 @@ APPS: tuple[Command, ...] = (
             flag("--stdout", help="show only standard output"),
             flag("--stderr", help="show only standard error"),
             flag("-t", "--timestamps", help="show timestamps"),
+            option("-g", "--grep", metavar="PATTERN", help="show lines that match a regular expression, newest first"),
+            flag("-i", "--ignore-case", help="with --grep: ignore case"),
+            flag("-F", "--fixed-strings", help="with --grep: the pattern is plain text"),
+            option("-C", "--context-lines", metavar="N", default="0", help="with --grep: show N lines around each hit"),
+            flag("--oldest-first", help="with --grep: print in the order of the log, as --follow does"),
             option(
                 "--where",
                 action="append",

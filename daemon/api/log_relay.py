@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
@@ -15,6 +14,7 @@ import trio
 
 from daemon import lookup
 from daemon.access.limits import Meter
+from daemon.api.log_merge import Source, merge
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.rpc.errors import refusal
@@ -25,6 +25,7 @@ from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.process.grpc_trio import call
+from proto.rules import log_search
 from proto.rules.log_place import LogPlace
 from raft.store import Store
 
@@ -52,6 +53,8 @@ class LogRelay:
         self._send = send
         self._lock = trio.Lock()
         self._places: dict[str, LogPlace] = {}  # by task, of what was merged and is to go on
+        self._search: log_search.Search | None = None
+        self._scanned_ns: dict[str, int] = {}  # by task
         self._gone: list[objects.Task] = []  # tasks that have ended, and their logs are no more
 
     async def run(self) -> None:
@@ -60,7 +63,13 @@ class LogRelay:
         if len(names) > TASKS_MAX:
             raise Refused(f"logs are read of at most {TASKS_MAX} apps, services or tasks at once")
         targets = [_target(self._store, name) for name in names]
-        tasks = _tasks_of(self._store, targets)[-TASKS_MAX:]
+        found = _tasks_of(self._store, targets)
+        tasks = found[-TASKS_MAX:]
+        if log_search.is_asked(self._request.search):
+            self._search = await _checked(self._request)
+            if len(found) > TASKS_MAX:
+                words = f"only the newest {TASKS_MAX} of {len(found)} tasks are searched; name fewer services"
+                await self._send(self._note(found[0], words, incomplete=True))
         if self._request.follow:
             await self._follow(targets, tasks)
         else:
@@ -92,32 +101,32 @@ class LogRelay:
                 tasks, tail_lines = tasks[-TASKS_MAX:], -1
 
     async def _pass_on(self, chunk: host.LogChunk) -> None:
-        async with self._lock:
-            await self._send(chunk)
+        if chunk.lines:
+            async with self._lock:
+                await self._send(chunk)
 
     async def _merge(self, tasks: list[objects.Task]) -> None:
         """All that there is, in the order of time."""
         going_on = self._request.follow
-        sources: list[_Source] = []
+        sources: list[Source] = []
         async with trio.open_nursery() as nursery:
             for task in tasks:
                 send, receive = trio.open_memory_channel[host.LogChunk](0)
                 nursery.start_soon(self._feed, task, send)
-                sources.append(_Source(task, receive, FIRST_ANSWER_S_MAX if going_on else ANSWER_S_MAX, going_on))
-            for source in sources:
-                await source.fill()
-            while sources := [source for source in sources if source.chunk is not None]:
-                first = min(sources, key=_Source.next_ns)
-                until_ns = min((each.next_ns() for each in sources if each is not first), default=math.inf)
-                taken = first.take(until_ns)
-                if going_on:
-                    self._note_place(taken)
-                await self._send(taken)
-                await first.fill()
+                answer_s_max = FIRST_ANSWER_S_MAX if going_on else ANSWER_S_MAX
+                words = f"host {self._context.node_name(task.node_id)} has not answered for {answer_s_max:.0f} s"
+                silent = None if going_on else self._note(task, f"the log ends here: {words}", incomplete=True)
+                sources.append(Source(receive, answer_s_max, silent, self._request.search.newest_first))
+            await merge(sources, self._send_merged)
             nursery.cancel_scope.cancel()
         if self._gone:
             logs = "the log of a task that has ended is" if len(self._gone) == 1 else "the logs of ended tasks are"
-            await self._send(_note(self._gone[-1], f"{logs} gone: removed to free space, or with the host"))
+            await self._send(self._note(self._gone[-1], f"{logs} gone: removed to free space, or with the host"))
+
+    async def _send_merged(self, chunk: host.LogChunk) -> None:
+        if self._request.follow:
+            self._note_place(chunk)
+        await self._send(chunk)
 
     def _note_place(self, chunk: host.LogChunk) -> None:
         place = self._places.setdefault(chunk.task_id, LogPlace(of_tail=self._request.tail_lines > 0))
@@ -143,8 +152,10 @@ class LogRelay:
             stream=request.stream,
             share=self._meter.share,
         )
+        if self._search is not None:
+            ask.search.CopyFrom(request.search)
         lost_s, said = 0.0, False
-        _go_on(ask, place, request.since_unix_ms)
+        self._go_on(ask, place)
         while True:
             refused, heard = await self._read(task, ask, place, pass_on)
             if refused is None:
@@ -157,16 +168,33 @@ class LogRelay:
             if request.follow and not follow and not ended(task):
                 return  # what keeps its log away is said when it is followed
             if not follow or refused.kind is not Kind.UNAVAILABLE or known is None or ended(known):
-                await pass_on(_note(task, refused.message))
+                await pass_on(self._note(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
                 return
             if heard:
                 lost_s, said = 0.0, False
             elif lost_s >= OUTAGE_SAID_S and not said:
-                await pass_on(_note(task, f"{refused.message}; the log goes on when its host answers again"))
+                await pass_on(self._note(task, f"{refused.message}; the log goes on when its host answers again"))
                 said = True
             await trio.sleep(FOLLOW_LOOK_S)
             lost_s += FOLLOW_LOOK_S
-            _go_on(ask, place, request.since_unix_ms)
+            self._go_on(ask, place)
+
+    def _go_on(self, ask: host.ReadLogRequest, place: LogPlace) -> None:
+        """Asks for what follows that place, where something was read or searched before."""
+        read_unix_ms = place.begin_again()
+        if read_unix_ms is None and (scanned_ns := self._scanned_ns.get(ask.task_id)):
+            # Lines of that millisecond may be before the tail.
+            read_unix_ms = scanned_ns // 1_000_000 + (self._request.tail_lines >= 0)
+        if read_unix_ms is not None:
+            ask.tail_lines, ask.since_unix_ms = -1, max(read_unix_ms, self._request.since_unix_ms)
+
+    def _note(self, task: objects.Task, words: str, *, incomplete: bool = False) -> host.LogChunk:
+        """To the operator, where the log should be: a line without a time."""
+        line = host.LogLine(standard_error=True, text=f"fairway: {words}".encode())
+        chunk = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, app=task.app, lines=[line])
+        chunk.searched = self._search is not None
+        chunk.incomplete = incomplete and chunk.searched
+        return chunk
 
     def _is_gone(self, task: objects.Task, refused: Refused) -> bool:
         if not ended(task) or task.spec.container.logging.driver == objects.Logging.DRIVER_NONE:
@@ -189,81 +217,46 @@ class LogRelay:
             held.callback(calling.cancel)
             while (chunk := await call(calling.read())) is not grpc.aio.EOF:
                 heard = True
-                lines = [line for line in chunk.lines if place.is_new(line)]
-                if lines:
+                lines = await self._searched(chunk, node)
+                if not ask.search.newest_first:
+                    lines = [line for line in lines if place.is_new(line)]
+                if chunk.scanned_unix_ns:
+                    self._scanned_ns[task.meta.id] = chunk.scanned_unix_ns
+                if lines or self._search is not None:
                     named = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, lines=lines)
-                    named.app, named.node = task.app, node.meta.name
+                    named.app, named.node, named.searched = task.app, node.meta.name, self._search is not None
+                    named.scanned_unix_ns = chunk.scanned_unix_ns
                     await pass_on(named)
         except Refused as refused:
             return refused, heard
         except grpc.aio.AioRpcError as error:
-            return refusal(error, "the log ends here"), heard
+            answer = refusal(error, "the call failed")
+            return self._lost(task, answer.message) if answer.kind is Kind.UNAVAILABLE else answer, heard
         except ConnectionAbortedError as error:
-            return Refused(f"the log ends here: {error}", Kind.UNAVAILABLE), heard
+            return self._lost(task, str(error)), heard
         finally:
             held.close()
         return None, heard
 
+    def _lost(self, task: objects.Task, reason: str) -> Refused:
+        name = self._context.node_name(task.node_id)
+        return Refused(f"the log ends here: host {name} does not answer: {reason}", Kind.UNAVAILABLE)
 
-class _Source:
-    """The lines of one task, the next ones at hand."""
-
-    def __init__(
-        self, task: objects.Task, channel: trio.MemoryReceiveChannel[host.LogChunk], answer_s_max: float, going_on: bool
-    ) -> None:
-        """`going_on`: the log is followed afterwards, so a host that does not answer is not its end."""
-        self._task = task
-        self._channel = channel
-        self._answer_s_max = answer_s_max
-        self._going_on = going_on
-        self._place = 0
-        self.chunk: host.LogChunk | None = None
-
-    def next_ns(self) -> float:
-        assert self.chunk is not None
-        return self.chunk.lines[self._place].unix_ns or math.inf  # words of ours come last
-
-    async def fill(self) -> None:
-        """The chunk is None when no more comes."""
-        if self.chunk is not None and self._place < len(self.chunk.lines):
-            return
-        self.chunk, self._place = None, 0
-        with trio.move_on_after(self._answer_s_max) as waiting:
-            try:
-                self.chunk = await self._channel.receive()
-            except trio.EndOfChannel:
-                return
-        if waiting.cancelled_caught:
-            self._channel.close()
-            self._channel = _closed()
-            if not self._going_on:
-                words = f"the log ends here: its host has not answered for {self._answer_s_max:.0f} s"
-                self.chunk = _note(self._task, words)
-
-    def take(self, until_ns: float) -> host.LogChunk:
-        """The lines up to that time, at least one."""
-        assert self.chunk is not None
-        lines = self.chunk.lines
-        end = self._place + 1
-        while end < len(lines) and lines[end].unix_ns <= until_ns:
-            end += 1
-        taken = host.LogChunk(lines=lines[self._place : end])
-        for name in ("task_id", "task_name", "app", "node"):
-            setattr(taken, name, getattr(self.chunk, name))
-        self._place = end
-        return taken
+    async def _searched(self, chunk: host.LogChunk, node: objects.Node) -> Sequence[host.LogLine]:
+        """A host of an older build sends all lines. Raises Refused where they cannot be searched here."""
+        search = self._search
+        if search is None or chunk.searched:
+            return chunk.lines
+        if search.pattern is not None:
+            raise Refused(f"host {node.meta.name} runs an older build, which cannot search logs; upgrade it")
+        return await trio.to_thread.run_sync(lambda: [line for line in chunk.lines if search.has_fields(line.text)])
 
 
-def _go_on(ask: host.ReadLogRequest, place: LogPlace, since_unix_ms: int) -> None:
-    """Asks for what follows that place, where something was read before."""
-    if (read_unix_ms := place.begin_again()) is not None:
-        ask.tail_lines, ask.since_unix_ms = -1, max(read_unix_ms, since_unix_ms)
-
-
-def _closed() -> trio.MemoryReceiveChannel[host.LogChunk]:
-    send, receive = trio.open_memory_channel[host.LogChunk](0)
-    send.close()
-    return receive
+async def _checked(request: control.LogsRequest) -> log_search.Search:
+    try:
+        return await trio.to_thread.run_sync(lambda: log_search.checked(request.search, follow=request.follow))
+    except ValueError as error:
+        raise Refused(str(error)) from None
 
 
 @dataclass(frozen=True)
@@ -309,9 +302,3 @@ def _tasks_of(store: Store, targets: Sequence[_Target]) -> list[objects.Task]:
     """Those that have had a host, each once, the oldest first."""
     found = {task.meta.id: task for target in targets for task in target.tasks(store) if task.node_id}
     return sorted(found.values(), key=lambda task: (task.meta.created_unix_ms, task.slot, task.meta.id))
-
-
-def _note(task: objects.Task, words: str) -> host.LogChunk:
-    """To the operator, where the log should be: a line without a time."""
-    line = host.LogLine(standard_error=True, text=f"fairway: {words}".encode())
-    return host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, app=task.app, lines=[line])

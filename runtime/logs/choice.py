@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cached_property
 
 from proto.host_pb2 import LogLine
 from runtime.logs import format as log_format
+from runtime.logs.format import STREAM_AT
 
-_STREAM_AT = log_format.STAMP_LENGTH + 1
+_NS_MAX = 1 << 63
 _TAGS = {"stdout": b"out", "stderr": b"err"}
 
 
@@ -28,14 +30,31 @@ class LogChoice:
 
     def has_record(self, record: bytes) -> bool:
         """Whether a record, without its line end, is one of those that `tail_lines` counts."""
-        if len(record) < _STREAM_AT + 3:
+        if len(record) < STREAM_AT + 3:
             return False
-        if self.stream and record[_STREAM_AT : _STREAM_AT + 3] != _TAGS[self.stream]:
+        if self.stream and record[STREAM_AT : STREAM_AT + 3] != _TAGS[self.stream]:
             return False
-        if not self.until_unix_ms:
-            return True
-        # Stamps have one length and one zone: their order is that of their bytes.
-        return record[: log_format.STAMP_LENGTH] <= log_format.stamp(self._until_ns)
+        return self.side_of(record[: log_format.STAMP_LENGTH]) <= 0
+
+    def has_whole_record(self, record: bytes) -> bool:
+        """Like `has`, without parsing."""
+        if len(record) < STREAM_AT + 4:
+            return False
+        if self.stream and (record[STREAM_AT : STREAM_AT + 3] == b"out") != (self.stream == "stdout"):
+            return False
+        return self.side_of(record[: log_format.STAMP_LENGTH]) == 0
+
+    def side_of(self, stamp: bytes) -> int:
+        """-1: before the time that is asked for; 1: after it. Stamps have one length and one zone: their order is that
+        of their bytes."""
+        if self.until_unix_ms and stamp > self._stamps[1]:
+            return 1
+        return -1 if self.since_unix_ms and stamp < self._stamps[0] else 0
+
+    @cached_property
+    def _stamps(self) -> tuple[bytes, bytes]:
+        since_ns, until_ns = (min(max(ns, 0), _NS_MAX) for ns in (self.since_unix_ms * 1_000_000, self._until_ns))
+        return log_format.stamp(since_ns), log_format.stamp(until_ns)
 
     def has(self, line: LogLine) -> bool:
         if line.unix_ns < self.since_unix_ms * 1_000_000:

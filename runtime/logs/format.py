@@ -17,6 +17,8 @@ from proto.host_pb2 import LogLine
 LINE_BYTES_MAX = 16 * 1024
 JOINED_BYTES_MAX = 1024 * 1024
 STAMP_LENGTH = 30  # of 2026-11-21T21:51:19.123456789Z
+STREAM_AT = STAMP_LENGTH + 1
+NOTE_PREFIX = b"fairway: "  # what readers see before a note
 
 
 class LineSplitter:
@@ -122,7 +124,7 @@ def parse(record: bytes) -> LogLine | None:
     except ValueError:
         return None
     if tag == b"note":
-        return LogLine(unix_ns=unix_ns, standard_error=True, text=b"fairway: " + text)
+        return LogLine(unix_ns=unix_ns, standard_error=True, text=NOTE_PREFIX + text)
     return LogLine(unix_ns=unix_ns, standard_error=tag.startswith(b"err"), text=text)
 
 

@@ -9,17 +9,13 @@ somebody keeps it open (runtime/containerd/fifos.py).
 from __future__ import annotations
 
 import logging
-import math
 import shutil
 import socket
-from collections import deque
 from collections.abc import Callable, Container, Sequence
 from pathlib import Path
 
 import trio
 
-from proto.host_pb2 import LogLine
-from proto.process import clock
 from runtime.containerd import fifos as fifo
 from runtime.containerd.fifos import FifoKeeper, NoKeeper
 from runtime.errors import NotFound
@@ -28,10 +24,10 @@ from runtime.logs import ids as log_ids
 from runtime.logs import receivers as log_receiver
 from runtime.logs.choice import ALL, LogChoice
 from runtime.logs.intake import TAKE_BYTES_MAX, path_of
+from runtime.logs.lines import LogLines
 from runtime.logs.live import STREAMS, LiveLog, Output
 from runtime.logs.policy import LogPolicy, usual
 from runtime.logs.read_pace import ReadPace
-from runtime.logs.reader import LogReader
 from runtime.logs.rounds import Rounds
 from runtime.logs.shipping import LogShipping, Shipment
 from runtime.model import ContainerRequest, RuntimeSettings
@@ -226,7 +222,7 @@ class TaskLogs:
         """
         if not self.folder(task_id).is_dir():
             raise NotFound(f"task {task_id} has no log on this host")
-        return LogLines(self, task_id, follow, choice)
+        return LogLines(self.folder(task_id), follow, choice, lambda: self.change_of(task_id), self.read_pace)
 
     def change_of(self, task_id: str) -> trio.Event | None:
         """Set when the log grows or ends; None where it has ended."""
@@ -374,52 +370,3 @@ def _kept_name(task_id: str, stream: str) -> str:
 
 def _folders(folder: Path) -> list[str]:
     return [entry.name for entry in folder.iterdir() if entry.is_dir()]
-
-
-class LogLines:
-    """An async iterator that may be let go of at any time: its open files are closed with it."""
-
-    def __init__(self, logs: TaskLogs, task_id: str, follow: bool, choice: LogChoice) -> None:
-        self._logs = logs
-        self._task_id = task_id
-        self._folder = logs.folder(task_id)
-        self._follow = follow
-        self._choice = choice
-        self._reader: LogReader | None = None
-        self._pending: deque[LogLine] = deque()
-
-    def __aiter__(self) -> LogLines:
-        return self
-
-    @property
-    def more_at_hand(self) -> bool:
-        """Whether the next line comes without waiting."""
-        return bool(self._pending)
-
-    async def __anext__(self) -> LogLine:
-        while not self._pending:
-            if not await self._advance():
-                raise StopAsyncIteration
-        return self._pending.popleft()
-
-    async def _advance(self) -> bool:
-        """Reads on; False at the end."""
-        if self._reader is None:
-            self._reader = await trio.to_thread.run_sync(LogReader, self._folder, self._choice, self._follow)
-        changed = self._logs.change_of(self._task_id)  # before reading: no change goes unseen
-        lines = await trio.to_thread.run_sync(self._reader.read)
-        await self._logs.read_pace.wait(self._choice.share, len(lines or ()))
-        if lines is not None:
-            self._pending.extend(filter(self._choice.has, lines))
-            return True
-        if self._follow and changed is not None:
-            return await self._wait(changed)
-        self._pending.extend(filter(self._choice.has, self._reader.rest()))
-        return bool(self._pending)
-
-    async def _wait(self, changed: trio.Event) -> bool:
-        """For more; False where what comes from now on is not asked for."""
-        left_s = self._choice.until_unix_ms / 1000 - clock.unix_s() if self._choice.until_unix_ms else math.inf
-        with trio.move_on_after(max(left_s, 0.0)) as waiting:
-            await changed.wait()
-        return not waiting.cancelled_caught

@@ -12,6 +12,7 @@ from proto.process.leaky_bucket import LeakyBucket
 
 READS_PER_S_MAX = 50
 LINES_PER_READ = 80  # cost as much as one read
+SEARCH_CORES_MAX = 0.5
 BURST_S = 5.0
 
 
@@ -21,11 +22,12 @@ class ReadPace:
     def __init__(self) -> None:
         self._buckets: dict[str, LeakyBucket] = {}
 
-    async def wait(self, share: str, lines: int = 0) -> None:
-        """After a read. `share`: whose reads count together; empty: no limit."""
+    async def wait(self, share: str, lines: int = 0, busy_s: float = 0.0) -> None:
+        """After a read. `share`: whose reads count together; empty: no limit. `busy_s`: CPU time of a search."""
         if not share:
             return
         if share not in self._buckets:
             self._buckets = {name: bucket for name, bucket in self._buckets.items() if not bucket.is_idle}
             self._buckets[share] = LeakyBucket(BURST_S)
-        await trio.sleep_until(self._buckets[share].charge((1 + lines / LINES_PER_READ) / READS_PER_S_MAX))
+        cost_s = max((1 + lines / LINES_PER_READ) / READS_PER_S_MAX, busy_s / SEARCH_CORES_MAX)
+        await trio.sleep_until(self._buckets[share].charge(cost_s))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +16,7 @@ from runtime.logs.format import LineJoiner
 from runtime.logs.snapshot import Opened, Snapshot, open_by_name
 
 BATCH_BYTES_MAX = 256 * 1024
+USUAL_RECORD_BYTES = 1024
 LOOKED_AT_MAX = 10_000  # of more lines, those that are several records count as several
 
 
@@ -28,15 +30,29 @@ class LogReader:
     """Reads the lines that are asked for. Unless it follows the log, it ends where the log ended when it was made,
     however fast the task writes meanwhile."""
 
-    def __init__(self, folder: Path, choice: LogChoice, follow: bool) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        choice: LogChoice,
+        follow: bool,
+        snapshot: Snapshot | None = None,
+        start: Position | None = None,
+    ) -> None:
+        """`start`: in place of where the choice begins."""
         self._folder = folder
-        self._snapshot = snapshot = Snapshot(folder)
+        self._snapshot = snapshot = snapshot or Snapshot(folder)
         self._joiner = LineJoiner()
-        self._position = _beginning(folder, snapshot, choice)
+        self._position = start or _beginning(folder, snapshot, choice)
         self._end = None if follow else Position(max(snapshot.numbers, default=0), snapshot.size_bytes)
 
     def read(self) -> list[LogLine] | None:
         """The next lines, which may be none; None: there is no more yet."""
+        if (records := self.read_records()) is None:
+            return None
+        return [line for record in records.split(b"\n") for line in self._joiner.feed(record)]
+
+    def read_records(self) -> bytes | None:
+        """The same as they are in the files."""
         records, after = _next_records(self._folder, self._position, self._end, self._snapshot)
         if after == self._position:
             if self._end is not None or not self._was_truncated():
@@ -44,7 +60,7 @@ class LogReader:
             after = Position(after.number, 0)
         self._position = after
         self._snapshot.release_before(after.number)
-        return [line for record in records for line in self._joiner.feed(record)]
+        return records
 
     def _was_truncated(self) -> bool:
         """By another program, such as logrotate."""
@@ -78,7 +94,7 @@ def _beginning(folder: Path, snapshot: Snapshot, choice: LogChoice) -> Position:
 def read_batch(folder: Path, position: Position) -> tuple[list[LogLine], Position]:
     """The next whole records and the position after them; an unmoved position: there is no more yet."""
     records, after = _next_records(folder, position)
-    parsed = (log_format.parse(record) for record in records)
+    parsed = map(log_format.parse, records.split(b"\n"))
     return [line for line in parsed if line is not None], after
 
 
@@ -86,7 +102,7 @@ def texts_after(folder: Path, position: Position, stream: str) -> Iterator[tuple
     """What the log has of a stream from there on: each record's text, and whether its line goes on in the next."""
     while True:
         records, after = _next_records(folder, position)
-        for record in records:
+        for record in records.split(b"\n"):
             tag, _, text = record[log_format.STAMP_LENGTH + 1 :].partition(b" ")
             if tag.rstrip(b"+") == stream.encode():
                 yield text, tag.endswith(b"+")
@@ -97,30 +113,30 @@ def texts_after(folder: Path, position: Position, stream: str) -> Iterator[tuple
 
 def _next_records(
     folder: Path, position: Position, until: Position | None = None, snapshot: Snapshot | None = None
-) -> tuple[list[bytes], Position]:
+) -> tuple[bytes, Position]:
     # Listed before reading: a file with a successor is complete.
     present = sorted({*log_files.numbers(folder), *(snapshot.numbers if snapshot else ())})
     if position.number not in present:
         later = [number for number in present if number > position.number]
         if not later:
-            return [], position
+            return b"", position
         position = Position(later[0], 0)
     left_bytes = BATCH_BYTES_MAX
     if until is not None and position.number >= until.number:
         left_bytes = until.offset_bytes - position.offset_bytes if position.number == until.number else 0
         if left_bytes <= 0:
-            return [], position
+            return b"", position
     try:
         opened = snapshot.open(position.number) if snapshot else open_by_name(folder, position.number)
         data = _data_at(opened, position.offset_bytes)[:left_bytes]
     except FileNotFoundError:
-        return [], Position(position.number + 1, 0)
+        return b"", Position(position.number + 1, 0)
     end = data.rfind(b"\n") + 1
     if end == 0 and len(data) < log_files.RECORD_BYTES_MAX:
         later = [number for number in present if number > position.number]
-        return [], Position(later[0], 0) if later else position
-    end = end or len(data)  # no record is that long: foreign bytes, passed over
-    return data[:end].split(b"\n"), Position(position.number, position.offset_bytes + end)
+        return b"", Position(later[0], 0) if later else position
+    # Without a line end: no record is that long, so these are foreign bytes, passed over.
+    return data[:end], Position(position.number, position.offset_bytes + (end or len(data)))
 
 
 def _data_at(opened: Opened, offset_bytes: int) -> bytes:
@@ -132,20 +148,29 @@ def _data_at(opened: Opened, offset_bytes: int) -> bytes:
         return file.read(BATCH_BYTES_MAX)
 
 
-def _backwards(snapshot: Snapshot, number: int) -> Iterator[tuple[int, bytes]]:
-    """(offset, data) of the blocks of a file, the last one first."""
+def backwards(snapshot: Snapshot, number: int) -> Iterator[tuple[int, bytes]]:
+    """(offset, whole records) of the blocks of a file, the last one first. Raises OSError."""
     file, compressed = snapshot.open(number)
     with file:
         if compressed:
             for member in reversed(list(log_archive.members(file))):
-                yield member.plain_offset_bytes, log_archive.content(file, member)
+                data = log_archive.content(file, member)
+                yield member.plain_offset_bytes, data[: data.rfind(b"\n") + 1]
             return
         offset = snapshot.size_bytes if number == snapshot.numbers[-1] else file.seek(0, 2)
         while offset > 0:
             start = max(0, offset - BATCH_BYTES_MAX)
-            file.seek(start)
-            yield start, file.read(offset - start)
+            if start > 0:
+                start += _to_next_record(file.fileno(), start)
+            data = os.pread(file.fileno(), offset - start, start)
+            yield start, data[: data.rfind(b"\n") + 1]
             offset = start
+
+
+def _to_next_record(file: int, offset_bytes: int) -> int:
+    """In bytes; 0 among foreign bytes. Reading twice costs less than copying the block without its first bytes."""
+    short = os.pread(file, USUAL_RECORD_BYTES, offset_bytes).find(b"\n") + 1
+    return short or os.pread(file, log_files.RECORD_BYTES_MAX, offset_bytes).find(b"\n") + 1
 
 
 def _before_last(snapshot: Snapshot, lines: int) -> Position:
@@ -156,7 +181,7 @@ def _before_last(snapshot: Snapshot, lines: int) -> Position:
     wanted = lines + 1  # the end of the record before counts too
     for number in reversed(present):
         try:
-            for start, data in _backwards(snapshot, number):
+            for start, data in backwards(snapshot, number):
                 count = data.count(b"\n")
                 if count >= wanted:
                     place = len(data)
@@ -173,18 +198,11 @@ def _before_last_chosen(snapshot: Snapshot, choice: LogChoice) -> Position:
     """The same for some records only, or where lines may be several records: each has to be looked at."""
     present, wanted, found = snapshot.numbers, choice.tail_lines, Position(0, 0)
     for number in reversed(present):
-        begun = b""  # the end of a record whose beginning is in the block before
         try:
-            for start, block in _backwards(snapshot, number):
-                data = block + begun
-                whole = data.find(b"\n") + 1 if start > 0 else 0
-                if start > 0 and whole == 0:
-                    begun = data
-                    continue
-                begun = data[:whole]
-                end = data.rfind(b"\n", whole)
-                while end >= whole:
-                    first = max(data.rfind(b"\n", whole, end) + 1, whole)
+            for start, data in backwards(snapshot, number):
+                end = len(data) - 1
+                while end >= 0:
+                    first = data.rfind(b"\n", 0, end) + 1
                     record = data[first:end]
                     if log_format.goes_on(record):
                         if wanted == 0 and choice.has_record(record):

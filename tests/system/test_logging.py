@@ -56,6 +56,8 @@ def test_lines_are_filtered_bounded_and_reach_a_receiver_though_the_daemon_was_k
     cluster.wait(lambda: "plain" in cluster.fairway("logs", said).stdout, "the task has written")
     assert cluster.fairway("logs", said, "--where", "level=error", "--fields", "n").stdout == "n=1\n"
     assert cluster.fairway("logs", said, "--where", "n!=2").stdout.count("\n") == 2
+    found = cluster.fairway("logs", said, "--grep", "^PLAIN$|error", "-i").stdout
+    assert found == 'plain\n{"level": "error", "n": 1}\n'
 
     def loud() -> tuple[int, int]:
         """Lines that are kept, and left out as the notes tell."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
 import sys
 import time
@@ -16,7 +17,8 @@ from cli.printing import output, words
 from cli.progress.streams import follow
 from cli.targets import or_app_here
 from proto import control_pb2, control_pb2_grpc, host_pb2
-from proto.rules import log_fields
+from proto.rules import log_fields, log_search
+from proto.rules.log_pattern import LogPattern
 from proto.rules.log_place import LogPlace
 
 _COLOURS = ("cyan", "green", "yellow", "magenta", "blue")
@@ -25,6 +27,7 @@ ID_LENGTH_MIN = 4  # of the beginning of one
 
 def logs(options: argparse.Namespace) -> int:
     now_unix_ms = time.time_ns() // 1_000_000
+    search = _search(options)
     cluster = connect(options)
     options.targets = or_app_here(cluster, "logs", options.targets)
     request = control_pb2.LogsRequest(
@@ -35,6 +38,7 @@ def logs(options: argparse.Namespace) -> int:
         since_unix_ms=since_unix_ms(options.since, now_unix_ms),
         until_unix_ms=since_unix_ms(options.until, now_unix_ms, "--until"),
         stream=_stream(options),
+        search=search,
     )
     if 0 < request.until_unix_ms < request.since_unix_ms:
         raise CommandFailed("--until", "this is before --since", EXIT_USAGE)
@@ -49,13 +53,49 @@ def logs(options: argparse.Namespace) -> int:
 
     printer = _Printer(options)
     asked = f"logs of {' '.join(options.targets)}"
+    incomplete = False
     for chunk in follow(cluster, asked, invoke, again=options.follow):
+        if request.search.pattern and not chunk.searched:
+            raise CommandFailed(asked, "the voter runs an older build, which cannot search logs; upgrade it")
+        incomplete |= chunk.incomplete
         place = places.setdefault(chunk.task_id, LogPlace(of_tail=request.tail_lines > 0))
         for line in chunk.lines:
-            if line.unix_ns == 0 or place.is_new(line):
+            if line.unix_ns == 0 or request.search.newest_first or place.is_new(line):
                 printer.print(chunk, line)
         sys.stdout.flush()
+    if incomplete and request.search.pattern:
+        raise CommandFailed(asked, "some logs were not searched, so hits may be missing")
     return EXIT_OK
+
+
+def _search(options: argparse.Namespace) -> host_pb2.LogSearch | None:
+    context = options.context_lines
+    if not (context.isascii() and context.isdigit()) or int(context) > log_search.CONTEXT_LINES_MAX:
+        raise CommandFailed("-C", f"{context!r} is not a number up to {log_search.CONTEXT_LINES_MAX}", EXIT_USAGE)
+    if options.grep is None:
+        if options.ignore_case or options.fixed_strings or int(context) or options.oldest_first:
+            raise CommandFailed("logs", "-i, -F, -C and --oldest-first need --grep PATTERN", EXIT_USAGE)
+        if not options.where:
+            return None
+    elif not options.grep:
+        raise CommandFailed("--grep", "the pattern is empty", EXIT_USAGE)
+    else:
+        try:
+            LogPattern(options.grep, ignore_case=options.ignore_case, fixed_string=options.fixed_strings)
+        except ValueError as error:
+            raise CommandFailed("--grep", str(error), EXIT_USAGE) from None
+    try:
+        log_search.checked(host_pb2.LogSearch(where=options.where), follow=options.follow)
+    except ValueError as error:
+        raise CommandFailed("--where", str(error), EXIT_USAGE) from None
+    return host_pb2.LogSearch(
+        pattern=options.grep,
+        ignore_case=options.ignore_case,
+        fixed_string=options.fixed_strings,
+        context_lines=int(context),
+        where=options.where,
+        newest_first=bool(options.grep) and not (options.follow or options.oldest_first),
+    )
 
 
 def _stream(options: argparse.Namespace) -> host_pb2.LogStream.ValueType:
@@ -77,16 +117,15 @@ class _Printer:
         self._options = options
         self._colours = {stream: output.colours(stream) for stream in (sys.stdout, sys.stderr)}
         self._fields = [name for name in options.fields.split(",") if name]
-        try:
-            self._filters = [log_fields.parse_filter(text) for text in options.where]
-        except ValueError as error:
-            raise CommandFailed("--where", str(error), EXIT_USAGE) from None
+        self._filters = [log_fields.parse_filter(text) for text in options.where]
+        self._in_group = False
 
     def print(self, chunk: host_pb2.LogChunk, line: host_pb2.LogLine) -> None:
         options, found = self._options, None
-        if self._filters or self._fields or options.output == "json":
+        filters = [] if chunk.searched else self._filters  # an older build sends all lines
+        if filters or self._fields or options.output == "json":
             found = log_fields.object_of(line.text)
-        if line.unix_ns and not log_fields.matches(found, self._filters):
+        if line.unix_ns and not log_fields.matches(found, filters):
             return
         text = line.text
         if self._fields and found is not None:
@@ -95,19 +134,31 @@ class _Printer:
         if options.output == "json":
             print(json.dumps(_record(chunk, line, found)))
             return
-        stream = sys.stderr if line.standard_error else sys.stdout
-        before = ""
+        # Hits are the command's result: a pipe gets them all, whichever stream the task wrote them to.
+        is_error = line.standard_error and not (options.grep and line.unix_ns)
+        stream = sys.stderr if is_error else sys.stdout
+        if self._colours[stream] and line.matches and text == line.text:
+            text = _highlighted(line)
+        before = "--\n" if line.begins_group and self._in_group else ""
+        self._in_group |= line.begins_group
         if not _is_one_task(options.targets, chunk):
             name = f"{chunk.app}/{chunk.task_name}" if len(options.targets) > 1 else chunk.task_name
             colour = _COLOURS[zlib.crc32(name.encode()) % len(_COLOURS)]
-            before = f"{output.paint(name, colour, self._colours[stream])} | "
+            before += f"{output.paint(name, colour, self._colours[stream])} {'-' if line.context else '|'} "
         if options.timestamps and line.unix_ns:
             before += words.timestamp(line.unix_ns // 1_000_000) + " "
-        if line.standard_error:
+        if is_error:
             sys.stdout.flush()  # keeps the order where both go to one place
         stream.buffer.write(before.encode() + text + b"\n")
-        if line.standard_error:
+        if is_error:
             stream.buffer.flush()
+
+
+def _highlighted(line: host_pb2.LogLine) -> bytes:
+    """In reverse video, which leaves the line's own colours as they are."""
+    edges = [0, *line.matches, len(line.text)]
+    parts = (line.text[start:end] for start, end in itertools.pairwise(edges))
+    return b"".join(b"\x1b[7m%s\x1b[27m" % part if index % 2 else part for index, part in enumerate(parts))
 
 
 def _record(chunk: host_pb2.LogChunk, line: host_pb2.LogLine, found: dict[str, object] | None) -> dict[str, object]:
@@ -120,6 +171,8 @@ def _record(chunk: host_pb2.LogChunk, line: host_pb2.LogLine, found: dict[str, o
         "stream": "stderr" if line.standard_error else "stdout",
         "text": line.text.decode(errors="replace"),
     }
+    if line.context:
+        record["context"] = True
     return record if found is None else {**record, "fields": found}
 
 

@@ -9,6 +9,7 @@ from daemon.agent.debug_containers import DebugContainers
 from daemon.api.attaching import serve_attach, serve_visit
 from daemon.api.debugging import serve_debug
 from daemon.api.executing import serve_exec
+from daemon.api.searching import LOG_BYTES_MAX, LOG_LINES_MAX, serve_search
 from daemon.errors import Refused
 from daemon.host.view import HostView
 from daemon.rpc.caller import Caller
@@ -16,13 +17,13 @@ from daemon.rpc.service import Receive, Send
 from daemon.runtime_failures import refused
 from daemon.state.tasks import ended
 from proto import host_pb2 as host
+from proto.rules import log_search
 from runtime.errors import NotFound
 from runtime.logs.choice import LogChoice
-from runtime.logs.logs import LogLines
+from runtime.logs.lines import LogLines
+from runtime.logs.searching import Searches
 from runtime.runtime import Runtime
 
-LOG_LINES_MAX = 500  # in one message
-LOG_BYTES_MAX = 64 << 10  # the same, and one line
 LOG_LOOK_S = 0.1
 TASK_NEWS_S_MAX = 5.0  # who asks may have heard of a task before its host
 _STREAMS = {host.LOG_STREAM_BOTH: "", host.LOG_STREAM_STDOUT: "stdout", host.LOG_STREAM_STDERR: "stderr"}
@@ -34,11 +35,15 @@ class TasksApi:
         self._view = view
         self._attachments = attachments
         self._debugging = debugging
+        self._searches = Searches()
 
     async def read_log(self, request: host.ReadLogRequest, caller: Caller, send: Send) -> None:
         task = next((t for t in self._view.tasks if t.meta.id == request.task_id), None)
         name = task.meta.name if task is not None else request.task_id
         log = await self._log(request)
+        if log_search.is_asked(request.search):
+            await serve_search(self._searches, log, request, send)
+            return
         chunk, size_bytes = host.LogChunk(task_id=request.task_id, task_name=name), 0
         async for line in log:
             chunk.lines.append(line)

@@ -55,6 +55,9 @@ class Context:
             raise Refused("host gone is down; it cannot be asked", Kind.UNAVAILABLE)
         return objects.Node(meta=objects.Meta(id=node_id, name=f"name of {node_id}"))
 
+    def node_name(self, node_id: str) -> str:
+        return f"name of {node_id}"
+
     def host(self, _: objects.Node) -> Any:
         return self
 

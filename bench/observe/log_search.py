@@ -1,0 +1,136 @@
+"""`fairway logs --grep` through 1 GB of logs on three hosts, beside `grep` on the same files.
+
+The logs are written as the rotated files of six running tasks, and both sides read them from the page cache.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import secrets
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from bench.logs import fairway
+from bench.table import Report, Row, quotient
+from lab import images
+from lab.cluster import Lab
+from lab.host import program_folder
+from lab.layout import LabError
+from runtime.logs import files as log_files
+from runtime.logs import format as log_format
+
+HOSTS = 3
+TASKS = 6
+FILES = 17  # of each task
+FILE_BYTES = 10_000_000
+LINES_AT_ONCE = 100  # with one time
+RUNS = 5
+FIRST_S_MAX = 1.0
+RATIO_MAX = 3.0
+IMAGE = "static-web"
+COMPOSE = f"""
+name: search
+services:
+  api:
+    image: {IMAGE}:1
+    command: [sleep, "86400"]
+    stop_grace_period: 0s
+    logging: {{options: {{max-file: "100"}}}}
+    deploy: {{replicas: {TASKS}}}
+"""
+USUAL = b'{"level":"info","msg":"request served","method":"GET","path":"/api/orders/%d","status":200,"ms":%d}\n'
+RARE = b'{"level":"error","msg":"dial tcp 10.0.3.7:5432: connection refused","path":"/api/orders/7","status":503}\n'
+CASES = {  # the arguments of `fairway logs`, and of grep
+    "text": (["--grep", "connection refused"], ["connection refused"]),
+    "ignoring case": (["-i", "--grep", "Connection Refused"], ["-i", "Connection Refused"]),
+    "expression": (
+        ["--grep", '(refused|timed out).*"status":5[0-9]+'],
+        ["-E", '(refused|timed out).*"status":5[0-9]+'],
+    ),
+    "--where": (["--where", "level=error"], ['"level":"error"']),
+}
+
+
+@dataclass
+class Times:
+    first_s: list[float] = field(default_factory=list)
+    end_s: list[float] = field(default_factory=list)
+
+
+def measure() -> Report:
+    with Lab.make(f"bench-{secrets.token_hex(3)}", HOSTS, host_cpu_millis=64_000) as lab:
+        socket = str(lab.socket(lab.hosts()[0]))
+        paths = _prepare(lab, socket)
+        size_bytes = sum(path.stat().st_size for path in paths)
+        report = Report("observe", f"Searching {size_bytes / 1e9:.2f} GB of logs of {TASKS} tasks on {HOSTS} hosts")
+        for name, (ours, greps) in CASES.items():
+            fairways, peers = Times(), Times()
+            for _ in range(RUNS):
+                hits = _run([str(program_folder() / "fairway"), "logs", "search", *ours], socket, fairways)
+                if hits != (expected := _run(["grep", *greps, *map(str, paths)], socket, peers)):
+                    raise LabError(f"{name}: fairway found {hits} lines, grep {expected}")
+            report.rows += _rows(name, fairways, peers)
+    report.notes.append("The times include the start of the command. All hosts share this machine's cores.")
+    return report
+
+
+def _rows(name: str, ours: Times, grep: Times) -> list[Row]:
+    ratio, soon = quotient(ours.end_s, grep.end_s), statistics.median(ours.first_s) <= FIRST_S_MAX
+    bar, met = f"at most {RATIO_MAX:.0f}", ratio is not None and ratio <= RATIO_MAX
+    return [
+        Row(f"{name}: first hit", "s", ours.first_s, "-", [], "", None, f"at most {FIRST_S_MAX:.0f}", soon),
+        Row(f"{name}: end", "s", ours.end_s, "grep", grep.end_s, "Fairway's time / grep's", ratio, bar, met),
+    ]
+
+
+def _prepare(lab: Lab, socket: str) -> list[Path]:
+    """The log files."""
+    fairway(socket, "image", "load", str(images.build(IMAGE)))
+    with tempfile.TemporaryDirectory() as folder:
+        (file := Path(folder) / "compose.yaml").write_text(COMPOSE)
+        fairway(socket, "deploy", str(file))
+    roots = [Path(f"/proc/{lab.process_ids(host)['fairwayd']}/root") for host in lab.hosts()]
+    folders = [folder for root in roots for folder in (root / "var/log/fairway/tasks").iterdir()]
+    if len(folders) != TASKS:
+        raise LabError(f"{len(folders)} tasks have a log, not {TASKS}")
+    chance = random.Random(1)
+    begun_ns = time.time_ns() - 86_400 * 10**9
+    for folder in folders:
+        _fill(folder, begun_ns, chance)
+    os.sync()  # or writing back competes with the search
+    return [path for folder in folders for path in folder.glob("*.log")]
+
+
+def _fill(folder: Path, unix_ns: int, chance: random.Random) -> None:
+    """One line in 100,000 is a hit."""
+    usual = [
+        b"".join(b"@ out " + USUAL % (chance.randrange(10**7), chance.randrange(900)) for _ in range(LINES_AT_ONCE))
+        for _ in range(100)
+    ]
+    for number in range(1, FILES + 1):
+        with log_files.path_of(folder, number).open("wb") as file:
+            while file.tell() < FILE_BYTES:
+                unix_ns += chance.randrange(10**10)
+                lines = chance.choice(usual) + (b"@ out " + RARE if chance.random() < LINES_AT_ONCE / 100_000 else b"")
+                file.write(lines.replace(b"@", log_format.stamp(unix_ns)))
+
+
+def _run(command: Sequence[str], socket: str, times: Times) -> int:
+    """How many lines it printed. Into a pipe: grep stops at the first hit where it writes to /dev/null."""
+    began = time.monotonic()
+    environment = {**os.environ, "FAIRWAY_SOCKET": socket, "LC_ALL": "C.UTF-8"}
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        first = process.stdout.readline()
+        times.first_s.append(time.monotonic() - began)
+        count = (first + process.stdout.read()).count(b"\n")
+    times.end_s.append(time.monotonic() - began)
+    if process.returncode != 0:
+        raise LabError(f"{command[0]} ended with {process.returncode}")
+    return count

@@ -1,0 +1,100 @@
+"""Merges the logs of several tasks by time, oldest or newest first."""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections.abc import Awaitable, Callable, Sequence
+
+import trio
+
+from proto import host_pb2 as host
+
+
+class Source:
+    """The lines of one task, the next ones at hand. Lines are taken in the order of their keys."""
+
+    def __init__(
+        self,
+        channel: trio.MemoryReceiveChannel[host.LogChunk],
+        answer_s_max: float,
+        silent: host.LogChunk | None,
+        newest_first: bool,
+    ) -> None:
+        """`silent`: what ends this log where its host does not answer in time."""
+        self._channel = channel
+        self._answer_s_max = answer_s_max
+        self._silent = silent
+        self._sign = -1 if newest_first else 1
+        self._chunk = host.LogChunk()
+        self._place = 0
+        self._reached = -math.inf  # no later key is lower, as far as its host has said
+        self._ended = False
+
+    @property
+    def key(self) -> float:
+        """Of the next line, or of how far a search has come without a hit."""
+        return self._next_group()[1] if self.has_lines else self._reached
+
+    @property
+    def has_lines(self) -> bool:
+        return self._place < len(self._chunk.lines)
+
+    async def fill(self) -> bool:
+        """Takes the next message where no line is at hand. False: no more comes."""
+        if self.has_lines or self._ended:
+            return self.has_lines
+        chunk, self._ended = self._silent, True
+        with trio.move_on_after(self._answer_s_max):
+            try:
+                chunk, self._ended = await self._channel.receive(), False
+            except trio.EndOfChannel:
+                return False
+        if self._ended:
+            self._channel.close()
+        if chunk is None:
+            return False
+        self._chunk, self._place = chunk, 0
+        if chunk.scanned_unix_ns:
+            self._reached = self._sign * chunk.scanned_unix_ns
+        return True
+
+    def take(self, until: float) -> host.LogChunk:
+        """The lines up to that key, at least one."""
+        start, chunk = self._place, self._chunk
+        while self.has_lines:
+            end, key = self._next_group()
+            if key > until and self._place > start:
+                break
+            self._place = end
+        taken = host.LogChunk(lines=chunk.lines[start : self._place])
+        for name in ("task_id", "task_name", "app", "node", "searched", "incomplete"):
+            setattr(taken, name, getattr(chunk, name))
+        return taken
+
+    def _next_group(self) -> tuple[int, float]:
+        """Its end and key. Newest first, a hit stays with its context; words of ours come last."""
+        lines, end = self._chunk.lines, self._place + 1
+        unix_ns = lines[self._place].unix_ns
+        if self._sign < 0 and lines[self._place].begins_group:
+            while end < len(lines) and not lines[end].begins_group:
+                end += 1
+            unix_ns = max((line.unix_ns for line in lines[self._place : end] if not line.context), default=unix_ns)
+        return end, self._sign * unix_ns if unix_ns else math.inf
+
+
+async def merge(sources: Sequence[Source], send: Callable[[host.LogChunk], Awaitable[None]]) -> None:
+    heap: list[tuple[float, int]] = []
+
+    async def fill(index: int) -> None:
+        if await sources[index].fill():
+            heapq.heappush(heap, (sources[index].key, index))
+
+    async with trio.open_nursery() as nursery:  # silent hosts are waited for together
+        for index in range(len(sources)):
+            nursery.start_soon(fill, index)
+    while heap:
+        _, index = heapq.heappop(heap)
+        if sources[index].has_lines:
+            await send(sources[index].take(heap[0][0] if heap else math.inf))
+        await fill(index)

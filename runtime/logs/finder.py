@@ -1,0 +1,137 @@
+"""Finds the hits of a search in a block of records, and parses only those that may be one. Pure."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from proto.host_pb2 import LogLine, LogSearch
+from proto.rules import log_pattern, log_search
+from proto.rules.log_fields import Filter
+from proto.rules.log_pattern import LogPattern
+from runtime.logs import format as log_format
+
+MISSES_MAX = 8  # in a block, by the quick expression; then the one that knows the framing takes over
+LITERAL_LENGTH_MIN = 3
+FINDERS_KEPT = 4  # the tasks of one search share theirs
+
+_FRAME = rf"(?m:^)[^\n]{{{log_format.STAMP_LENGTH}}} (?:out|err|note) "
+_NEVER = r"[^\x00-\x{10FFFF}]"
+_PLAIN = re.compile(r"[^\\.+*?()|\[\]{}^$]|\\[^0-9A-Za-z]")
+_REPEAT = re.compile(r"[*+?]|\{\d.*")
+
+
+class Finder:
+    """May be shared between threads."""
+
+    def __init__(self, search: log_search.Search) -> None:
+        self.search = search
+        self._sieve = sieve = search.pattern or _sieve_of(search.filters)
+        self._quick: Any = None
+        self._framed: Any = None
+        if sieve is None:
+            return
+        anywhere, later = _relaxed(sieve.tokens, "(?:)"), _relaxed(sieve.tokens, _NEVER)
+        literal = _required_literal(sieve.tokens)
+        self._is_plain = bool(literal) and log_pattern.INVALID not in literal
+        with contextlib.suppress(ValueError):  # too large: every line is looked at
+            self._quick = log_pattern.compile_regex(literal or anywhere, sieve.ignore_case)
+            self._framed = log_pattern.compile_regex(rf"{_FRAME}(?:(?:{anywhere})|.+(?:{later}))", sieve.ignore_case)
+
+    def hits(self, records: bytes) -> list[tuple[bytes, LogLine]]:
+        """Each with its record, in the order of the block, which has one record for each line."""
+        found = []
+        misses = [0]
+        for record in self._candidates(records, misses):
+            if (line := self._hit(record)) is None:
+                misses[0] += 1
+            else:
+                found.append((record, line))
+        return found
+
+    def _hit(self, record: bytes) -> LogLine | None:
+        line = log_format.parse(record)
+        if line is None:
+            return None
+        if self.search.pattern is not None:
+            if (spans := self.search.pattern.spans(line.text)) is None:
+                return None
+            line.matches.extend(spans)
+        return line if self.search.has_fields(line.text) else None
+
+    def _candidates(self, records: bytes, misses: list[int]) -> Iterator[bytes]:
+        """All hits and few others. `misses`: the caller's count of the others."""
+        if self._sieve is None or self._quick is None:
+            yield from records.split(b"\n")
+            return
+        shown = log_pattern.without_escapes(records)
+        if self._is_plain and not self._may_name_notes and self._quick.search(shown) is None:
+            return
+        shown = log_pattern.visible(records)
+        if self._may_name_notes:
+            shown = shown.replace(b"Z note ", b"Z err " + log_format.NOTE_PREFIX)
+        originals = None if shown is records else records.split(b"\n")
+        place = index = 0
+        while place < len(shown):
+            regex = self._framed if misses[0] > MISSES_MAX and self._framed else self._quick
+            if (match := regex.search(shown, place)) is None or match.start() == len(shown):
+                return
+            start, end = shown.rfind(b"\n", 0, match.start()) + 1, shown.index(b"\n", match.start())
+            if originals is None:
+                yield records[start:end]
+            else:
+                index += shown.count(b"\n", place, start) + 1
+                yield originals[index - 1]
+            place = end + 1
+
+    @functools.cached_property
+    def _may_name_notes(self) -> bool:
+        """Readers see a prefix before a note that the files lack; adding it costs a pass over the block."""
+        return self._sieve is not None and "fairway" in self._sieve.source.lower()
+
+
+def finder_of(search: LogSearch, *, follow: bool) -> Finder:
+    """Raises ValueError."""
+    return _finder_of(search.SerializeToString(), follow)
+
+
+@functools.lru_cache(maxsize=FINDERS_KEPT)
+def _finder_of(search: bytes, follow: bool) -> Finder:
+    return Finder(log_search.checked(LogSearch.FromString(search), follow=follow))
+
+
+def _relaxed(tokens: Sequence[str], beginning: str) -> str:
+    """The pattern for a text of many lines, with `beginning` in place of ^."""
+    anchors = {"^": beginning, r"\A": beginning, "$": "(?m:$)", r"\z": "(?m:$)"}
+    closed = (part.removesuffix(r"\E") + r"\E" if part.startswith(r"\Q") else part for part in tokens)
+    return "".join(anchors.get(part, part) for part in closed)
+
+
+def _required_literal(tokens: Sequence[str]) -> str:
+    """The longest text that every match contains, as a pattern; RE2 finds that ten times as fast. Empty: none known."""
+    runs: list[list[str]] = [[]]
+    depth = 0
+    for index, part in enumerate(tokens):
+        sets_flags = part == "(" and tokens[index + 1] == "?" and tokens[index + 2] != ":"
+        if sets_flags or part.startswith(r"\Q") or (part == "|" and not depth):
+            return ""
+        depth += part.startswith("(") - (part == ")")
+        if not depth and _PLAIN.fullmatch(part):
+            runs[-1].append(part)
+            continue
+        if runs[-1] and _REPEAT.fullmatch(part):
+            runs[-1].pop()
+        runs.append([])
+    longest = max(runs, key=len)
+    return "".join(longest) if len(longest) >= LITERAL_LENGTH_MIN else ""
+
+
+def _sieve_of(filters: Sequence[Filter]) -> LogPattern | None:
+    """What a line must contain to pass the filters: a value that JSON can write in one way only, but for \\u and
+    UTF-16. Floats are compared as Python prints them, so they have no such way."""
+    values = [each.value for each in filters if each.wanted and re.fullmatch(r"[\w -]{1,200}", each.value, re.ASCII)]
+    values = [value for value in values if not re.fullmatch(r"0|-?Infinity|-?\de-\d+", value)]
+    return LogPattern(rf"{max(values, key=len)}|\\u|\x00") if values else None

@@ -1,0 +1,73 @@
+"""The lines of one task's log for one reader, who may follow it."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+
+import trio
+
+from proto.host_pb2 import LogLine
+from proto.process import clock
+from runtime.logs.choice import LogChoice
+from runtime.logs.read_pace import ReadPace
+from runtime.logs.reader import LogReader
+
+
+class LogLines:
+    """An async iterator that may be let go of at any time: its open files are closed with it."""
+
+    def __init__(
+        self, folder: Path, follow: bool, choice: LogChoice, change: Callable[[], trio.Event | None], pace: ReadPace
+    ) -> None:
+        """`change`: gives an event that is set when the log grows or ends; None where it has ended."""
+        self.folder = folder
+        self.follow = follow
+        self.choice = choice
+        self.change = change
+        self._pace = pace
+        self._reader: LogReader | None = None
+        self._pending: deque[LogLine] = deque()
+
+    def __aiter__(self) -> LogLines:
+        return self
+
+    @property
+    def more_at_hand(self) -> bool:
+        """Whether the next line comes without waiting."""
+        return bool(self._pending)
+
+    async def __anext__(self) -> LogLine:
+        while not self._pending:
+            if not await self._advance():
+                raise StopAsyncIteration
+        return self._pending.popleft()
+
+    async def _advance(self) -> bool:
+        """Reads on; False at the end."""
+        if self._reader is None:
+            self._reader = await trio.to_thread.run_sync(LogReader, self.folder, self.choice, self.follow)
+        changed = self.change()  # before reading: no change goes unseen
+        lines = await trio.to_thread.run_sync(self._reader.read)
+        await self.pace(len(lines or ()))
+        if lines is not None:
+            self._pending.extend(filter(self.choice.has, lines))
+            return True
+        if self.follow and changed is not None:
+            return await self.more_comes(changed)
+        self._pending.extend(filter(self.choice.has, self._reader.rest()))
+        return bool(self._pending)
+
+    async def pace(self, lines: int, busy_s: float = 0.0) -> None:
+        await self._pace.wait(self.choice.share, lines, busy_s)
+
+    async def more_comes(self, changed: trio.Event | None) -> bool:
+        """Waits for it; False where the log has ended, or what comes from now on is not asked for."""
+        if not self.follow or changed is None:
+            return False
+        left_s = self.choice.until_unix_ms / 1000 - clock.unix_s() if self.choice.until_unix_ms else math.inf
+        with trio.move_on_after(max(left_s, 0.0)) as waiting:
+            await changed.wait()
+        return not waiting.cancelled_caught

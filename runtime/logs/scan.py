@@ -1,0 +1,117 @@
+"""One search through the files of one task, in short steps. Blocking; called in threads."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Generator, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from proto.host_pb2 import LogLine
+from runtime.logs import blocks
+from runtime.logs import format as log_format
+from runtime.logs.choice import LogChoice
+from runtime.logs.finder import Finder
+from runtime.logs.reader import LogReader, Position
+from runtime.logs.selection import Selection
+from runtime.logs.snapshot import Snapshot
+
+STEP_S = 0.03  # of CPU; then others have their turn, and the client may have gone
+STEP_LINES = 500
+
+Groups = list[list[LogLine]]
+
+
+@dataclass
+class Step:
+    groups: Groups = field(default_factory=list)
+    scanned_unix_ns: int = 0  # 0: not known yet
+    at_end: bool = False  # of what there is now
+    busy_s: float = 0.0
+
+
+class Scan:
+    def __init__(self, folder: Path, choice: LogChoice, finder: Finder, follow: bool) -> None:
+        self._folder, self._choice, self._finder, self._follow = folder, choice, finder, follow
+        self._selection = Selection(finder, choice)
+        self._joiner = blocks.ForwardJoiner()
+        self._scanned_unix_ns = 0
+        self._work = self._backwards() if finder.search.newest_first else self._forwards()
+
+    def step(self) -> Step:
+        """Raises OSError."""
+        step, began_s, lines = Step(), time.thread_time(), 0
+        while step.busy_s < STEP_S and lines < STEP_LINES and not step.at_end:
+            groups = next(self._work, None)
+            step.at_end = groups is None
+            step.groups += groups or []
+            lines += sum(map(len, groups or []))
+            step.busy_s = time.thread_time() - began_s
+        step.scanned_unix_ns = self._scanned_unix_ns
+        return step
+
+    def rest(self) -> Groups:
+        """Of lines whose end is not in the log."""
+        return self._selection.feed(self._joiner.rest()) + self._selection.rest()
+
+    def close(self) -> None:
+        """Closes the files."""
+        self._work.close()
+
+    def _backwards(self) -> Generator[Groups | None, None, None]:
+        tail_lines = self._choice.tail_lines
+        self._selection = Selection(self._finder, self._choice, wanted=tail_lines if tail_lines >= 0 else math.inf)
+        for block in blocks.newest_first(self._folder, Snapshot(self._folder), self._choice.since_unix_ms):
+            if self._selection.is_complete:
+                return
+            records = self._in_time(blocks.joined(block.records))
+            self._note_time(block.records)
+            yield self._selection.feed(records)
+
+    def _forwards(self) -> Generator[Groups | None, None, None]:
+        """None: there is no more yet."""
+        snapshot, start = Snapshot(self._folder), None
+        if self._finder.search.pattern is not None and self._choice.tail_lines >= 0:
+            start = Position(0, 0)
+            for start in self._before_last_hits(snapshot):  # noqa: B007
+                yield []
+        reader = LogReader(self._folder, self._choice, self._follow, snapshot, start)
+        while True:
+            if (records := reader.read_records()) is None:
+                yield None
+                continue
+            self._note_time(records[records.rfind(b"\n", 0, -1) + 1 :])
+            yield self._selection.feed(self._in_time(self._joiner.feed(records)))
+
+    def _before_last_hits(self, snapshot: Snapshot) -> Iterator[Position]:
+        """Goes back until it has passed enough hits. The last position is where to begin."""
+        hits, beyond_lines = 0, 0  # lines before the block of the oldest hit so far
+        start = Position(0, 0)
+        for block in blocks.newest_first(self._folder, snapshot, self._choice.since_unix_ms):
+            records = self._in_time(blocks.joined(block.records))
+            found = len(self._selection.hits(records))
+            is_needed = start == Position(0, 0) or (found and hits < self._choice.tail_lines)
+            lacks_context = beyond_lines < self._finder.search.context_lines
+            if is_needed or lacks_context:
+                start, self._joiner = block.start, blocks.ForwardJoiner(block.lead)
+                hits += found
+                counted = 0 if is_needed else sum(map(self._choice.has_whole_record, records.split(b"\n")))
+                beyond_lines = 0 if is_needed else beyond_lines + counted
+            elif hits >= self._choice.tail_lines:
+                break
+            yield start
+        self._selection = Selection(self._finder, self._choice, skipped=max(0, hits - self._choice.tail_lines))
+
+    def _in_time(self, records: bytes) -> bytes:
+        """Nothing, where the first and the last record are both before or both after the time that is asked for."""
+        if not (self._choice.since_unix_ms or self._choice.until_unix_ms):
+            return records
+        last = records.rfind(b"\n", 0, -1) + 1
+        sides = {self._choice.side_of(records[place : place + log_format.STAMP_LENGTH]) for place in (0, last)}
+        return b"" if sides in ({-1}, {1}) and not blocks.may_have_parts(records) else records
+
+    def _note_time(self, records: bytes) -> None:
+        """That of the first one."""
+        if (line := log_format.parse(records[: log_format.STREAM_AT + 5])) is not None:
+            self._scanned_unix_ns = line.unix_ns

@@ -1,0 +1,112 @@
+"""Chooses the lines that a search answers with: its hits and their context, up to a count. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+
+from proto.host_pb2 import LogLine
+from runtime.logs import format as log_format
+from runtime.logs.choice import LogChoice
+from runtime.logs.finder import Finder
+
+CONTEXT_BYTES_MAX = 4 << 20  # of the lines that wait for a hit
+GROUP_BYTES_MAX = 1 << 20  # newest first: a longer run of adjacent lines comes as several groups
+
+
+class Selection:
+    """Is fed blocks in the order of the search. Answers with groups, whose lines are in the order of the log and must
+    stay together."""
+
+    def __init__(self, finder: Finder, choice: LogChoice, *, skipped: int = 0, wanted: float = math.inf) -> None:
+        """`skipped`: so many first hits do not count as hits; `wanted`: nor do those after so many."""
+        self._finder, self._choice = finder, choice
+        self._skipped, self._wanted = skipped, wanted
+        self._context_lines = finder.search.context_lines
+        self._backwards = finder.search.newest_first
+        self._waiting: deque[bytes] = deque(maxlen=self._context_lines)  # records since the last one that was chosen
+        self._owed = 0  # lines of context after the last hit
+        self._apart = True  # whether a line was left out since the last one that was chosen
+        self._group: list[LogLine] = []
+        self._group_bytes = 0
+        self._ready: list[list[LogLine]] = []
+
+    @property
+    def is_complete(self) -> bool:
+        return self._wanted <= 0 and not self._owed
+
+    def hits(self, records: bytes) -> list[tuple[bytes, LogLine]]:
+        return [hit for hit in self._finder.hits(records) if self._choice.has(hit[1])]
+
+    def feed(self, records: bytes) -> list[list[LogLine]]:
+        hits = self.hits(records)
+        if not self._context_lines:
+            return [[line] for _, line in (reversed(hits) if self._backwards else hits) if self._counts()]
+        by_record = dict(hits)
+        for record in self._records(records, only_last=not hits and not self._owed):
+            if record in by_record and self._counts():
+                while self._waiting:
+                    self._choose_context(self._waiting.popleft())
+                line = LogLine()
+                line.CopyFrom(by_record[record])  # equal records share one
+                self._choose(line)
+                self._owed = self._context_lines
+            elif self._owed:
+                self._owed -= 1
+                self._choose_context(record)
+            else:
+                if not self._apart and len(self._waiting) == self._context_lines:
+                    self._close_group()
+                    self._apart = True
+                self._waiting.append(record)
+        size_bytes = sum(map(len, self._waiting))
+        while size_bytes > CONTEXT_BYTES_MAX:
+            size_bytes -= len(self._waiting.popleft())
+            self._close_group()
+            self._apart = True
+        ready, self._ready = self._ready, []
+        return ready
+
+    def rest(self) -> list[list[LogLine]]:
+        self._close_group()
+        ready, self._ready = self._ready, []
+        return ready
+
+    def _counts(self) -> bool:
+        if self._skipped:
+            self._skipped -= 1
+            return False
+        self._wanted -= 1
+        return self._wanted >= 0
+
+    def _records(self, records: bytes, *, only_last: bool) -> list[bytes]:
+        """Those that are asked for, in the order of the search. `only_last`: one more than the context is enough."""
+        if only_last:
+            count = self._context_lines + 1
+            edge = records.split(b"\n", count)[:-1] if self._backwards else records.rsplit(b"\n", count + 1)[1:-1]
+            if len(edge) == count and all(map(self._choice.has_whole_record, edge)):
+                return edge[::-1] if self._backwards else edge
+        chosen = list(filter(self._choice.has_whole_record, records.split(b"\n")))
+        return chosen[::-1] if self._backwards else chosen
+
+    def _choose_context(self, record: bytes) -> None:
+        if (line := log_format.parse(record)) is not None:
+            line.context = True
+            self._choose(line)
+
+    def _choose(self, line: LogLine) -> None:
+        if self._backwards:
+            self._group.append(line)
+            self._group_bytes += len(line.text) + log_format.STAMP_LENGTH
+            if self._group_bytes > GROUP_BYTES_MAX:
+                self._close_group()
+        else:
+            line.begins_group = self._apart
+            self._ready.append([line])
+        self._apart = False
+
+    def _close_group(self) -> None:
+        if self._group:
+            self._group[-1].begins_group = True
+            self._ready.append(self._group[::-1])
+            self._group, self._group_bytes = [], 0
