@@ -73,14 +73,15 @@ class Source:
         return taken
 
     def _next_group(self) -> tuple[int, float]:
-        """Its end and key. Newest first, a hit stays with its context; words of ours come last."""
+        """Its end and key. Newest first, a hit stays with its context. Notes, which have no time, count as the
+        newest: a reader that stops after the first hits has seen them."""
         lines, end = self._chunk.lines, self._place + 1
         unix_ns = lines[self._place].unix_ns
         if self._sign < 0 and lines[self._place].begins_group:
             while end < len(lines) and not lines[end].begins_group:
                 end += 1
             unix_ns = max((line.unix_ns for line in lines[self._place : end] if not line.context), default=unix_ns)
-        return end, self._sign * unix_ns if unix_ns else math.inf
+        return end, self._sign * (unix_ns or math.inf)
 
 
 async def merge(sources: Sequence[Source], send: Callable[[host.LogChunk], Awaitable[None]]) -> None:

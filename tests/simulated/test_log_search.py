@@ -36,8 +36,9 @@ def cluster(cluster: Cluster) -> Cluster:
 
 def say(cluster: Cluster, slot: int, *lines: str, stream: str = "stdout") -> None:
     (task,) = (task for task in cluster.serving("shop/web") if task.slot == slot)
+    container = cluster.container(task)
     for line in lines:
-        cluster.container(task).write(stream, f"{line}\n".encode())
+        container.host.containerd.output(container, stream, f"{line}\n".encode())
         cluster.sleep(0.01)
 
 
@@ -119,7 +120,8 @@ def test_a_long_search_holds_up_no_hit_and_ends_with_its_client(
         return Step(scanned_unix_ns=1, busy_s=30)
 
     monkeypatch.setattr(Scan, "step", slow_step)
-    logs = add_account(cluster, "anna", grant("viewer", "default")).start("logs", "shop", "--grep", "hit")
+    add_account(cluster, "anna", grant("viewer", "default"))
+    logs = cluster.start("logs", "shop", "--grep", "hit", "--context", "anna")
     cluster.sleep(100)
     assert (logs.stdout, logs.done) == ("web.1 | hit\n", False)
     assert len(steps) == 2  # half a core
