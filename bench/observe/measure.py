@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from bench.observe import log_search
 from bench.table import Report
 
-PARTS: dict[str, Callable[[], Report]] = {}
+PARTS: dict[str, Callable[[], Report]] = {
+    "logs": log_search.measure,
+}
 
 
 def measure(_sides: Sequence[str]) -> Report:

@@ -18,19 +18,20 @@ class Search:
     filters: tuple[log_fields.Filter, ...] = ()
     context_lines: int = 0
     newest_first: bool = False
+    invert: bool = False
 
     def has_fields(self, text: bytes) -> bool:
         return not self.filters or log_fields.matches(log_fields.object_of(text), self.filters)
 
 
 def is_asked(search: LogSearch) -> bool:
-    return bool(search.pattern or search.where or search.context_lines or search.newest_first)
+    return search != LogSearch()
 
 
 def checked(search: LogSearch, *, follow: bool) -> Search:
     """Raises ValueError, with a message for the user."""
-    if not search.pattern and (search.context_lines or search.newest_first):
-        raise ValueError("context lines and the order newest first need a pattern")
+    if not search.pattern and (search.context_lines or search.newest_first or search.invert):
+        raise ValueError("context_lines, newest_first and invert need a pattern")
     if search.newest_first and follow:
         raise ValueError("a log cannot be followed newest first")
     if search.context_lines > CONTEXT_LINES_MAX:
@@ -41,4 +42,4 @@ def checked(search: LogSearch, *, follow: bool) -> Search:
     if search.pattern:
         pattern = LogPattern(search.pattern, ignore_case=search.ignore_case, fixed_string=search.fixed_string)
     filters = tuple(map(log_fields.parse_filter, search.where))
-    return Search(pattern, filters, search.context_lines, search.newest_first)
+    return Search(pattern, filters, search.context_lines, search.newest_first, search.invert)

@@ -5,8 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import re
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
 
 from proto.host_pb2 import LogLine, LogSearch
 from proto.rules import log_pattern, log_search
@@ -29,27 +28,30 @@ class Finder:
 
     def __init__(self, search: log_search.Search) -> None:
         self.search = search
-        self._sieve = sieve = search.pattern or _sieve_of(search.filters)
-        self._quick: Any = None
-        self._framed: Any = None
-        if sieve is None:
-            return
-        anywhere, later = _relaxed(sieve.tokens, "(?:)"), _relaxed(sieve.tokens, _NEVER)
-        literal = _required_literal(sieve.tokens)
-        self._is_plain = bool(literal) and log_pattern.INVALID not in literal
-        with contextlib.suppress(ValueError):  # too large: every line is looked at
-            self._quick = log_pattern.compile_regex(literal or anywhere, sieve.ignore_case)
-            self._framed = log_pattern.compile_regex(rf"{_FRAME}(?:(?:{anywhere})|.+(?:{later}))", sieve.ignore_case)
+        self._value = _required_value(search.filters)
+        self._sieve: Sieve | None = None
+        if search.pattern is not None and not search.invert:
+            self._sieve, self._value = Sieve(search.pattern), ""
+        elif self._value:
+            self._sieve = Sieve(LogPattern(self._value))
+            self._sieve_with_escapes = Sieve(LogPattern(rf"{self._value}|\\u|\x00"))
 
     def hits(self, records: bytes) -> list[tuple[bytes, LogLine]]:
         """Each with its record, in the order of the block, which has one record for each line."""
-        found = []
-        misses = [0]
-        for record in self._candidates(records, misses):
-            if (line := self._hit(record)) is None:
-                misses[0] += 1
-            else:
+        found: list[tuple[bytes, LogLine]] = []
+
+        def is_hit(record: bytes) -> bool:
+            if (line := self._hit(record)) is not None:
                 found.append((record, line))
+            return line is not None
+
+        if self._sieve is None:
+            for record in records.split(b"\n"):
+                is_hit(record)
+        elif self._value and (b"\0" in records or (b"\\" in records and b"\\u" in records)):
+            self._sieve_with_escapes.sift(records, is_hit)
+        else:
+            self._sieve.sift(records, is_hit)
         return found
 
     def _hit(self, record: bytes) -> LogLine | None:
@@ -57,40 +59,46 @@ class Finder:
         if line is None:
             return None
         if self.search.pattern is not None:
-            if (spans := self.search.pattern.spans(line.text)) is None:
+            spans = self.search.pattern.spans(line.text)
+            if (spans is None) != self.search.invert:
                 return None
-            line.matches.extend(spans)
+            line.matches.extend(spans or ())
         return line if self.search.has_fields(line.text) else None
 
-    def _candidates(self, records: bytes, misses: list[int]) -> Iterator[bytes]:
-        """All hits and few others. `misses`: the caller's count of the others."""
-        if self._sieve is None or self._quick is None:
-            yield from records.split(b"\n")
-            return
+
+class Sieve:
+    """Picks from a block all records that match a pattern, and few others."""
+
+    def __init__(self, pattern: LogPattern) -> None:
+        anywhere, later = _relaxed(pattern.tokens, "(?:)"), _relaxed(pattern.tokens, _NEVER)
+        literal = _required_literal(pattern.tokens)
+        self._is_plain = bool(literal) and log_pattern.INVALID not in literal  # so invalid UTF-8 does not matter
+        # Readers see a prefix before a note that the files lack. Adding it costs a pass over the block.
+        self._names_notes = "fairway" in pattern.source.lower()
+        self._quick = self._framed = log_pattern.compile_regex("", False)
+        with contextlib.suppress(ValueError):  # too large: more records are picked
+            self._quick = self._framed = log_pattern.compile_regex(literal or anywhere, pattern.ignore_case)
+            self._framed = log_pattern.compile_regex(rf"{_FRAME}(?:(?:{anywhere})|.+(?:{later}))", pattern.ignore_case)
+
+    def sift(self, records: bytes, is_hit: Callable[[bytes], bool]) -> None:
         shown = log_pattern.without_escapes(records)
-        if self._is_plain and not self._may_name_notes and self._quick.search(shown) is None:
+        if self._is_plain and not self._names_notes and self._quick.search(shown) is None:
             return
         shown = log_pattern.visible(records)
-        if self._may_name_notes:
+        if self._names_notes:
             shown = shown.replace(b"Z note ", b"Z err " + log_format.NOTE_PREFIX)
         originals = None if shown is records else records.split(b"\n")
-        place = index = 0
-        while place < len(shown):
-            regex = self._framed if misses[0] > MISSES_MAX and self._framed else self._quick
-            if (match := regex.search(shown, place)) is None or match.start() == len(shown):
+        place = index = misses = 0
+        while match := (self._framed if misses > MISSES_MAX else self._quick).search(shown, place):
+            start, end = shown.rfind(b"\n", 0, match.start()) + 1, shown.find(b"\n", match.start())
+            if end < 0:
                 return
-            start, end = shown.rfind(b"\n", 0, match.start()) + 1, shown.index(b"\n", match.start())
             if originals is None:
-                yield records[start:end]
+                misses += not is_hit(records[start:end])
             else:
                 index += shown.count(b"\n", place, start) + 1
-                yield originals[index - 1]
+                misses += not is_hit(originals[index - 1])
             place = end + 1
-
-    @functools.cached_property
-    def _may_name_notes(self) -> bool:
-        """Readers see a prefix before a note that the files lack; adding it costs a pass over the block."""
-        return self._sieve is not None and "fairway" in self._sieve.source.lower()
 
 
 def finder_of(search: LogSearch, *, follow: bool) -> Finder:
@@ -129,9 +137,9 @@ def _required_literal(tokens: Sequence[str]) -> str:
     return "".join(longest) if len(longest) >= LITERAL_LENGTH_MIN else ""
 
 
-def _sieve_of(filters: Sequence[Filter]) -> LogPattern | None:
+def _required_value(filters: Sequence[Filter]) -> str:
     """What a line must contain to pass the filters: a value that JSON can write in one way only, but for \\u and
     UTF-16. Floats are compared as Python prints them, so they have no such way."""
     values = [each.value for each in filters if each.wanted and re.fullmatch(r"[\w -]{1,200}", each.value, re.ASCII)]
     values = [value for value in values if not re.fullmatch(r"0|-?Infinity|-?\de-\d+", value)]
-    return LogPattern(rf"{max(values, key=len)}|\\u|\x00") if values else None
+    return max(values, key=len, default="")

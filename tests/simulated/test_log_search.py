@@ -54,6 +54,7 @@ def test_hits_of_all_hosts_and_of_ended_tasks_come_newest_first(cluster: Cluster
 
     assert found() == ["web.1 | timeout 4", "web.3 | timeout 3", "web.2 | timeout 2"]
     assert found("--oldest-first") == found()[::-1]
+    assert found("-vi", "--tail", "1") == ["web.1 | last", "web.1 | far"]
     assert found("--stderr") == ["web.2 | timeout 2"]
     assert found("-i", "-C", "1") == [
         *("web.1 | timeout 4", "web.1 - last", "--", "web.3 | timeout 3", "--", "web.2 | timeout 2", "--"),

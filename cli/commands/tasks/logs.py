@@ -72,16 +72,17 @@ def _search(options: argparse.Namespace) -> host_pb2.LogSearch | None:
     context = options.context_lines
     if not (context.isascii() and context.isdigit()) or int(context) > log_search.CONTEXT_LINES_MAX:
         raise CommandFailed("-C", f"{context!r} is not a number up to {log_search.CONTEXT_LINES_MAX}", EXIT_USAGE)
-    if options.grep is None:
-        if options.ignore_case or options.fixed_strings or int(context) or options.oldest_first:
-            raise CommandFailed("logs", "-i, -F, -C and --oldest-first need --grep PATTERN", EXIT_USAGE)
+    pattern, *others = options.grep or [""]
+    if others or (options.grep and not pattern):
+        raise CommandFailed("--grep", "give one pattern that is not empty; write A|B for either of two", EXIT_USAGE)
+    if not pattern:
+        if options.ignore_case or options.invert_match or options.fixed_strings or int(context) or options.oldest_first:
+            raise CommandFailed("logs", "-i, -v, -F, -C and --oldest-first need --grep PATTERN", EXIT_USAGE)
         if not options.where:
             return None
-    elif not options.grep:
-        raise CommandFailed("--grep", "the pattern is empty", EXIT_USAGE)
     else:
         try:
-            LogPattern(options.grep, ignore_case=options.ignore_case, fixed_string=options.fixed_strings)
+            LogPattern(pattern, ignore_case=options.ignore_case, fixed_string=options.fixed_strings)
         except ValueError as error:
             raise CommandFailed("--grep", str(error), EXIT_USAGE) from None
     try:
@@ -89,7 +90,8 @@ def _search(options: argparse.Namespace) -> host_pb2.LogSearch | None:
     except ValueError as error:
         raise CommandFailed("--where", str(error), EXIT_USAGE) from None
     return host_pb2.LogSearch(
-        pattern=options.grep,
+        pattern=pattern,
+        invert=options.invert_match,
         ignore_case=options.ignore_case,
         fixed_string=options.fixed_strings,
         context_lines=int(context),

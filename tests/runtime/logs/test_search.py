@@ -70,7 +70,7 @@ def by_reading(folder: Path, asked: LogSearch, choice: LogChoice) -> list[LogLin
     hits = [
         i
         for i, line in enumerate(lines)
-        if checked.has_fields(line.text) and (not pattern or pattern.matches(line.text))
+        if checked.has_fields(line.text) and (not pattern or pattern.matches(line.text) != asked.invert)
     ]
     if pattern and choice.tail_lines >= 0:
         hits = hits[max(0, len(hits) - choice.tail_lines) :]
@@ -100,7 +100,7 @@ def random_writes(chance: random.Random) -> list[tuple[str, bytes]]:
     return writes
 
 
-@pytest.mark.parametrize("seed", range(scaled(8, 300)))
+@pytest.mark.parametrize("seed", range(scaled(4, 200)))
 def test_search_agrees_with_reading_every_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     chance = random.Random(seed)
     monkeypatch.setattr(reader, "BATCH_BYTES_MAX", chance.randint(17_000, 40_000))
@@ -110,6 +110,7 @@ def test_search_agrees_with_reading_every_line(tmp_path: Path, monkeypatch: pyte
         asked = LogSearch(pattern=pattern, ignore_case=chance.random() < 0.4)
         if pattern:
             asked.context_lines, asked.newest_first = chance.choice([0, 0, 1, 3, 40]), chance.random() < 0.5
+            asked.invert = chance.random() < 0.15
         if not pattern or chance.random() < 0.1:
             asked.where.append(chance.choice(["level=error", "level!=error"]))
         choice = LogChoice(

@@ -81,7 +81,6 @@ export function LogView({ targets, tenant }: { targets: string[]; tenant: string
           role="log"
           aria-label="Log lines"
           aria-live="off"
-          // biome-ignore lint/a11y/noNoninteractiveTabindex: it scrolls, also by keyboard
           tabIndex={0}
           style={{ "--task-width": taskWidth }}
           onScroll={(event) => scrolled(event.currentTarget)}

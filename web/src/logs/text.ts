@@ -69,8 +69,11 @@ export function hasHit(text: Text, [start, end]: Range): boolean {
   return text.hits.some(([from, to]) => from < end && to > start);
 }
 
+/** Strings in JSON can hold escape sequences of their own. */
 export function printable(text: string): string {
-  return text.replace(CONTROL, (character) => String.fromCharCode(CONTROL_PICTURES + character.charCodeAt(0)));
+  return text
+    .replace(HIDDEN, "")
+    .replace(CONTROL, (character) => String.fromCharCode(CONTROL_PICTURES + character.charCodeAt(0)));
 }
 
 /** Select Graphic Rendition. Backgrounds are ignored and colours are the theme's, so that text stays readable. */

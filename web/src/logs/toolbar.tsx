@@ -42,6 +42,7 @@ export function Toolbar({ query }: { query: LogQuery }) {
         />
         <Switch label="Match case" sign="Aa" on={query.matchCase} param="case" />
         <Switch label="Regular expression" sign=".*" on={query.regex} param="regex" />
+        <Switch label="Hide matching lines" sign="≠" on={query.invert} param="invert" />
       </div>
       {query.text && (
         <Choice
