@@ -1073,6 +1073,7 @@ class LogSearch(_message.Message):
     CONTEXT_LINES_FIELD_NUMBER: _builtins.int
     WHERE_FIELD_NUMBER: _builtins.int
     NEWEST_FIRST_FIELD_NUMBER: _builtins.int
+    INVERT_FIELD_NUMBER: _builtins.int
     pattern: _builtins.str
     """RE2, matched against a line without its colour codes; with it, `tail_lines` counts hits"""
     ignore_case: _builtins.bool
@@ -1082,6 +1083,8 @@ class LogSearch(_message.Message):
     """before and after each hit; needs a pattern"""
     newest_first: _builtins.bool
     """needs a pattern, and no `follow`. The lines of a group stay in their order"""
+    invert: _builtins.bool
+    """the hits are the lines that do not match the pattern"""
     @_builtins.property
     def where(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """"FIELD=VALUE" or "FIELD!=VALUE" of JSON lines; all must hold"""
@@ -1095,10 +1098,11 @@ class LogSearch(_message.Message):
         context_lines: _builtins.int = ...,
         where: _abc.Iterable[_builtins.str] | None = ...,
         newest_first: _builtins.bool = ...,
+        invert: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["context_lines", b"context_lines", "fixed_string", b"fixed_string", "ignore_case", b"ignore_case", "newest_first", b"newest_first", "pattern", b"pattern", "where", b"where"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["context_lines", b"context_lines", "fixed_string", b"fixed_string", "ignore_case", b"ignore_case", "invert", b"invert", "newest_first", b"newest_first", "pattern", b"pattern", "where", b"where"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1126,7 +1130,7 @@ class LogChunk(_message.Message):
     incomplete: _builtins.bool
     """a part of this task's log was not searched; the line, which has no time, says why"""
     scanned_unix_ns: _builtins.int
-    """from a host, in a chunk without lines: the search has come this far"""
+    """from a host: after these lines, the search has come this far"""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogLine]: ...
     def __init__(

@@ -18,7 +18,7 @@ APP = f"""
 name: shop
 services:
   web:
-    image: {IMAGE}:1
+    image: {IMAGE}
     command: [sleep, "9999"]
     stop_grace_period: 0s
     environment: {{ROUND: "%s"}}
