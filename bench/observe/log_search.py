@@ -92,8 +92,8 @@ def _rows(name: str, ours: Times, grep: Times) -> list[Row]:
 def _prepare(lab: Lab, socket: str) -> list[Path]:
     """The log files."""
     fairway(socket, "image", "load", str(images.build(IMAGE)))
-    with tempfile.TemporaryDirectory() as folder:
-        (file := Path(folder) / "compose.yaml").write_text(COMPOSE)
+    with tempfile.TemporaryDirectory() as project:
+        (file := Path(project) / "compose.yaml").write_text(COMPOSE)
         fairway(socket, "deploy", str(file))
     roots = [Path(f"/proc/{lab.process_ids(host)['fairwayd']}/root") for host in lab.hosts()]
     folders = [folder for root in roots for folder in (root / "var/log/fairway/tasks").iterdir()]

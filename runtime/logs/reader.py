@@ -159,7 +159,7 @@ def backwards(snapshot: Snapshot, number: int) -> Iterator[tuple[int, bytes]]:
             return
         offset = snapshot.size_bytes if number == snapshot.numbers[-1] else file.seek(0, 2)
         while offset > 0:
-            start = max(0, offset - BATCH_BYTES_MAX)
+            start = max(0, offset - BATCH_BYTES_MAX - log_files.RECORD_BYTES_MAX)
             if start > 0:
                 start += _to_next_record(file.fileno(), start)
             data = os.pread(file.fileno(), offset - start, start)
