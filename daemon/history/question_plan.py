@@ -143,22 +143,29 @@ def _targets(
         nodes = [lookup.find_node(store, each) for each in targets] if targets else store.table(objects.Node)
         yield from ((node, "") for node in nodes)
         return
-    apps = {app.meta.name for app in store.table(objects.App)}
+    apps = {word for app in store.table(objects.App) for word in (app.meta.name, app.meta.id)}
     for target in dict.fromkeys(targets or [""]):
-        if kind == history.HISTORY_KIND_VOLUME:
-            if target in apps or not target:
-                yield from ((each, "") for each in store.table(objects.Volume) if target in ("", each.app))
-            else:
-                yield lookup.find_volume(store, target), ""
-        elif target in apps or not target:
-            services = (each for each in store.table(objects.Service) if target in ("", each.app))
-            routed = kind == history.HISTORY_KIND_ROUTE
-            yield from ((each, "") for each in services if each.spec.HasField("http") or not routed)
+        if target in apps or not target:
+            app = lookup.find_app(store, target) if target else None
+            yield from ((each, "") for each in _owners(store, kind) if app is None or _is_of(app, each))
+        elif kind == history.HISTORY_KIND_VOLUME:
+            yield lookup.find_volume(store, target), ""
         else:
             service, slot = _service_and_slot(store, target)
             if slot and kind != history.HISTORY_KIND_SLOT:
                 raise Refused(f"{target!r} is a task; ask for the history of slots, or name its service")
             yield service, slot
+
+
+def _owners(store: Store, kind: int) -> Sequence[objects.Service | objects.Volume]:
+    if kind == history.HISTORY_KIND_VOLUME:
+        return list(store.table(objects.Volume))
+    routed = kind == history.HISTORY_KIND_ROUTE
+    return [each for each in store.table(objects.Service) if each.spec.HasField("http") or not routed]
+
+
+def _is_of(app: objects.App, stored: objects.Service | objects.Volume) -> bool:
+    return stored.app == app.meta.name and tenant_of(stored) == tenant_of(app)
 
 
 def _service_and_slot(store: Store, target: str) -> tuple[objects.Service, str]:

@@ -7,6 +7,7 @@ import shutil
 from collections.abc import Callable
 from typing import Any
 
+from proto.objects_pb2 import App
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.site import APP, WEB
 from tests.simulated.world.cluster import Cluster
@@ -118,12 +119,14 @@ def test_tenant_sees_neither_others_nor_hosts_nor_its_namesake(make_cluster: Cal
     create("blue")
     cluster.sleep(35)
     assert [each["name"] for each in memory(cluster, "-A")["lines"]] == [f"{WEB} (tenant blue)", f"{WEB} (tenant red)"]
+    blue = next(each.meta.id for each in cluster.store.table(App) if each.meta.tenant == "blue")
+    assert [each["tenant"] for each in memory(cluster, "-A", blue)["lines"]] == ["blue"]
     anna = add_account(cluster, "anna", grant("viewer", "blue"))
     assert [each["tenant"] for each in anna.json("stats", "--since", "1h", "-A")["lines"]] == ["blue"]
     assert "there is no" in anna.fairway("stats", "--since", "1h", red["id"], ok=False).stderr
     assert anna.fairway("stats", "--by", "host", ok=False).returncode != 0
 
-    cluster.fairway("rm", "site", "--tenant", "red")
+    cluster.fairway("rm", "site", "--volumes", "--tenant", "red")
     cluster.fairway("tenant", "rm", "red")
     create("red")
     cluster.sleep(35)
