@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 
 import grpc
 import trio
@@ -11,7 +12,7 @@ from daemon.context import VoterContext
 from daemon.errors import Refused
 from daemon.history.packing import unpack
 from daemon.history.question_plan import Question, reply_of
-from daemon.history.series import TICK_MS, Key, Lines, add_line
+from daemon.history.series import TICK_MS, TICK_S, Key, Lines, Span, add_line
 from daemon.rpc.asking import ask_each
 from proto import history_pb2 as history
 from proto import objects_pb2 as objects
@@ -24,13 +25,28 @@ REMEMBERED_S, REMEMBERED_QUESTIONS_MAX = 300.0, 256
 _NOT_SERVED = (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.PERMISSION_DENIED)
 
 
+@dataclass(frozen=True)
+class _Holders:
+    """What asking all hosts has found."""
+
+    asked_s: float  # monotonic
+    span: Span
+    node_ids: set[str]
+
+    def hold(self, span: Span) -> bool:
+        """Whether it is about the same range, moved on by the time since."""
+        age_s = clock.monotonic_s() - self.asked_s
+        moved_on = self.span.start <= span.start and span.end <= self.span.end + span.width + age_s / TICK_S
+        return age_s < REMEMBERED_S and moved_on
+
+
 class Gatherer:
     """Any host may have had a task once. In a large cluster, all are asked only every few minutes: a chart that is
     refreshed asks those that had something, and those where its owners are now."""
 
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter
-        self._holders: dict[object, tuple[float, set[str]]] = {}  # by question: until when, and node ids
+        self._holders: dict[int, _Holders] = {}  # by the hash of a question
 
     async def answer(self, question: Question) -> history.ReadHistoryReply:
         gathering = _Gathering(self._voter, question)
@@ -41,10 +57,10 @@ class Gatherer:
 
     async def _ask_hosts(self, question: Question, gathering: _Gathering) -> None:
         everybody = {node.meta.id for node in self._voter.store.table(objects.Node)}
-        about = question.kind, question.span.ticks, question.span.start // question.span.ticks, *question.owners.items()
-        until_s, holders = self._holders.get(hash(about), (0.0, set()))
-        if until_s > clock.monotonic_s():
-            await gathering.ask((holders | question.node_ids) & everybody)
+        span = question.span
+        about = hash((question.kind, span.width, *question.owners.items()))
+        if (known := self._holders.get(about)) and known.hold(span):
+            await gathering.ask((known.node_ids | question.node_ids) & everybody)
             return
         if question.kind == history.HISTORY_KIND_HOST:
             await gathering.ask(question.node_ids)
@@ -52,8 +68,8 @@ class Gatherer:
                 return
         await gathering.ask(everybody - gathering.asked)
         if len(everybody) > ALWAYS_ASKED_HOSTS_MAX:
-            self._holders.pop(hash(about), None)
-            self._holders[hash(about)] = clock.monotonic_s() + REMEMBERED_S, gathering.holders()
+            self._holders.pop(about, None)
+            self._holders[about] = _Holders(clock.monotonic_s(), span, gathering.holders())
             if len(self._holders) > REMEMBERED_QUESTIONS_MAX:
                 del self._holders[next(iter(self._holders))]
 

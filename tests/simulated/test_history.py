@@ -7,6 +7,10 @@ import shutil
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
+from daemon.history import gathering
+from daemon.history.archive import Archive
 from proto.objects_pb2 import App
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.site import APP, WEB
@@ -53,6 +57,10 @@ def test_service_is_the_sum_of_its_slots_and_a_stopped_daemon_leaves_a_gap(clust
     ]
     table = cluster.fairway("stats", "--since", "4m").stdout.splitlines()
     assert table[1].split() == ["SERVICE", "CPU", "MEAN", "MAX", "MEMORY", "MEAN", "MAX"]
+    for host in cluster.hosts[1:]:
+        host.cut_power()
+    cluster.sleep(5)
+    assert course(memory(cluster)["lines"][0], "max")[0] == 300  # without a majority
     assert "▅ " in table[2] and " █" in table[2] and table[2].endswith("600M")
 
 
@@ -86,7 +94,7 @@ def test_history_outlives_the_leader_its_successor_and_its_removal(make_cluster:
     assert course(found["lines"][0])[0] == 100 and not found["silent"]
 
 
-def test_keeper_that_joins_later_or_loses_its_files_gets_the_past(make_cluster: Callable[..., Cluster]) -> None:
+def test_keeper_that_loses_its_files_gets_the_past_again(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=1, workers=1)
     cluster.load_image()
     voter, worker = cluster.hosts
@@ -127,11 +135,45 @@ def test_tenant_sees_neither_others_nor_hosts_nor_its_namesake(make_cluster: Cal
     assert anna.fairway("stats", "--by", "host", ok=False).returncode != 0
 
     cluster.fairway("rm", "site", "--volumes", "--tenant", "red")
+    cluster.wait_stored(lambda: len(cluster.store.table(App)) == 1, "the app is removed")
     cluster.fairway("tenant", "rm", "red")
     create("red")
     cluster.sleep(35)
     (line,) = memory(cluster, "--tenant", "red")["lines"]
     assert course(red) == [100] and max(filter(None, line["series"][0]["max"]), default=0) < 50 * MIB
+
+
+def test_restarts_of_a_task_and_of_a_daemon_whose_clock_went_back(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1)
+    cluster.load_image()
+    cluster.deploy(APP.format(round=1, replicas=1))
+    use(cluster, 100, 60)
+    (host,) = cluster.hosts
+    host.kill_daemon()
+    host.jump_clock(-20)
+    host.start_daemon()
+    cluster.wait_steady()
+    cluster.fairway("restart", WEB)
+    use(cluster, 60, 45)
+    (line,) = memory(cluster, "--by", "slot")["lines"]
+    assert [each for each in course(line) if each] == [100, 60]
+
+
+def test_large_cluster_asks_all_hosts_once_and_then_those_that_matter(
+    make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(gathering, "ALWAYS_ASKED_HOSTS_MAX", 2)
+    asked, read = [], Archive._read
+    monkeypatch.setattr(Archive, "_read", lambda self, request: asked.append(self) or read(self, request))
+    cluster = make_cluster(hosts=1, workers=3)
+    cluster.load_image()
+    cluster.deploy(APP.format(round=1, replicas=1))
+    use(cluster, 100, 16)
+    first = memory(cluster, "web.1")
+    assert len(asked) == 4
+    asked.clear()
+    assert course(memory(cluster, "web.1")["lines"][0]) == course(first["lines"][0]) == [100]
+    assert 0 < len(asked) < 4
 
 
 def test_bad_questions_are_refused(make_cluster: Callable[..., Cluster]) -> None:

@@ -15,8 +15,7 @@ pytestmark = pytest.mark.lab
 
 def test_charts_of_a_host(cluster: Cluster, viewer: User) -> None:
     cluster.wait(lambda: len(cluster.json("stats", "--by", "host")["lines"]) == 3, "every host has a history")
-    host_id = cluster.json("stats", "--by", "host", "host-2")["lines"][0]["id"]
-    page = viewer.open(f"/hosts/{host_id}?tab=metrics")
+    page = viewer.open("/hosts/host-2?tab=metrics")
     memory = page.get_by_role("figure").filter(has_text="Memory")
     expect(memory).to_contain_text(re.compile(r"mean [\d.]+ [MG]iB"))
     viewer.assert_accessible()
