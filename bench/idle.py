@@ -49,7 +49,7 @@ def measure(sides: Sequence[str]) -> Report:
             side: Measured = entered
             costs |= _watch(name, "idle", side)
             side.create(APP, TASK_COUNT, COMMAND)
-            _wait_running(side)
+            wait_running(side)
             costs |= _watch(name, f"with {TASK_COUNT} tasks", side)
     report = _report(costs)
     if "fairway" in sides:
@@ -73,7 +73,7 @@ def _of_cluster() -> list[Row]:
     ]
 
 
-def _wait_running(side: Measured) -> None:
+def wait_running(side: Measured) -> None:
     deadline = time.monotonic() + RUNNING_SECONDS_MAX
     while side.running_count(APP) < TASK_COUNT:
         if time.monotonic() > deadline:

@@ -15,6 +15,7 @@ from proto import host_pb2 as proto_dot_host__pb2
 from proto import http_pb2 as proto_dot_http__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
 from proto import maintenance_pb2 as proto_dot_maintenance__pb2
+from proto import metrics_pb2 as proto_dot_metrics__pb2
 from proto import rotation_pb2 as proto_dot_rotation__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
 from proto import storage_pb2 as proto_dot_storage__pb2
@@ -88,6 +89,11 @@ class HostStub:
                 '/fairway.v1.Host/ReturnRevocations',
                 request_serializer=proto_dot_accounts__api__pb2.ReturnRevocationsRequest.SerializeToString,
                 response_deserializer=proto_dot_accounts__api__pb2.ReturnRevocationsReply.FromString,
+                _registered_method=True)
+        self.CheckScraper = channel.unary_unary(
+                '/fairway.v1.Host/CheckScraper',
+                request_serializer=proto_dot_metrics__pb2.CheckScraperRequest.SerializeToString,
+                response_deserializer=proto_dot_metrics__pb2.CheckScraperReply.FromString,
                 _registered_method=True)
         self.ReadBlob = channel.unary_stream(
                 '/fairway.v1.Host/ReadBlob',
@@ -326,6 +332,13 @@ class HostServicer:
 
     def ReturnRevocations(self, request, context):
         """To the leader: revocations that the caller remembers and the cluster lacks.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckScraper(self, request, context):
+        """To a voter: whether a credential that a worker was shown on its metrics port is valid, and for what.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -612,6 +625,11 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.ReturnRevocations,
                     request_deserializer=proto_dot_accounts__api__pb2.ReturnRevocationsRequest.FromString,
                     response_serializer=proto_dot_accounts__api__pb2.ReturnRevocationsReply.SerializeToString,
+            ),
+            'CheckScraper': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckScraper,
+                    request_deserializer=proto_dot_metrics__pb2.CheckScraperRequest.FromString,
+                    response_serializer=proto_dot_metrics__pb2.CheckScraperReply.SerializeToString,
             ),
             'ReadBlob': grpc.unary_stream_rpc_method_handler(
                     servicer.ReadBlob,
@@ -1010,6 +1028,33 @@ class Host:
             '/fairway.v1.Host/ReturnRevocations',
             proto_dot_accounts__api__pb2.ReturnRevocationsRequest.SerializeToString,
             proto_dot_accounts__api__pb2.ReturnRevocationsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckScraper(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/CheckScraper',
+            proto_dot_metrics__pb2.CheckScraperRequest.SerializeToString,
+            proto_dot_metrics__pb2.CheckScraperReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -19,6 +19,7 @@ from proto import host_pb2 as _host_pb2
 from proto import http_pb2 as _http_pb2
 from proto import leaving_pb2 as _leaving_pb2
 from proto import maintenance_pb2 as _maintenance_pb2
+from proto import metrics_pb2 as _metrics_pb2
 from proto import rotation_pb2 as _rotation_pb2
 from proto import shipped_pb2 as _shipped_pb2
 from proto import storage_pb2 as _storage_pb2
@@ -105,6 +106,8 @@ class HostStub:
     """To the leader: records of calls that the calling voter serves. Harmless to repeat."""
     ReturnRevocations: _grpc.UnaryUnaryMultiCallable[_accounts_api_pb2.ReturnRevocationsRequest, _accounts_api_pb2.ReturnRevocationsReply]
     """To the leader: revocations that the caller remembers and the cluster lacks."""
+    CheckScraper: _grpc.UnaryUnaryMultiCallable[_metrics_pb2.CheckScraperRequest, _metrics_pb2.CheckScraperReply]
+    """To a voter: whether a credential that a worker was shown on its metrics port is valid, and for what."""
     ReadBlob: _grpc.UnaryStreamMultiCallable[_host_pb2.ReadBlobRequest, _host_pb2.ReadBlobReply]
     """A blob of an image that the callee holds."""
     FindBlobs: _grpc.UnaryUnaryMultiCallable[_host_pb2.FindBlobsRequest, _host_pb2.FindBlobsReply]
@@ -187,6 +190,8 @@ class HostAsyncStub(HostStub):
     """To the leader: records of calls that the calling voter serves. Harmless to repeat."""
     ReturnRevocations: _aio.UnaryUnaryMultiCallable[_accounts_api_pb2.ReturnRevocationsRequest, _accounts_api_pb2.ReturnRevocationsReply]  # type: ignore[assignment]
     """To the leader: revocations that the caller remembers and the cluster lacks."""
+    CheckScraper: _aio.UnaryUnaryMultiCallable[_metrics_pb2.CheckScraperRequest, _metrics_pb2.CheckScraperReply]  # type: ignore[assignment]
+    """To a voter: whether a credential that a worker was shown on its metrics port is valid, and for what."""
     ReadBlob: _aio.UnaryStreamMultiCallable[_host_pb2.ReadBlobRequest, _host_pb2.ReadBlobReply]  # type: ignore[assignment]
     """A blob of an image that the callee holds."""
     FindBlobs: _aio.UnaryUnaryMultiCallable[_host_pb2.FindBlobsRequest, _host_pb2.FindBlobsReply]  # type: ignore[assignment]
@@ -314,6 +319,14 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_accounts_api_pb2.ReturnRevocationsReply, _abc.Awaitable[_accounts_api_pb2.ReturnRevocationsReply]]:
         """To the leader: revocations that the caller remembers and the cluster lacks."""
+
+    @_abc_1.abstractmethod
+    def CheckScraper(
+        self,
+        request: _metrics_pb2.CheckScraperRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_metrics_pb2.CheckScraperReply, _abc.Awaitable[_metrics_pb2.CheckScraperReply]]:
+        """To a voter: whether a credential that a worker was shown on its metrics port is valid, and for what."""
 
     @_abc_1.abstractmethod
     def ReadBlob(

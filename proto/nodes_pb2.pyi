@@ -10,6 +10,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from proto import budgets_pb2 as _budgets_pb2
 from proto import devices_pb2 as _devices_pb2
+from proto import metrics_pb2 as _metrics_pb2
 from proto import permissions_pb2 as _permissions_pb2
 from proto import rotation_pb2 as _rotation_pb2
 from proto import storage_pb2 as _storage_pb2
@@ -930,6 +931,7 @@ class NodeDescription(_message.Message):
     ROUTES_FIELD_NUMBER: _builtins.int
     PERMISSIONS_FIELD_NUMBER: _builtins.int
     STORAGE_FIELD_NUMBER: _builtins.int
+    METRICS_PORT_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     operating_system: _builtins.str
     kernel: _builtins.str
@@ -979,6 +981,10 @@ class NodeDescription(_message.Message):
 
     @_builtins.property
     def storage(self) -> _storage_pb2.HostStorage: ...
+    @_builtins.property
+    def metrics_port(self) -> _metrics_pb2.MetricsPort:
+        """absent: it serves none"""
+
     def __init__(
         self,
         *,
@@ -1001,10 +1007,11 @@ class NodeDescription(_message.Message):
         routes: _abc.Iterable[Global___HostRoute] | None = ...,
         permissions: _permissions_pb2.HostPermissions | None = ...,
         storage: _storage_pb2.HostStorage | None = ...,
+        metrics_port: _metrics_pb2.MetricsPort | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["permissions", b"permissions", "storage", b"storage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["metrics_port", b"metrics_port", "permissions", b"permissions", "storage", b"storage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "architecture", b"architecture", "cgroup_version", b"cgroup_version", "containerd_version", b"containerd_version", "cpu_millis", b"cpu_millis", "devices", b"devices", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "hostname", b"hostname", "kernel", b"kernel", "lacks", b"lacks", "listeners", b"listeners", "memory_bytes", b"memory_bytes", "missing_features", b"missing_features", "operating_system", b"operating_system", "permissions", b"permissions", "routes", b"routes", "runtimes", b"runtimes", "storage", b"storage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "architecture", b"architecture", "cgroup_version", b"cgroup_version", "containerd_version", b"containerd_version", "cpu_millis", b"cpu_millis", "devices", b"devices", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "hostname", b"hostname", "kernel", b"kernel", "lacks", b"lacks", "listeners", b"listeners", "memory_bytes", b"memory_bytes", "metrics_port", b"metrics_port", "missing_features", b"missing_features", "operating_system", b"operating_system", "permissions", b"permissions", "routes", b"routes", "runtimes", b"runtimes", "storage", b"storage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

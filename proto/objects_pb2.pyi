@@ -21,6 +21,7 @@ from proto import devices_pb2 as _devices_pb2
 from proto import files_pb2 as _files_pb2
 from proto import health_pb2 as _health_pb2
 from proto import http_pb2 as _http_pb2
+from proto import metrics_pb2 as _metrics_pb2
 from proto import nodes_pb2 as _nodes_pb2
 from proto import permissions_pb2 as _permissions_pb2
 from proto import policies_pb2 as _policies_pb2
@@ -1491,6 +1492,7 @@ class ServiceSpec(_message.Message):
     PORTS_FIELD_NUMBER: _builtins.int
     NETWORKS_FIELD_NUMBER: _builtins.int
     DEPENDS_ON_FIELD_NUMBER: _builtins.int
+    METRICS_FIELD_NUMBER: _builtins.int
     NETWORK_ALIASES_FIELD_NUMBER: _builtins.int
     BALANCE_FIELD_NUMBER: _builtins.int
     ENDPOINT_MODE_FIELD_NUMBER: _builtins.int
@@ -1543,6 +1545,10 @@ class ServiceSpec(_message.Message):
 
     @_builtins.property
     def depends_on(self) -> _containers.RepeatedCompositeFieldContainer[Global___Dependency]: ...
+    @_builtins.property
+    def metrics(self) -> _metrics_pb2.ServiceMetrics:
+        """absent: service discovery does not list it; needs feature level 7"""
+
     @_builtins.property
     def network_aliases(self) -> _containers.MessageMap[_builtins.str, _containers_pb2.StringList]:
         """network name -> further DNS names"""
@@ -1620,6 +1626,7 @@ class ServiceSpec(_message.Message):
         ports: _abc.Iterable[Global___PortSpec] | None = ...,
         networks: _abc.Iterable[_builtins.str] | None = ...,
         depends_on: _abc.Iterable[Global___Dependency] | None = ...,
+        metrics: _metrics_pb2.ServiceMetrics | None = ...,
         network_aliases: _abc.Mapping[_builtins.str, _containers_pb2.StringList] | None = ...,
         balance: Global___Balance | None = ...,
         endpoint_mode: Global___EndpointMode.ValueType = ...,
@@ -1645,9 +1652,9 @@ class ServiceSpec(_message.Message):
         http: _http_pb2.Http | None = ...,
         alerts: _alerts_pb2.AlertSettings | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "container", b"container", "disruption_budget", b"disruption_budget", "http", b"http", "job", b"job", "placement", b"placement", "policy", b"policy", "precedence", b"precedence", "resources", b"resources", "restart", b"restart", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "container", b"container", "disruption_budget", b"disruption_budget", "http", b"http", "job", b"job", "metrics", b"metrics", "placement", b"placement", "policy", b"policy", "precedence", b"precedence", "resources", b"resources", "restart", b"restart", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "constraints", b"constraints", "container", b"container", "container_name", b"container_name", "depends_on", b"depends_on", "disruption_budget", b"disruption_budget", "endpoint_mode", b"endpoint_mode", "external_networks", b"external_networks", "external_volumes", b"external_volumes", "fixed_addresses", b"fixed_addresses", "floating_addresses", b"floating_addresses", "http", b"http", "job", b"job", "kind", b"kind", "links", b"links", "network_aliases", b"network_aliases", "networks", b"networks", "placement", b"placement", "policy", b"policy", "ports", b"ports", "precedence", b"precedence", "replicas", b"replicas", "resources", b"resources", "restart", b"restart", "restarted", b"restarted", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "constraints", b"constraints", "container", b"container", "container_name", b"container_name", "depends_on", b"depends_on", "disruption_budget", b"disruption_budget", "endpoint_mode", b"endpoint_mode", "external_networks", b"external_networks", "external_volumes", b"external_volumes", "fixed_addresses", b"fixed_addresses", "floating_addresses", b"floating_addresses", "http", b"http", "job", b"job", "kind", b"kind", "links", b"links", "metrics", b"metrics", "network_aliases", b"network_aliases", "networks", b"networks", "placement", b"placement", "policy", b"policy", "ports", b"ports", "precedence", b"precedence", "replicas", b"replicas", "resources", b"resources", "restart", b"restart", "restarted", b"restarted", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

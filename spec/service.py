@@ -20,6 +20,7 @@ from spec.jobs import KIND, settle_job
 from spec.kinds import Flag, Own, Pairs, entries, text_of, word_of
 from spec.lifecycle import LIFECYCLE
 from spec.logging import LOGS
+from spec.metrics import METRICS
 from spec.network import NETWORK
 from spec.placement import FOLLOWING, PLACEMENT, RESTART_DELAY_MS
 from spec.problems import At
@@ -65,6 +66,7 @@ SERVICE = Table(
     *LOGS,
     *ROLLOUT,
     *SCALING,
+    METRICS,
     *BALANCE,
     HTTP,
     ALERTS,

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from bench.observe import log_search
+from bench.observe import collection, log_search
 from bench.table import Report
 
 PARTS: dict[str, Callable[[], Report]] = {
     "logs": log_search.measure,
+    "collection": collection.measure,
 }
 
 

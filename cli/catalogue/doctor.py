@@ -41,9 +41,14 @@ DOCTOR: tuple[Command, ...] = (
     ),
     Command(
         "metrics",
-        "cli.commands.doctor:metrics",
-        "Print the metrics of a node in Prometheus format.",
-        ("fairway metrics", "fairway metrics host-2"),
+        "cli.commands.metrics:metrics",
+        "Print the metrics of a node in Prometheus format, or what Prometheus needs to scrape all nodes.",
+        (
+            "fairway metrics",
+            "fairway metrics host-2",
+            "fairway metrics --prometheus-config",
+            "fairway metrics --print dashboard",
+        ),
         (
             option(
                 "node",
@@ -51,6 +56,18 @@ DOCTOR: tuple[Command, ...] = (
                 nargs="?",
                 default="",
                 help="node name or ID (default: the node you are connected to)",
+            ),
+            flag("--prometheus-config", help="print a prometheus.yml that discovers and scrapes all nodes"),
+            option(
+                "--folder",
+                metavar="PATH",
+                default="",
+                help="where that configuration expects its token, CA and rules (default /etc/prometheus/fairway)",
+            ),
+            option(
+                "--print",
+                choices=("ca", "rules", "dashboard"),
+                help="print the cluster's CA, alert rules for Prometheus, or a dashboard for Grafana",
             ),
         ),
     ),

@@ -109,6 +109,8 @@ def _require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec)
         require_level(cluster, asked, MONITORING_LEVEL, "alerts")
     if any(spec.stateful.unordered_restarts for spec in app.services.values()):
         require_level(cluster, asked, DATA_LEVEL, "unordered restarts")
+    if any(spec.HasField("metrics") for spec in app.services.values()):
+        require_level(cluster, asked, MONITORING_LEVEL, "metrics ports of services")
 
 
 def _request(options: argparse.Namespace) -> tuple[Project, control_pb2.DeployAppRequest]:

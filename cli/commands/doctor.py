@@ -1,4 +1,4 @@
-"""`doctor`, `net trace` and `metrics`."""
+"""`doctor` and `net trace`."""
 
 from __future__ import annotations
 
@@ -172,9 +172,3 @@ def target_and_port(text: str) -> tuple[str, int]:
     if not port.isdecimal() or not 1 <= int(port) <= 65535:
         raise CommandFailed(f"trace a path to {text}", f"{port!r} is no port; write TARGET:PORT", EXIT_USAGE)
     return name.strip("[]"), int(port)
-
-
-def metrics(options: argparse.Namespace) -> int:
-    reply = connect(options).read("read metrics").ReadMetrics(doctor_pb2.ReadMetricsRequest(node=options.node))
-    print(reply.text, end="")
-    return EXIT_OK

@@ -133,8 +133,13 @@ def _host(node: objects.Node) -> model.Host | None:
         zone=node.meta.labels.get("zone", ""),
         keys=tuple((key.epoch, key.public_key) for key in node.network.keys),
         other_addresses=tuple(each for each in map(_readable, node.description.addresses) if each not in ("", address)),
-        daemon_ports=tuple(filter(None, (node.api_port, node.raft_port, node.join_port))),
+        daemon_ports=tuple(filter(None, (node.api_port, node.raft_port, node.join_port, _closed_metrics_port(node)))),
     )
+
+
+def _closed_metrics_port(node: objects.Node) -> int:
+    port = node.description.metrics_port
+    return 0 if port.open_to_tasks else port.number
 
 
 def _readable(address: str) -> str:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 import trio
 
 from daemon.host.description import fairway_version
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Symptoms
 from proto.host_pb2 import EncryptionReport, HostReport, TaskLoad, TaskReport
+from proto.metrics_pb2 import MetricsPort
 from proto.storage_pb2 import HostStorage, VolumeFind, VolumeReport
 from raft.features import FEATURE_LEVEL
 
@@ -24,6 +27,7 @@ class Reports:
         self._images: list[str] = []
         self._images_unsent = False
         self._description: objects.NodeDescription | None = None
+        self._metrics_port: MetricsPort | None = None
         self._description_unsent = False
         self._devices: list[objects.HostDevice] = []
         self._conditions: dict[str, list[objects.NodeCondition]] = {}
@@ -106,9 +110,17 @@ class Reports:
 
     def description(self, description: objects.NodeDescription) -> None:
         """Notes what the host is and has."""
+        if self._metrics_port is not None:
+            description.metrics_port.CopyFrom(self._metrics_port)
         if description != self._description:
             self._description, self._description_unsent = description, True
             self._news.set()
+
+    def metrics_port(self, port: MetricsPort) -> None:
+        """Notes that the host serves metrics."""
+        self._metrics_port = port
+        if self._description is not None:
+            self.description(deepcopy(self._description))
 
     def life(self, life: objects.DaemonLife) -> None:
         """Notes how the daemon started, or that it stops."""

@@ -24,7 +24,7 @@ from daemon.identity.certificates import load_certificate, validity_unix_ms
 from daemon.ids import new_id
 from daemon.leader.leadership import Leading
 from daemon.leader.loops import Loop
-from daemon.observe.metrics import Family, Sample
+from daemon.observe.metrics import Family, Owner, Sample
 from daemon.state.route_ca import route_authority
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, Silence, Symptom
@@ -78,7 +78,10 @@ class AlertKeeper:
                 key = alert.meta.name, severity, alert.meta.tenant, alert.app, str(bool(alert.silenced_by)).lower()
                 counts[key] = counts.get(key, 0) + 1
         labels = "alert", "severity", "tenant", "app", "silenced"
-        samples = [Sample(dict(zip(labels, key, strict=True)), count) for key, count in sorted(counts.items())]
+        samples = [
+            Sample(dict(zip(labels, key, strict=True)), count, "", Owner(*key[2:4]))
+            for key, count in sorted(counts.items())
+        ]
         yield Family("fairway_alerts_firing", "gauge", "Alerts that are firing.", samples)
 
     async def _work(self) -> float | None:

@@ -65,6 +65,7 @@ from daemon.api.host.task_access import TaskAccessApi
 from daemon.api.host.tasks import TasksApi
 from daemon.api.host.volumes import VolumesApi
 from daemon.assembly.feature import Feature
+from daemon.assembly.metrics import metrics
 from daemon.assembly.parts import Parts
 from daemon.assembly.summaries import summaries
 from daemon.audit.calls import audited
@@ -84,7 +85,6 @@ from daemon.known_peers import keep_peers_known
 from daemon.leader.loops import Loop, changes_to
 from daemon.maintenance.leading import Maintainer
 from daemon.maintenance.on_host import HostMaintenance
-from daemon.observe.http_metrics import http_metrics
 from daemon.oidc.exchange import OidcExchange
 from daemon.pulling.blob_sending import BlobSending
 from daemon.pulling.wanted_pulls import WantedPulls
@@ -330,7 +330,6 @@ def routes(parts: Parts) -> Iterator[Feature]:
         vital_loops=[proxy.run],
         followers=[proxy.changed],
         host_handlers=[RoutesApi(parts.voter, proxy.traffic)],
-        metrics=[lambda: http_metrics(proxy.traffic.counts)],
     )
     if (voter := parts.voter) is not None:
         yield Feature(leader_loops=IngressKeeper(voter).loops(), control_handlers=[ControlRoutes()])
@@ -358,10 +357,6 @@ def doctor(parts: Parts) -> Iterator[Feature]:
     )
     if parts.voter is not None:
         yield Feature(control_handlers=[ControlDoctor(parts.doctor)])
-
-
-def metrics(parts: Parts) -> Iterator[Feature]:
-    yield Feature(side_loops={"usage": parts.usage.run})
 
 
 def history(parts: Parts) -> Iterator[Feature]:

@@ -165,7 +165,8 @@ class Parts:
         host = Host(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)
         self.keeper = keeper = VolumeKeeper(host, link.leader, machine.renewal_thread())
         self.presence = Presence(keeper.host, volumes, keeper.open)
-        self.usage = UsageCollector(view, runtime.groups, machine.system, partial(sample_volumes, keeper.host))
+        pools = [pool.name for pool in config.storage.pools]
+        self.usage = UsageCollector(view, runtime.groups, machine.system, pools, partial(sample_volumes, keeper.host))
 
     def container_host(self) -> ContainerHost:
         """What the agent starts and stops containers by."""

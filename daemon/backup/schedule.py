@@ -16,7 +16,7 @@ from typing import BinaryIO
 import trio
 
 from daemon.backup.project_files import FileArchives
-from daemon.backup.schedule_plan import file_name, plan_schedule
+from daemon.backup.schedule_plan import file_name, newest_unix_ms, plan_schedule
 from daemon.backup.writing import backup_pieces
 from daemon.config.sections import BackupConfig
 from daemon.errors import Kind, Refused
@@ -47,6 +47,7 @@ class ScheduledBackups:
     ) -> None:
         self.problem = ""
         self._looked_s = clock.monotonic_s()
+        self.newest_unix_ms: int | None = None  # 0: there is no backup; None: the folder was not read yet
         self._config = config
         self._folder = Path(config.folder)
         self._member = member
@@ -93,7 +94,9 @@ class ScheduledBackups:
 
     def _listed(self) -> list[str]:
         durable.make_folder(self._folder, 0o700)
-        return [path.name for path in self._folder.iterdir() if path.is_file()]
+        names = [path.name for path in self._folder.iterdir() if path.is_file()]
+        self.newest_unix_ms = newest_unix_ms(names, self._identity.membership.cluster_name)
+        return names
 
     async def _write(self, cluster_name: str) -> None:
         seal = new_seal()

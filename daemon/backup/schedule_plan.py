@@ -41,6 +41,11 @@ def plan_schedule(names: Iterable[str], cluster_name: str, now_unix_ms: int, eve
     return Step(age_ms >= every_ms, max(every_ms - age_ms, 0), remove)
 
 
+def newest_unix_ms(names: Iterable[str], cluster_name: str) -> int:
+    """0: none of them is a backup of this cluster."""
+    return max((_made_unix_ms(name, cluster_name) or 0 for name in names), default=0)
+
+
 def _made_unix_ms(name: str, cluster_name: str) -> int | None:
     match = _NAME.fullmatch(name)
     if match is None or match["cluster"] != cluster_name:

@@ -106,6 +106,7 @@ def _pattern(pattern: str, words: str) -> Mapping[str, Callable[[Any], str | Non
 
 
 address = _as_metadata(address_error)
+address_or_empty = _as_metadata(lambda text: address_error(text) if text else None)
 unicast_address_or_empty = _as_metadata(lambda text: unicast_address_error(text) if text else None)
 node_name_or_empty = _as_metadata(lambda text: node_name_error(text) if text else None)
 either = _as_metadata(lambda _value: None)

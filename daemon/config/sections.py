@@ -59,6 +59,17 @@ class JoinConfig:
 
 
 @dataclass(frozen=True)
+class MetricsConfig:
+    listen_address: str = _setting("", check.address_or_empty, "address for Prometheus; empty: that of the API")
+    port: int = _setting(
+        7446, check.between(0, 65_535), "port for [metrics](metrics.md) and service discovery; 0: none"
+    )
+    open_to_tasks: bool = _setting(
+        False, check.either, "let tasks, such as a Prometheus in the cluster, reach that port"
+    )
+
+
+@dataclass(frozen=True)
 class ContainerdConfig:
     socket: Path = _setting(Path("/run/containerd/containerd.sock"), check.socket_path, "socket of containerd")
     namespace: str = _setting("fairway", check.containerd_name, "containerd namespace")
@@ -270,6 +281,7 @@ class Config:
     api: ApiConfig = ApiConfig()
     raft: RaftConfig = RaftConfig()
     join: JoinConfig = JoinConfig()
+    metrics: MetricsConfig = MetricsConfig()
     containerd: ContainerdConfig = ContainerdConfig()
     network: NetworkConfig = NetworkConfig()
     proxy: ProxyConfig = ProxyConfig()

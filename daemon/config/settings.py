@@ -62,3 +62,9 @@ def proxy_settings(config: Config) -> ProxySettings:
         trusted_hops=proxy.trusted_hops,
         header_bytes_max=proxy.header_bytes_max,
     )
+
+
+def metrics_port(config: Config) -> int:
+    """0: none. A file from before there was such a port may have given its number to another, which keeps it."""
+    port = config.metrics.port
+    return 0 if port in (config.api.port, config.raft.port, config.join.port) else port

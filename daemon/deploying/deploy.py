@@ -303,6 +303,8 @@ class _Deploy:
             self.builder.needs(MONITORING_LEVEL)
         if any(map(has_hostname_template, self.app.services.values())):
             self.builder.needs(DATA_LEVEL)
+        if any(spec.HasField("metrics") for spec in self.app.services.values()):
+            self.builder.needs(MONITORING_LEVEL)
         known = {service.meta.name: service for service in self.store.table(objects.Service).by("app", self.key)}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
         removed = [service for service in removed if not service.spec.job.once]  # which is not of the file

@@ -65,5 +65,5 @@ class HostDoctor:
         except NetworkError as error:
             raise Refused(str(error), Kind.UNAVAILABLE) from error
 
-    def read_metrics(self) -> ReadMetricsReply:
-        return ReadMetricsReply(text=self._metrics.text())
+    async def read_metrics(self) -> ReadMetricsReply:
+        return ReadMetricsReply(text=await self._metrics.read())

@@ -20,6 +20,18 @@ from raft.member import Member
 from spec.words import in_tenant
 
 RAFT_ROLES = ("leader", "follower", "candidate", "learner", "stopped")
+_OF_NETWORK = {
+    "apply": "Passes that brought the kernel's network in line with the cluster.",
+    "apply_failure": "Failed passes over the kernel's network.",
+    "check": "Comparisons of the kernel's network with the desired one.",
+    "check_failure": "Failed comparisons of the kernel's network.",
+    "connections_forgotten": "Requests to the kernel to forget the connections to a removed task.",
+    "dns_query": "DNS queries of tasks.",
+    "dns_forwarded": "DNS queries that were passed on to an upstream server.",
+    "dns_refused": "DNS queries that were refused because too many were open.",
+    "dns_failure": "DNS queries that failed.",
+    "dns_stale": "Expired DNS answers that were served because no upstream server answered.",
+}
 
 
 class HostMetrics:
@@ -33,7 +45,7 @@ class HostMetrics:
         membership = self._subject.identity.membership
         about = {"version": fairway_version(), "node": membership.node_name, "cluster": membership.cluster_name}
         yield Family("fairway_info", "gauge", "Always 1; the labels say who this is.", [Sample(about, 1)])
-        usage = self._subject.system.usage()
+        usage = self._subject.system.usage(disks=False)
         yield from self._process(usage)
         yield from self._host(usage)
         yield from self._network()
@@ -49,36 +61,35 @@ class HostMetrics:
         yield _counter("fairway_process_cpu_seconds_total", "CPU time of fairwayd.", times.user + times.system)
         yield _gauge("fairway_process_memory_bytes", "Resident memory of fairwayd.", usage.own_memory_bytes)
         yield _gauge("fairway_process_descriptors", "Open file descriptors of fairwayd.", usage.own_descriptors)
-        yield _gauge("fairway_process_descriptors_max", "How many it may open; 0: no limit.", usage.own_descriptors_max)
+        yield _gauge(
+            "fairway_process_descriptors_max",
+            "Limit of file descriptors of fairwayd; 0: none.",
+            usage.own_descriptors_max,
+        )
 
     def _host(self, usage: Usage) -> Iterator[Family]:
-        yield Family(
-            "fairway_disk_free_bytes",
-            "gauge",
-            "Free on the file systems that fairwayd uses.",
-            [Sample({"path": disk.path}, disk.free_bytes) for disk in usage.disks],
-        )
         available, memory = usage.memory_available_bytes, usage.memory_bytes
         yield _gauge("fairway_memory_available_bytes", "Memory that can be had without swapping.", available)
         yield _gauge("fairway_memory_bytes", "Memory of the host.", memory)
         yield _gauge("fairway_conntrack_entries", "Entries of the kernel's connection table.", usage.connections)
-        yield _gauge("fairway_conntrack_entries_max", "How many fit.", usage.connections_max)
+        yield _gauge("fairway_conntrack_entries_max", "Size of the kernel's connection table.", usage.connections_max)
         yield _gauge("fairway_containerd_up", "1 where containerd answers.", not self._subject.runtime.error)
         yield _gauge(
             "fairway_leader_connected", "1 while the session with a leader is there.", self._subject.connected()
         )
         left_s = validity_unix_ms(self._subject.identity.certificate)[1] / 1000 - clock.unix_s()
         yield _gauge("fairway_certificate_left_seconds", "Until this host's certificate expires.", left_s)
+        left_s = validity_unix_ms(self._subject.identity.ca_certificate)[1] / 1000 - clock.unix_s()
+        yield _gauge("fairway_ca_certificate_left_seconds", "Until the cluster's CA expires.", left_s)
 
     def _network(self) -> Iterator[Family]:
-        """Every counter of net/model.py, whatever is added there."""
         counters = self._subject.network.counters
         for field in dataclasses.fields(counters):
             value = getattr(counters, field.name)
             if isinstance(value, int) and field.name.endswith("_count") and field.name != "drift_count":
                 name = field.name.removesuffix("_count")
                 prefix = "" if name.startswith("dns_") else "network_"
-                yield _counter(f"fairway_{prefix}{name}_total", f"See {field.name} in net/model.py.", value)
+                yield _counter(f"fairway_{prefix}{name}_total", _OF_NETWORK[name], value)
         by_kind = {**dict.fromkeys(KINDS, 0), **counters.drift_by_kind}
         yield Family(
             "fairway_network_drift_total",
@@ -128,7 +139,7 @@ class HostMetrics:
         )
         for name, help, value in (
             ("receivers", "Logs of tasks that are sent to a receiver.", len(shipments)),
-            ("receivers_failing", "Those whose receiver takes nothing.", sum(bool(each.error) for each in shipments)),
+            ("receivers_failing", "Logs whose receiver takes nothing.", sum(bool(each.error) for each in shipments)),
         ):
             yield _gauge(f"fairway_log_{name}", help, value)
 

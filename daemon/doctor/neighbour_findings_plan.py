@@ -42,6 +42,12 @@ def neighbour_findings(seen: Neighbours, firewalls: Sequence[str], *, member: bo
             f"other programs have ports that fairwayd needs: {several(seen.ports_taken)}",
             "stop them, or give fairwayd others: `port` in [api], [raft] and [join] of /etc/fairway/fairwayd.toml",
         )
+    if seen.metrics_port_taken:
+        yield warning(
+            "metrics port",
+            f"another program has the port for metrics, so none are served: {several(seen.metrics_port_taken)}",
+            "stop it, or set `port` in [metrics] of /etc/fairway/fairwayd.toml to another, or to 0 for none",
+        )
     for path in seen.saved_firewalls:
         yield error(
             "saved firewall",

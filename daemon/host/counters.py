@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
 from daemon.config.sections import Config
-from daemon.host import facts
 from daemon.host.facts import Disk
 from runtime.cgroups import kernel_text
 from runtime.inside.usage import Pressure, Traffic, host_pressure, interfaces_of
@@ -36,7 +35,7 @@ class HostCounters:
     cpu_s: Mapping[str, float]  # of all cores together, by CPU_MODES
     memory_bytes: int
     memory_available_bytes: int
-    disks: list[Disk]  # the file systems that Fairway writes to
+    disks: Sequence[Disk] = ()  # the file systems that Fairway writes to; the collector adds those that answer
     swap_bytes: int = 0
     swap_used_bytes: int = 0
     load: tuple[float, ...] = (0.0, 0.0, 0.0)  # over 1, 5 and 15 minutes
@@ -64,7 +63,6 @@ def read_host(config: Config) -> HostCounters:
         cpu_s={mode: int(count) / per_s for mode, count in zip(CPU_MODES, ticks, strict=False)},
         memory_bytes=total,
         memory_available_bytes=available,
-        disks=facts.disks(config, pools=True),
         swap_bytes=swap,
         swap_used_bytes=swap - swap_free,
         load=os.getloadavg(),

@@ -33,16 +33,19 @@ _TIME_ERROR = 5
 _FULL = frozenset({errno.ENOSPC, errno.EDQUOT})  # another condition
 
 
-def disks(config: Config, pools: bool = False) -> list[Disk]:
-    """The file systems that fairwayd and containerd write to, each once."""
-    places = (
+def disk_places(config: Config) -> list[tuple[Path, str]]:
+    """Where fairwayd and containerd write, and what."""
+    return [
         (config.host.state_folder, "state"),
         (config.storage.volumes_folder, "volumes"),
         (config.logs.folder, "logs"),
         (CONTAINERD_FOLDER, "images"),
         (config.host.run_folder, "sockets"),
-        *((pool.path, f"pool {pool.name}") for pool in config.storage.pools if pools),
-    )
+    ]
+
+
+def disks(places: Sequence[tuple[Path, str]]) -> list[Disk]:
+    """Their file systems, each once."""
     found: dict[int, Disk] = {}
     for path, what in places:
         try:

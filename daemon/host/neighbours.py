@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from daemon.config.sections import Config
+from daemon.config.settings import metrics_port
 from daemon.host.listeners import THE_KERNEL, HostListeners
 from daemon.identity.address_pools import HOST_POOL, VIP_POOL, cut_off, network_text, partly_hidden
 from daemon.identity.network_settings import VXLAN_PORT
@@ -41,6 +42,7 @@ class Neighbours:
     locked_firewalls: tuple[str, ...] = ()  # tables that drop packets of tasks and that only their owner may change
     programs: Mapping[Program, Sequence[str]] = field(default_factory=dict)  # with their interfaces or processes
     overlay_port_owner: str = ""  # of the default port, on a host without a cluster
+    metrics_port_taken: tuple[str, ...] = ()
 
 
 def look(config: Config, pools: Collection[str]) -> Neighbours:
@@ -48,12 +50,14 @@ def look(config: Config, pools: Collection[str]) -> Neighbours:
     try:
         networks = host_networks(config.network.interface_prefix)
         taken = () if pools else own_ports_taken(config)
+        of_metrics = _taken(config, {("tcp", metrics_port(config))})
         locked_firewalls = locked(config.network.interface_prefix)
         programs = other_programs(config.network.interface_prefix)
         owner = "" if pools else udp_port_owner(config, VXLAN_PORT)
     except KernelRefused as error:
         logger.warning("look at the host's networks, ports and firewalls: %s", error)
         networks, taken, locked_firewalls, programs, owner = [], (), [], {}, ""
+        of_metrics = ()
     known = pools or (HOST_POOL, VIP_POOL)
     unloadable, loadable = saved_firewalls(table_name(config.network.interface_prefix))
     return Neighbours(
@@ -65,6 +69,7 @@ def look(config: Config, pools: Collection[str]) -> Neighbours:
         tuple(locked_firewalls),
         programs,
         owner,
+        of_metrics,
     )
 
 
@@ -83,7 +88,10 @@ def own_ports(config: Config) -> set[tuple[str, int]]:
 
 def own_ports_taken(config: Config) -> tuple[str, ...]:
     """Ports that fairwayd is about to need, as "7443/tcp (nginx)". Raises KernelRefused."""
-    wanted = own_ports(config)
+    return _taken(config, own_ports(config))
+
+
+def _taken(config: Config, wanted: Collection[tuple[str, int]]) -> tuple[str, ...]:
     own = own_sockets()  # of a part in a cluster that is just ending
     found = [
         each

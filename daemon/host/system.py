@@ -120,9 +120,15 @@ class System:
         """Without file systems and containerd."""
         return facts.pressure()
 
-    def usage(self) -> Usage:
+    def disks(self, pool: str = "") -> list[Disk]:
+        """Of the pool with this name; without one, those that every host has."""
+        places = [(each.path, f"pool {pool}") for each in self._config.storage.pools if each.name == pool]
+        return facts.disks(places if pool else facts.disk_places(self._config))
+
+    def usage(self, disks: bool = True) -> Usage:
+        """Without disks it cannot hang."""
         return Usage(
-            facts.disks(self._config),
+            self.disks() if disks else [],
             *facts.memory_bytes(),
             facts.process_memory_bytes(),
             *facts.descriptors(),

@@ -28,6 +28,7 @@ from daemon.identity.keys import (
     require_p256,
 )
 from proto.rules.addresses import API_NAME
+from proto.rules.scraping import METRICS_NAME
 
 CA_LIFETIME_DAYS = 3650
 NODE_LIFETIME_DAYS = 90
@@ -99,6 +100,7 @@ class CertificateAuthority:
         names = (
             x509.DNSName(node_server_name(node_id)),
             *([x509.DNSName(API_NAME)] if api_name else []),
+            x509.DNSName(METRICS_NAME),
             x509.UniformResourceIdentifier(f"fairway://{cluster_id}/node/{node_id}"),
         )
         usages = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
@@ -235,6 +237,12 @@ def certificate_pem(certificate: x509.Certificate) -> bytes:
 
 def certificate_der(certificate: x509.Certificate) -> bytes:
     return certificate.public_bytes(serialization.Encoding.DER)
+
+
+def has_metrics_name(certificate: x509.Certificate) -> bool:
+    """Those of releases before 0.6 lack it."""
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return METRICS_NAME in names.get_values_for_type(x509.DNSName)
 
 
 def node_server_name(node_id: str) -> str:

@@ -16,6 +16,8 @@ from daemon.identity import certificates, keys
 from daemon.identity.identity import Identity
 from proto.rules.addresses import API_NAME
 
+NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL, which `ssl` does not name
+
 
 class NodeTls:
     """TLS with the identity's certificate as it is at each call; raft's `TlsSource`."""
@@ -48,6 +50,14 @@ class NodeTls:
     def join_server_context(self) -> ssl.SSLContext:
         """For the join port: hosts that join have no certificate yet, so none is asked for."""
         return self._own_context(ssl.PROTOCOL_TLS_SERVER)
+
+    def metrics_server_context(self) -> ssl.SSLContext:
+        """For the metrics port: a client shows a certificate of our CA, or none and then a token. The caller checks
+        its dates at each request, and can then tell the client that it has expired."""
+        context = self.server_context()
+        context.verify_mode = ssl.CERT_OPTIONAL
+        context.verify_flags |= NO_CHECK_TIME
+        return context
 
     def server_credentials(self) -> grpc.ServerCredentials:
         """For a gRPC server: clients must show a certificate of our CA; each handshake takes the newest

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import deque
 from collections.abc import Iterator
 
@@ -9,9 +10,10 @@ import trio
 
 from daemon.agent.reports import Reports
 from daemon.host.conditions import FAILING_ROUTES
+from net.errors import NetworkError
 from net.proxy.model import ProxySettings
 from net.proxy.process import Envoy
-from net.proxy.traffic import Counts, Flow, is_below, last_lines, read_counts, rotate_logs
+from net.proxy.traffic import Counts, Flow, is_below, last_lines, read_answers, read_counts, read_sums, rotate_logs
 from proto.http_pb2 import ReadTrafficReply, ReadTrafficRequest, RouteTraffic
 from proto.objects_pb2 import NodeCondition
 from proto.process import clock
@@ -22,12 +24,15 @@ WINDOW_S = 60
 LOG_LINES_MAX = 1_000
 FAILING_SHARE, FAILING_PER_SECOND_MIN = 0.1, 0.3
 
+Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # of `read_counts` and `read_answers`
+
 
 class Traffic:
     def __init__(self, settings: ProxySettings, reports: Reports) -> None:
         self._settings, self._reports = settings, reports
         self._samples: deque[tuple[float, dict[Flow, Counts]]] = deque(maxlen=int(WINDOW_S / SAMPLE_INTERVAL_S) + 1)
         self.failing: list[tuple[str, str]] = []  # service and route
+        self._envoy: Envoy | None = None
 
     @property
     def counts(self) -> dict[Flow, Counts]:
@@ -38,8 +43,16 @@ class Traffic:
         """When the counters were read last, in monotonic seconds, and what they were."""
         return self._samples[-1] if self._samples else None
 
+    async def totals(self) -> Totals:
+        """As they are now, with what only metrics need; empty where no proxy answers."""
+        if (envoy := self._envoy) is not None:
+            with contextlib.suppress(NetworkError):
+                return await trio.to_thread.run_sync(_read_totals, envoy)
+        return {}, {}
+
     async def sample(self, envoy: Envoy | None) -> None:
         """Where it is time to. Raises NetworkError, OSError."""
+        self._envoy = envoy
         if envoy is None:
             self._samples.clear()
         elif not self._samples or clock.monotonic_s() >= self._samples[-1][0] + SAMPLE_INTERVAL_S:
@@ -90,3 +103,9 @@ class Traffic:
 
 def failing_text(routes: list[str]) -> str:
     return f"{FAILING_SHARE:.0%} or more of the requests to {names_text(routes, 'routes')} end with 5xx"
+
+
+def _read_totals(envoy: Envoy) -> Totals:
+    counts = read_counts(envoy)
+    read_sums(envoy, counts)
+    return counts, read_answers(envoy)

@@ -216,6 +216,7 @@ def _node_item(node: objects.Node | None) -> HostItem | None:
     if node is None:
         return None
     labels = {name: node.meta.labels[name] for name in (ZONE_LABEL, INGRESS_LABEL) if name in node.meta.labels}
+    metrics_port = node.description.metrics_port if node.description.HasField("metrics_port") else None
     return HostItem(
         key=f"node/{node.meta.id}",
         node=objects.Node(
@@ -229,7 +230,7 @@ def _node_item(node: objects.Node | None) -> HostItem | None:
             voter=node.voter,
             public_key=node.public_key,  # a voter renews its certificate if this is missing
             life=objects.DaemonLife(stop=node.life.stop) if node.life.stop else None,  # a host that stops waits for it
-            description=objects.NodeDescription(addresses=node.description.addresses),
+            description=objects.NodeDescription(addresses=node.description.addresses, metrics_port=metrics_port),
         ),
     )
 

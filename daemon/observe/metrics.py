@@ -7,23 +7,39 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
-LABEL_SETS_MAX = 1_024  # of one metric; further ones are counted together, under OTHER
+import trio
+
+# Of one metric that a Registry keeps, with room for several of each of 5,000 hosts. Further ones are counted together
+# under OTHER, and left out of a gauge.
+LABEL_SETS_MAX = 32_768
+LINES_AT_ONCE_MAX = 1_000  # are written before the event loop gets a turn
 OTHER = "other"
 LATENCY_BUCKETS_SECONDS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0)
 
 Labels = tuple[str, ...]
 
 
-@dataclass(frozen=True)
-class Sample:
+class Owner(NamedTuple):
+    """Whose viewers see a sample. Without a tenant, only those of the whole cluster do."""
+
+    tenant: str = ""
+    app: str = ""
+
+
+Visible = Callable[[Owner], bool]
+
+
+class Sample(NamedTuple):
     """One line: what is behind the metric's name, label pairs, value."""
 
     labels: Mapping[str, str]
     value: float
     suffix: str = ""
+    owner: Owner = Owner()
 
 
 @dataclass(frozen=True)
@@ -37,6 +53,11 @@ class Family:
 
 
 Collector = Callable[[], Iterable[Family]]
+
+
+def family(name: str, help: str, samples: Sequence[Sample]) -> Family:
+    """A counter if its name ends in _total, else a gauge."""
+    return Family(name, "counter" if name.endswith("_total") else "gauge", help, samples)
 
 
 @dataclass
@@ -55,7 +76,8 @@ class Metric:
         self._values[key] = self._values.get(key, 0.0) + amount
 
     def set(self, value: float, *values: str) -> None:
-        self._values[self._key(values)] = value
+        if self._key(values) == values:
+            self._values[values] = value
 
     def forget(self, *values: str) -> None:
         """Drops one set of labels."""
@@ -105,6 +127,7 @@ class Registry:
 
     def __init__(self) -> None:
         self._collectors: list[Collector] = []
+        self._refreshers: list[Callable[[], Awaitable[None]]] = []
         self._names: set[str] = set()
 
     def counter(self, name: str, help: str, labels: Sequence[str] = ()) -> Metric:
@@ -126,12 +149,31 @@ class Registry:
         """`collector` is asked for its families whenever the text is made: for values that are elsewhere anyway."""
         self._collectors.append(collector)
 
+    def before_reading(self, refresh: Callable[[], Awaitable[None]]) -> None:
+        """For a collector whose values take a thread, or too long for one turn of the event loop."""
+        self._refreshers.append(refresh)
+
+    async def read(self, visible: Visible = lambda _: True) -> str:
+        for refresh in self._refreshers:
+            await refresh()
+        lines = []
+        for line in self._lines(visible):
+            lines.append(line)
+            if len(lines) % LINES_AT_ONCE_MAX == 0:
+                await trio.lowlevel.checkpoint()
+        return "".join(lines)
+
     def text(self) -> str:
-        lines: list[str] = []
-        for collector in self._collectors:
-            for family in collector():
-                lines += _lines(family)
-        return "\n".join(lines) + "\n"
+        """Without refreshing anything."""
+        return "".join(self._lines(lambda _: True))
+
+    def _lines(self, visible: Visible) -> Iterator[str]:
+        sees_all = visible(Owner())
+        # All are collected first: what they read may change while the lines are written.
+        for each in [each for collector in self._collectors for each in collector()]:
+            samples = each.samples if sees_all else [sample for sample in each.samples if visible(sample.owner)]
+            if samples or sees_all:
+                yield from _lines(each, samples)
 
     def _metric(self, made: Metric) -> Metric:
         self._claim(made.name)
@@ -144,14 +186,13 @@ class Registry:
         self._names.add(name)
 
 
-def _lines(family: Family) -> list[str]:
-    help_text = family.help.replace("\\", "\\\\").replace("\n", "\\n")
-    lines = [f"# HELP {family.name} {help_text}", f"# TYPE {family.name} {family.kind}"]
-    for sample in family.samples:
-        pairs = ",".join(f'{name}="{_escaped(value)}"' for name, value in sample.labels.items())
+def _lines(of: Family, samples: Sequence[Sample]) -> Iterator[str]:
+    help_text = of.help.replace("\\", "\\\\").replace("\n", "\\n")
+    yield f"# HELP {of.name} {help_text}\n# TYPE {of.name} {of.kind}\n"
+    for sample in samples:
+        pairs = ",".join([f'{name}="{_escaped(value)}"' for name, value in sample.labels.items()])
         labels = f"{{{pairs}}}" if pairs else ""
-        lines.append(f"{family.name}{sample.suffix}{labels} {_number(sample.value)}")
-    return lines
+        yield f"{of.name}{sample.suffix}{labels} {_number(sample.value)}\n"
 
 
 def _escaped(value: str) -> str:
@@ -159,6 +200,8 @@ def _escaped(value: str) -> str:
 
 
 def _number(value: float) -> str:
+    if math.isnan(value):
+        return "NaN"
     if math.isinf(value):
         return "+Inf" if value > 0 else "-Inf"
     return str(int(value)) if value == int(value) and abs(value) < 2**53 else repr(float(value))

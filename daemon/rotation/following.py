@@ -9,7 +9,7 @@ from collections.abc import Callable
 import trio
 
 from daemon.host.view import HostView
-from daemon.identity.certificates import load_certificate
+from daemon.identity.certificates import has_metrics_name, load_certificate
 from daemon.identity.identity import Identity
 from daemon.identity.key_wrapping import unwrap
 from daemon.identity.renewal import Renewal
@@ -19,7 +19,7 @@ from daemon.rpc.trust import Trust
 from proto import objects_pb2 as objects
 from proto.formats.authorities import bundle_of
 from proto.rotation_pb2 import CheckRotationReply, CheckRotationRequest, Rotation
-from raft.features import ACCESS_LEVEL
+from raft.features import ACCESS_LEVEL, MONITORING_LEVEL
 from raft.store import Store
 
 logger = logging.getLogger(__name__)
@@ -129,14 +129,19 @@ class Follower:
             self.trust(bundle_of(cluster), DRAIN_S)
         except OSError as error:
             return f"cannot save the cluster's CAs: {error.strerror}"
-        if self._has_old_certificate(cluster) or self._is_key_unknown(cluster):
+        if self._has_old_certificate(cluster) or self._is_incomplete(cluster):
             failure = await self._renewal.renew()
-            if self._has_old_certificate(cluster) or (failure is not None and self._is_key_unknown(cluster)):
+            if self._has_old_certificate(cluster) or (failure is not None and self._is_incomplete(cluster)):
                 return f"cannot renew the certificate: {failure or 'the leader signed with another CA'}"
         return ""
 
     def _has_old_certificate(self, cluster: objects.Cluster) -> bool:
         return self._identity.issuer_of(self._identity.certificate) != load_certificate(cluster.ca_certificate_pem)
+
+    def _is_incomplete(self, cluster: objects.Cluster) -> bool:
+        """Whether a renewal would add what an older build left out."""
+        lacks_name = cluster.feature_level >= MONITORING_LEVEL and not has_metrics_name(self._identity.certificate)
+        return lacks_name or self._is_key_unknown(cluster)
 
     def _is_key_unknown(self, cluster: objects.Cluster) -> bool:
         """Older builds stored only the hash of a voter's public key; a renewal stores the key."""

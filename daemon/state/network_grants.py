@@ -51,7 +51,7 @@ class PortGrants:
 def _cluster_ports(store: Store) -> set[tuple[str, int]]:
     tcp, udp = {MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT, WEB_PAGE_PORT}, {PROBE_PORT}
     for node in store.table(objects.Node):
-        tcp |= {node.api_port, node.raft_port, node.join_port}
+        tcp |= {node.api_port, node.raft_port, node.join_port, node.description.metrics_port.number}
     for cluster in store.table(objects.Cluster):
         wireguard = cluster.network.wireguard_port or Encryption().port
         udp |= {cluster.network.vxlan_port, wireguard, wireguard + 1}

@@ -54,6 +54,10 @@ class VolumeSample:
     inodes: int  # 0: the file system does not count them
     free_inodes: int
 
+    @property
+    def free_bytes(self) -> int:
+        return self.size_bytes - self.used_bytes
+
 
 @dataclass(frozen=True, slots=True)
 class UsageSample:

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 
-import trio
-
+from daemon.host.disk_calls import DiskCalls
 from storage.drivers.driver import Driver
 
-ANSWER_S_MAX = 2.0
 RESERVE_BYTES_MAX = 64 << 20  # file systems refuse writes a little before their last block
 RESERVE_INODES = 16
-_threads = trio.CapacityLimiter(4)  # a disk that hangs keeps its thread
+_calls = DiskCalls()
 
 
 def is_full(status: os.statvfs_result, was_full: bool) -> bool:
@@ -27,6 +24,4 @@ def is_full(status: os.statvfs_result, was_full: bool) -> bool:
 
 async def measure(driver: Driver) -> os.statvfs_result | None:
     """None where it is not mounted, or does not answer."""
-    with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError):
-        return await trio.to_thread.run_sync(driver.space, abandon_on_cancel=True, limiter=_threads)
-    return None
+    return await _calls.ask(driver.mount_point, driver.space)

@@ -49,7 +49,8 @@ def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], 
         listed.append(routes.REFUSE_AMBIGUOUS)
     for entry in entries:
         if secure and not entry.route.allow_http:
-            listed.append({"match": routes.match(entry.route, header_is("x-forwarded-proto", ["http"])), **_TO_HTTPS})
+            plain = routes.match(entry.route, header_is("x-forwarded-proto", ["http"]))
+            listed.append({"name": entry.name, "match": plain, **_TO_HTTPS})
         listed.append({"match": routes.match(entry.route), **routes.handling(parts, entry)})
     made: Json = {"domains": names, "routes": listed}
     if secure and not parts.settings.proxy_protocol:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from net.proxy import syntax
 from net.proxy.filters import CHAIN
+from net.proxy.model import INGRESS
 from net.proxy.parts import Parts
 from net.proxy.syntax import Json, extension, http_filter, socket_address, typed
 
@@ -34,6 +35,18 @@ _ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={
             "matcher": {"filter": syntax.LOGGED, "path": [{"key": "on"}], "value": {"bool_match": True}},
             "match_if_key_not_found": False,
         }
+    }
+}
+# The statistics of a route count only what it passes on.
+_TAGS = [{"name": "status", "value_format": "%RESPONSE_CODE%"}, {"name": "route", "value_format": "%ROUTE_NAME%"}]
+_NOT_OF_A_TASK = "response.code_details != 'via_upstream' && response.code > 0"
+_OWN_ANSWERS = extension(
+    "access_loggers.stats.v3.Config",
+    stats_scope={"prefix": syntax.ANSWERED},
+    counters=[{"stat": {"name": "count", "tags": _TAGS}, "value_fixed": 1}],
+) | {
+    "filter": {
+        "extension_filter": extension("access_loggers.filters.cel.v3.ExpressionFilter", expression=_NOT_OF_A_TASK)
     }
 }
 
@@ -79,7 +92,7 @@ def http_chain(parts: Parts, table: str, first: Sequence[Json] = (), **more: obj
             "initial_stream_window_size": BUFFER_BYTES_MAX,
             "initial_connection_window_size": 4 * BUFFER_BYTES_MAX,
         },
-        access_log=[_ACCESS_LOG],
+        access_log=[_ACCESS_LOG, _OWN_ANSWERS] if table == INGRESS else [_ACCESS_LOG],
         **more,
     )
     return {"filters": [manager]}

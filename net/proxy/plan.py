@@ -59,6 +59,7 @@ def _counted(desired: DesiredProxy, table: Table) -> list[Json]:
 def bootstrap(settings: ProxySettings) -> Json:
     parts = Parts(DesiredProxy((), lambda _: None), settings)
     kept = [{"prefix": "vhost.all.route."}, {"prefix": "server."}, {"suffix": ".version_text"}]
+    kept.append({"prefix": f"{syntax.ANSWERED}."})
     connections = extension(
         "resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
         max_active_downstream_connections=CONNECTIONS_MAX,

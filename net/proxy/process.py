@@ -126,14 +126,21 @@ class Envoy:
         self._record = _Record()
 
     def ask(self, path: str) -> Any:
-        """Of its admin interface. Raises NetworkError."""
+        """JSON of its admin interface. Raises NetworkError."""
+        try:
+            return json.loads(self.ask_text(path))
+        except ValueError as error:
+            raise NetworkError(f"the proxy does not answer: {error}") from error
+
+    def ask_text(self, path: str) -> str:
+        """Raises NetworkError."""
         try:
             with contextlib.closing(http.client.HTTPConnection("proxy")) as connection:
                 connection.sock = socket.socket(socket.AF_UNIX)
                 connection.sock.settimeout(ADMIN_S_MAX)
                 connection.sock.connect(str(self._settings.folder / ADMIN_SOCKET))
                 connection.request("GET", path)
-                return json.loads(connection.getresponse().read(ANSWER_BYTES_MAX))
+                return connection.getresponse().read(ANSWER_BYTES_MAX).decode()
         except (OSError, ValueError, http.client.HTTPException) as error:
             raise NetworkError(f"the proxy does not answer: {error}") from error
 

@@ -14,6 +14,7 @@ SOURCE, TARGET, DEADLINE, NOW, LIMIT, LIMIT_KEY = OWN_HEADERS = tuple(
     f"x-fairway-{name}" for name in ("source", "target", "deadline", "now", "limit", "limit-key")
 )
 EXPECTED_TIMEOUT = "x-envoy-expected-rq-timeout-ms"
+ANSWERED = "answered"  # prefix of the counters of what the ingress answers itself
 LOGGED = "fairway.logged"  # metadata of requests for the access log
 
 

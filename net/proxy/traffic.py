@@ -5,17 +5,23 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import shutil
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from net.proxy.process import ACCESS_LOG, OWN_LOG, Envoy
+from net.proxy.syntax import ANSWERED
 
 LOG_BYTES_MAX = 32 << 20  # of a file; one older file is kept
 SEARCHED_BYTES_MAX = 2 << 20  # at the end of the access log
 _PREFIX = "vhost.all.route."
 _STATS = "/stats?format=json&usedonly&histogram_buckets=cumulative&filter=upstream_rq_(.xx|time)$"
+_SUMS = "/stats?format=prometheus&usedonly&filter=upstream_rq_time$"  # the only format that has them
+_SUM = re.compile(r"^envoy_(\w+)_upstream_rq_time_sum\{\} (\S+)\n\w+_count\{\} (\d+)$", re.MULTILINE)
+_ANSWERS = f"/stats?format=json&usedonly&type=Counters&filter=^{ANSWERED}"
+_ANSWER = re.compile(rf"{ANSWERED}\.count\.status\.(\d+)\.route\.?(.*)")
 Flow = tuple[str, ...]  # service, route, caller
 
 
@@ -25,6 +31,7 @@ class Counts:
 
     by_class: dict[str, int] = field(default_factory=dict)  # "2xx"
     within_ms: dict[int, int] = field(default_factory=dict)
+    sum_ms: float = 0.0  # of those times
 
     def since(self, was: Counts) -> Counts:
         """What has been counted after `was`; all of it if the proxy was restarted in between."""
@@ -48,6 +55,24 @@ def read_counts(envoy: Envoy) -> dict[Flow, Counts]:
             else:
                 counts.by_class[what] = each["value"]
     return found
+
+
+def read_sums(envoy: Envoy, counts: Mapping[Flow, Counts]) -> None:
+    """Fills in `sum_ms`. Raises NetworkError."""
+    sums: dict[str, list[tuple[int, float]]] = {}
+    for name, sum_ms, count in _SUM.findall(envoy.ask_text(_SUMS)):
+        sums.setdefault(name, []).append((int(count), float(sum_ms)))
+    for flow, each in counts.items():
+        # This format has _ for other punctuation, so that web-1 and web_1 can be told apart only by their counts.
+        alike = sums.get(re.sub(r"\W", "_", _PREFIX + "|".join(flow), flags=re.ASCII), [(0, 0.0)])
+        total = max(each.within_ms.values(), default=0)
+        each.sum_ms = min((abs(count - total), sum_ms) for count, sum_ms in alike)[1]
+
+
+def read_answers(envoy: Envoy) -> dict[tuple[str, str], int]:
+    """How often the ingress answered by itself, by route ("" where none matched) and status. Raises NetworkError."""
+    named = ((_ANSWER.fullmatch(each.get("name", "")), each) for each in envoy.ask(_ANSWERS)["stats"])
+    return {(found[2] if "/" in found[2] else "", found[1]): each["value"] for found, each in named if found}
 
 
 def is_below(name: str, prefix: str) -> bool:

@@ -6,11 +6,13 @@ import base64
 import gzip
 import hmac
 import json
+import re
 import time
 
 import pytest
 
 from tests.ingress.edge import HOSTS, service
+from tests.metrics.programs import promtool
 
 pytestmark = pytest.mark.lab
 
@@ -184,6 +186,19 @@ def test_what_would_break_other_routes_is_refused(edge):
     assert edge.get("/").status == 200
 
 
+def test_refusals_and_redirects_are_counted(edge):
+    moved = {"name": "moved", "path": "/old", "redirect": {"path": "/new"}}
+    edge.serve({"name": "passed"}, moved, {"name": "gone", "path": "/gone", "respond": {"status": 410}})
+    assert [edge.get(path, via="host-1").status for path in ("/old", "/old", "/gone")] == [302, 302, 410]
+    assert edge.get("/", via="host-1", headers={"X-Status": 403}).status == 403
+
+    def counted():
+        own = r'_proxy_responses_total\{service="site/web",route="(moved|gone|passed)",code="([34]..)"\} (.+)'
+        return re.findall(own, edge.cluster.fairway("metrics").stdout)
+
+    edge.until(lambda: counted() == [("gone", "410", "1"), ("moved", "302", "2")], "the proxy's answers are counted")
+
+
 def test_requests_show_in_log_stats_metrics_and_doctor(edge):
     edge.serve({"name": "logged", "access_log": True}, {"name": "quiet", "path": "/quiet"})
     for host in HOSTS:
@@ -208,5 +223,8 @@ def test_requests_show_in_log_stats_metrics_and_doctor(edge):
     edge.until(counted, "errors and latency are counted")
     assert "quiet" in edge.cluster.fairway("stats", "--http").stdout
     line = 'fairway_http_requests_total{service="site/web",route="quiet",caller="ingress",status="5xx"}'
-    assert line in edge.cluster.fairway("metrics").stdout
+    metrics = edge.cluster.fairway("metrics").stdout
+    assert line in metrics
+    assert re.search(r'_seconds_sum\{service="site/web",route="quiet",caller="ingress"\} (?!0\n)', metrics)
+    promtool("check", "metrics", text=metrics)
     edge.until(lambda: "failing routes" in edge.cluster.fairway("doctor", ok=False).stdout, "the doctor knows")

@@ -144,6 +144,7 @@ services:
         steps: [{share: 10%, wait: 5m}, {tasks: 2, wait: by hand}]
         check: {port: 9090, path: /metrics, name: errors, labels: {code: "500"}, per_second: true, of: requests, max: 1%}
       disruption_budget: {max_unavailable: 25%}
+      metrics: {port: 9090, path: /internal/metrics, tls: true}
 
   cache:
     image: redis:7

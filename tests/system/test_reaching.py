@@ -19,7 +19,7 @@ ON_FIRST_HOST = "{constraints: [node.hostname == host-1]}"
 OPEN_PORTS = """
 import socket, sys
 for address in sys.argv[1:]:
-    for port in (7443, 7444, 7445, 8098):
+    for port in (7443, 7444, 7445, 7446, 8098):
         with socket.socket() as asking:
             if not asking.connect_ex((address, port)):
                 print(port)

@@ -28,10 +28,10 @@ class ControlDoctor:
 
     async def read_metrics(self, request: messages.ReadMetricsRequest, call: Call) -> messages.ReadMetricsReply:
         if not request.node:
-            return self._own.read_metrics()
+            return await self._own.read_metrics()
         node = lookup.find_node(call.store, request.node)
         if node.meta.id == call.identity.node_id:
-            return self._own.read_metrics()
+            return await self._own.read_metrics()
         stub = call.peers.host(node.meta.id, node.address, node.api_port)
         try:
             return await answered(stub.ReadMetrics(messages.ReadMetricsRequest(), timeout=HOST_S_MAX))  # type: ignore[arg-type]

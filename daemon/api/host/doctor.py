@@ -24,4 +24,4 @@ class DoctorApi:
         return await self._doctor.read_policy_counts()
 
     async def read_metrics(self, _request: doctor.ReadMetricsRequest, caller: Caller) -> doctor.ReadMetricsReply:
-        return self._doctor.read_metrics()
+        return await self._doctor.read_metrics()

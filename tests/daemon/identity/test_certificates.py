@@ -71,7 +71,7 @@ def test_a_nodes_certificate_says_who_it_is() -> None:
     assert parse_peer(certificate_der(leaf), cluster_id) == PeerIdentity(PeerKind.NODE, node_id)
     assert cluster_id_of(certificate_der(leaf)) == cluster_id
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    assert names.get_values_for_type(x509.DNSName) == [f"{node_id}.node.fairway", "api.fairway"]
+    assert names.get_values_for_type(x509.DNSName) == [f"{node_id}.node.fairway", "api.fairway", "metrics.fairway"]
     assert validity_unix_ms(leaf) == (NOW - 3_600_000, NOW + 90 * DAY_MS)
 
 

@@ -51,6 +51,16 @@ def test_version_2_of_control_groups(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert (usage.cpu_ns, usage.memory_bytes, usage.memory_limit_bytes) == (2_500_000, 700, 0)
     assert (usage.processes, usage.read_bytes, usage.written_bytes) == (7, 11, 22)
 
+    (folder / "cpu.stat").write_text("usage_usec 2500\nnr_periods 9\nnr_throttled 4\nthrottled_usec 1500000\n")
+    (folder / "memory.stat").write_text("anon_thp 1\nanon 5\nfile_mapped 2\nfile 600\n")
+    (folder / "memory.events").write_text("oom 3\noom_kill 2\noom_group_kill 0\n")
+    for seconds, name in enumerate(("cpu", "memory", "io"), 1):
+        (folder / f"{name}.pressure").write_text(f"some avg10=0.00 total={seconds}000000\nfull avg10=0.00 total=1\n")
+    counters = read_counters(cgroup.Groups(cgroup.CgroupHost("v2", (), False), "/fairway"), "id1", 0)
+    assert counters is not None and counters.pressure == (1, 2, 3)
+    assert (counters.cpu_periods, counters.throttled_periods, counters.throttled_s) == (9, 4, 1.5)
+    assert (counters.memory_anonymous_bytes, counters.memory_cache_bytes, counters.oom_kills) == (5, 600, 2)
+
 
 def at_work(shell: TaskProcess, child: TaskProcess) -> bool:
     return shell.cpu_millis > 100 and (child.command, child.cpu_millis) == ("sleep 1000", 0)

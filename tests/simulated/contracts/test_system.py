@@ -65,7 +65,8 @@ def test_a_host_describes_itself_within_its_configuration(
     counters = system.counters()
     assert counters.cores >= 1 and 0 <= counters.busy_s <= sum(counters.cpu_s.values()) and "idle" in counters.cpu_s
     assert counters.memory_bytes == usage.memory_bytes and 0 < counters.memory_available_bytes <= usage.memory_bytes
-    assert counters.disks[0].size_bytes == usage.disks[0].size_bytes and "lo" not in counters.interfaces
+    assert system.disks()[0].size_bytes == usage.disks[0].size_bytes and not system.usage(disks=False).disks
+    assert "lo" not in counters.interfaces
     used, whole = used_and_whole_bytes(system.statvfs(tmp_path))
     assert 0 < used < whole and system.write_error(tmp_path) == ""
 

@@ -116,17 +116,20 @@ class SimulatedSystem:
     def pressure(self) -> Readings:
         return self.readings
 
-    def usage(self) -> Usage:
+    def disks(self, pool: str = "") -> list[Disk]:
+        return self.usage().disks
+
+    def usage(self, disks: bool = True) -> Usage:
         state, free_bytes = self._host.config.host.state_folder, self.disk_bytes - self.disk_used_bytes
         disk = Disk(str(state), "state", free_bytes, self.disk_bytes, INODES, INODES, state.stat().st_dev)
-        return Usage([disk], round(self.readings.memory_available * self.memory_bytes), self.memory_bytes)
+        return Usage([disk] * disks, round(self.readings.memory_available * self.memory_bytes), self.memory_bytes)
 
     def counters(self) -> HostCounters:
         now_s, usage, cores = self._host.simulation.now_s, self.usage(), self.cpu_millis // 1000
         self._busy_s += (now_s - self._counted_s) * self.busy_millis / 1000
         self._counted_s = now_s
         cpu_s = {"user": self._busy_s, "idle": now_s * cores - self._busy_s}
-        return HostCounters(cores, cpu_s, usage.memory_bytes, usage.memory_available_bytes, usage.disks)
+        return HostCounters(cores, cpu_s, usage.memory_bytes, usage.memory_available_bytes)
 
     def survey(self, address: str, pools: Collection[str]) -> Survey:
         return Survey(

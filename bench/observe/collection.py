@@ -1,0 +1,115 @@
+"""What collecting, recording and serving the usage of 50 tasks costs a host, beside Debian's node exporter.
+
+Two hosts run the same tasks at the same time. One has a build without metrics and history; the cost is the difference.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from bench.deploy import COMMAND
+from bench.fairway_side import FairwaySide
+from bench.idle import APP, TASK_COUNT, wait_running
+from bench.process_cost import cpu_percent, programs_beside
+from bench.programs import ROOT
+from bench.table import Report, Row, quotient
+from lab.debian_packages import unpacked
+from lab.images import base_root
+from lab.layout import LabError
+
+HOST = "host-1"
+SETTLE_SECONDS = 25.0  # for the first scrapes
+RESTART_SECONDS_MAX = 60.0
+WATCH_SECONDS = 60.0
+CPU_PERCENT_MAX = 1.0
+MEMORY_MB_MAX = 10.0
+_PACKAGES = ("fairway", "proto", "spec", "raft", "net", "storage", "runtime", "daemon", "cli", "lab", "web")
+_WITHOUT = "\nFEATURES = [each for each in FEATURES if each not in (metrics, history)]\n"
+_NODE_JOB = "  - {job_name: node, scrape_interval: 15s, static_configs: [{targets: ['127.0.0.1:9100']}]}\n"
+
+
+def measure() -> Report:
+    with contextlib.ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="fairway-bench-", dir=ROOT / ".cache")))
+        sides = whole, bare = [stack.enter_context(FairwaySide(base_root())) for _ in range(2)]
+        for side in sides:
+            side.create(APP, TASK_COUNT, COMMAND)
+        for side, build in ((whole, ROOT), (bare, _bare_build(folder / "build"))):
+            wait_running(side)
+            _restart(side, build)  # both, so that their heaps compare
+        pids = [side.lab.process_ids(HOST)["fairwayd"] for side in sides]
+        query = stack.enter_context(_scraped(whole, folder))
+        time.sleep(SETTLE_SECONDS)
+        pids += programs_beside(pids[0], "prometheus-node")
+        cpu, bare_cpu, peer_cpu = cpu_percent([[pid] for pid in pids], WATCH_SECONDS)
+        memory, bare_memory, peer_memory = map(_anonymous_mb, pids)
+        for expression, wanted in (("sum(up)", 2), ("count(fairway_task_memory_bytes)", TASK_COUNT)):
+            found = json.loads(whole.lab.run_in(HOST, [*query, expression]).stdout)
+            if [int(each["value"][1]) for each in found] != [wanted]:
+                raise LabError(f"Prometheus says {found} of {expression}, not {wanted}")
+    report = Report("collection", f"Collection at {TASK_COUNT} tasks, with history and a scrape every 15 s")
+    for unit, ours, peer, limit in (
+        ("% of a core", cpu - bare_cpu, peer_cpu, CPU_PERCENT_MAX),
+        ("MB", memory - bare_memory, peer_memory, MEMORY_MB_MAX),
+    ):
+        ratio, bar = quotient([peer], [ours]), f"under {limit:g} {unit}"
+        report.rows.append(
+            Row("collection", unit, [ours], "node exporter", [peer], "exporter / Fairway", ratio, bar, ours < limit)
+        )
+    report.notes += [
+        f"All of fairwayd: {cpu:.2f} % of a core and {memory:.1f} MB; without both, {bare_cpu:.2f} % and "
+        f"{bare_memory:.1f} MB.",
+        "Memory is resident and anonymous. The node exporter measures only the host, and keeps no history.",
+    ]
+    return report
+
+
+def _restart(side: FairwaySide, build: Path) -> None:
+    old, deadline = side.lab.change_build(HOST, build), time.monotonic() + RESTART_SECONDS_MAX
+    while time.monotonic() < deadline:
+        with contextlib.suppress(LabError):
+            if side.lab.process_ids(HOST).get("fairwayd", old) != old:
+                side.fairway("ls")
+                return
+        time.sleep(0.2)
+    raise LabError(f"fairwayd did not come back within {RESTART_SECONDS_MAX:.0f} s")
+
+
+def _bare_build(build: Path) -> Path:
+    for name in _PACKAGES:
+        shutil.copytree(ROOT / name, build / name, ignore=shutil.ignore_patterns("node_modules"))
+    with (build / "daemon/assembly/features.py").open("a") as features:
+        features.write(_WITHOUT)
+    return build
+
+
+@contextlib.contextmanager
+def _scraped(side: FairwaySide, folder: Path) -> Iterator[list[str]]:
+    """Runs Prometheus and the node exporter on the host; yields the command for a query."""
+    programs = unpacked("prometheus", ["prometheus", "prometheus-node-exporter"], with_libraries=False) / "usr/bin"
+    (folder / "token").write_text(side.fairway("auth", "token", "create", "prometheus", "--role", "viewer", "-q"))
+    (folder / "ca.pem").write_text(side.fairway("metrics", "--print", "ca"))
+    (folder / "rules.yaml").write_text(side.fairway("metrics", "--print", "rules"))
+    printed = side.fairway("metrics", "--prometheus-config", "--folder", str(folder))
+    (folder / "prometheus.yml").write_text(printed + _NODE_JOB)
+    exporter = [f"{programs}/prometheus-node-exporter", "--web.listen-address=127.0.0.1:9100", "--no-collector.systemd"]
+    server = [f"{programs}/prometheus", "--web.listen-address=127.0.0.1:9090", f"--config.file={folder}/prometheus.yml"]
+    server.append(f"--storage.tsdb.path={folder}/data")
+    started = [side.lab.popen(HOST, command, stderr=subprocess.DEVNULL) for command in (exporter, server)]
+    try:
+        yield [f"{programs}/promtool", "query", "instant", "-ojson", "http://127.0.0.1:9090"]
+    finally:
+        side.lab.kill(HOST)
+        for process in started:
+            process.wait()
+
+
+def _anonymous_mb(pid: int) -> float:
+    return int(Path(f"/proc/{pid}/status").read_text().partition("RssAnon:")[2].split()[0]) * 1024 / 1e6

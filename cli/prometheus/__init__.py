@@ -1,0 +1,1 @@
+"""Files for Prometheus and Grafana, which `fairway metrics --print` hands out."""

@@ -1,0 +1,41 @@
+"""Blocking calls to file systems that may hang, as NFS does without its server."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Callable, Hashable
+from typing import TypeVar
+
+import trio
+
+ANSWER_S_MAX = 2.0
+THREADS_MAX = 64
+
+T = TypeVar("T")
+
+
+class DiskCalls:
+    """A call that hangs keeps its thread. No further one is made for its key until it returns, so that one disk can
+    neither take all threads nor delay each look at the others."""
+
+    def __init__(self) -> None:
+        self._threads = trio.CapacityLimiter(THREADS_MAX)
+        self._late: dict[Hashable, threading.Lock] = {}  # each is held until its call returns
+
+    async def ask(self, key: Hashable, call: Callable[[], T]) -> T | None:
+        """None where it fails, or does not return in time."""
+        if key in self._late and self._late[key].locked():
+            return None
+        self._late.pop(key, None)
+        running = threading.Lock()
+
+        def run() -> T | None:
+            with running, contextlib.suppress(OSError):
+                return call()
+            return None
+
+        with trio.move_on_after(ANSWER_S_MAX):
+            return await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=self._threads)
+        self._late[key] = running
+        return None

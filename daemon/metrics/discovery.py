@@ -1,0 +1,67 @@
+"""Targets for Prometheus' HTTP service discovery (https://prometheus.io/docs/prometheus/latest/http_sd/)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+from urllib.parse import parse_qsl
+
+import trio
+
+from daemon.identity.authority import cluster_of
+from daemon.metrics.cluster import TASKS_AT_ONCE_MAX, with_tasks
+from daemon.observe.metrics import Owner, Visible
+from daemon.state.tenants import tenant_of
+from proto import objects_pb2 as objects
+from proto.rules.addresses import place_text
+from proto.rules.scraping import CLUSTER_LABEL, METRICS_PATH
+from raft.store import Store
+
+Group = dict[str, Any]
+
+
+async def host_targets(store: Store, visible: Visible) -> list[Group]:
+    """Hosts that are down too, so that `up` tells of them."""
+    groups, cluster = [], cluster_of(store).meta.name
+    for number, node in enumerate(list(store.table(objects.Node))):
+        if number % TASKS_AT_ONCE_MAX == 0:
+            await trio.lowlevel.checkpoint()
+        if port := node.description.metrics_port.number:
+            role = objects.NodeRole.Name(node.role).removeprefix("NODE_ROLE_").lower()
+            labels = {CLUSTER_LABEL: cluster, "instance": node.meta.name, "__meta_fairway_host_role": role}
+            labels |= _meta_labels("host", node.meta.labels) if visible(Owner()) else {}
+            groups.append({"targets": [place_text(node.address, port)], "labels": labels})
+    return groups
+
+
+async def service_targets(store: Store, visible: Visible) -> list[Group]:
+    """The running tasks, ready or not, of services with `x-fairway.metrics`."""
+    groups, cluster = [], cluster_of(store).meta.name
+    services = [
+        each
+        for each in store.table(objects.Service)
+        if each.spec.HasField("metrics") and visible(Owner(tenant_of(each), each.app))
+    ]
+    async for service, tasks in with_tasks(store, services):
+        served, name = service.spec.metrics, service.meta.name
+        common = {CLUSTER_LABEL: cluster, "tenant": tenant_of(service), "app": service.app, "service": name}
+        common |= {"__metrics_path__": served.path.partition("?")[0] or METRICS_PATH}
+        common |= {f"__param_{key}": value for key, value in parse_qsl(served.path.partition("?")[2])}
+        common |= {"__scheme__": "https" if served.tls else "http"} | _meta_labels("service", service.meta.labels)
+        for task in tasks:
+            node = store.get(objects.Node, task.node_id)
+            on_host = task.spec.container.host_network
+            if node is None or task.status.state != objects.TASK_STATE_RUNNING or not (on_host or task.spec.networks):
+                continue
+            labels = {"instance": f"{service.app}/{task.meta.name}", "slot": str(task.slot), "task": task.meta.id}
+            labels |= {"host": node.meta.name, "__meta_fairway_host_address": node.address}
+            labels |= {"__meta_fairway_task_ready": str(task.status.ready).lower()}
+            target = place_text(node.address if on_host else task.address, served.port)
+            groups.append({"targets": [target], "labels": common | labels})
+    return groups
+
+
+def _meta_labels(kind: str, labels: Mapping[str, str]) -> dict[str, str]:
+    """One name that Prometheus cannot take would make it refuse the whole list."""
+    return {f"__meta_fairway_{kind}_label_{re.sub('[^A-Za-z0-9_]', '_', key)}": labels[key] for key in sorted(labels)}

@@ -1,0 +1,39 @@
+"""What the metrics port serves."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import trio
+
+from daemon.context import VoterContext
+from daemon.errors import Kind, Refused
+from daemon.metrics.cluster import TASKS_AT_ONCE_MAX
+from daemon.metrics.discovery import Group, host_targets, service_targets
+from daemon.metrics.server import Page
+from daemon.observe.metrics import Registry, Visible
+from proto.rules.scraping import HOSTS_PATH, METRICS_PATH, SERVICES_PATH
+from raft.store import Store
+
+Targets = Callable[[Store, Visible], Awaitable[list[Group]]]
+
+
+def pages(registry: Registry, voter: VoterContext | None) -> dict[str, Page]:
+    return {
+        METRICS_PATH: Page("text/plain; version=0.0.4; charset=utf-8", registry.read),
+        HOSTS_PATH: Page("application/json", partial(_discover, voter, host_targets)),
+        SERVICES_PATH: Page("application/json", partial(_discover, voter, service_targets)),
+    }
+
+
+async def _discover(voter: VoterContext | None, targets: Targets, visible: Visible) -> str:
+    """Also without a majority: a Prometheus that starts then still has hosts to scrape."""
+    if voter is None:
+        raise Refused("this host is a worker; ask a voter for service discovery", Kind.NOT_FOUND)
+    groups, pieces = await targets(voter.store, visible), []
+    for start in range(0, len(groups), TASKS_AT_ONCE_MAX):
+        pieces.append(json.dumps(groups[start : start + TASKS_AT_ONCE_MAX])[1:-1])
+        await trio.lowlevel.checkpoint()
+    return f"[{', '.join(pieces)}]\n"

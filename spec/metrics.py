@@ -1,0 +1,32 @@
+"""`x-fairway.metrics`: where the tasks of a service serve metrics of their own."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from spec.kinds import Flag
+from spec.problems import At
+from spec.rollout import METRIC
+from spec.table import Field, Part, Table
+
+
+class _Metrics(Part):
+    def check(self, value: Any, at: At) -> None:
+        if not value.port:
+            at.refuse("needs port")
+        super().check(value, at)
+
+
+def _can_be_reached(whole: Any, at: At) -> None:
+    if not whole.spec.networks and not whole.spec.container.host_network:
+        at.refuse("needs a network, over which Prometheus reaches the tasks")
+
+
+METRICS = Field(
+    "x-fairway.metrics",
+    "metrics",
+    _Metrics(Table(*METRIC[:2], Field("tls", "tls", Flag(), "The port serves HTTPS"))),
+    "List the tasks in [service discovery](metrics.md#metrics-of-your-services) for Prometheus",
+    restarts=False,
+    rule=_can_be_reached,
+)

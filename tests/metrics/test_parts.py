@@ -1,0 +1,73 @@
+"""The parts of the collector and of the metrics that need no cluster."""
+
+from __future__ import annotations
+
+import math
+import threading
+from pathlib import Path
+
+import pytest
+import trio
+from prometheus_client.parser import text_string_to_metric_families
+
+from daemon.host import disk_calls
+from daemon.host.counters import block_devices, uplinks
+from daemon.metrics.routes import route_metrics
+from daemon.observe.metrics import Registry, Sample, family
+from net.proxy.traffic import Counts
+
+
+def test_a_disk_that_hangs_takes_one_thread_and_hides_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    calls, answers, began = disk_calls.DiskCalls(), threading.Event(), list[None]()
+
+    def hang() -> int:
+        began.append(None)
+        answers.wait()
+        return 1
+
+    async def body() -> None:
+        with monkeypatch.context() as hurried:
+            hurried.setattr(disk_calls, "ANSWER_S_MAX", 0.02)
+            while not began:
+                assert await calls.ask("nfs", hang) is None
+        count = len(began)
+        assert [await calls.ask("nfs", hang) for _ in range(100)] == [None] * 100 and len(began) == count
+        assert await calls.ask("local", lambda: 2) == 2
+        answers.set()
+        while await calls.ask("nfs", hang) is None:
+            await trio.sleep(0.001)
+
+    try:
+        trio.run(body)
+    finally:
+        answers.set()
+
+
+def test_bytes_are_counted_on_one_device_only(tmp_path: Path) -> None:
+    for name in ("sda/device", "cciss!c0d0/device", "dm-0", "loop1"):
+        (tmp_path / name).mkdir(parents=True)
+    rows = [f"8 0 {name} 1 0 2 0 3 0 4 0 0 5000 0" for name in ("sda", "sda1", "dm-0", "loop1", "cciss/c0d0")]
+    assert dict(block_devices("\n".join(rows), tmp_path)) == dict.fromkeys(("sda", "cciss/c0d0"), (1, 1024, 3, 2048, 5))
+    rows = [f"{name}:{' 1' * 16}" for name in ("lo", "eth0", "fw-abc", "veth12", "wg0")]
+    assert list(dict(uplinks("\n".join(["", "", *rows]), "fw"))) == ["eth0", "wg0"]
+
+
+def test_any_text_can_be_a_label() -> None:
+    registry, odd = Registry(), 'a"b\\\n} 1\n# HELP ü'
+    registry.collect(lambda: [family("x", "Odd.", [Sample({"name": odd}, math.nan)])])
+    ((sample,),) = (each.samples for each in text_string_to_metric_families(registry.text()))
+    assert sample.labels == {"name": odd} and math.isnan(sample.value)
+
+
+def test_all_routes_have_series_and_tenants_see_their_own() -> None:
+    flows = [(f"shop/web{number}", "1", "ingress") for number in range(2000)]
+    flows += [("red/shop/web", "1", "ingress"), ("red/shop/web", "mesh", "blue/shop/api")]
+    counts = dict.fromkeys(flows, Counts({"2xx": 3}, {10: 3}, 12))
+    registry = Registry()
+    registry.collect(lambda: route_metrics(counts, {("red/shop/web/1", "429"): 5, ("", "404"): 6}))
+    assert registry.text().count("fairway_http_requests_total{") == len(flows)
+    lines = [
+        each for each in trio.run(registry.read, lambda owner: owner.tenant == "red").splitlines() if each[0] != "#"
+    ]
+    assert all('service="red/shop/web",route="1"' in line for line in lines)
+    assert [line.split()[-1] for line in lines] == ["3", "3", "3", "0.012", "3", "5"]
