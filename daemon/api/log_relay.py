@@ -286,9 +286,11 @@ def _target(store: Store, name: str) -> _Target:
     try:
         tasks = lookup.find_tasks(store, name)
     except Refused as refused:
-        if refused.kind is not Kind.NOT_FOUND or all(app.meta.name != name for app in store.table(objects.App)):
+        is_app = any(name in (app.meta.name, app.meta.id) for app in store.table(objects.App))
+        if refused.kind is not Kind.NOT_FOUND or not is_app:
             raise
-        return _Target([(lookup.find_app(store, name).meta.tenant, name)])
+        app = lookup.find_app(store, name)
+        return _Target([(app.meta.tenant, app.meta.name)])
     apps, slot = {(task.meta.tenant, task.app) for task in tasks}, name.rpartition("/")[2]
     if tasks and tasks[0].meta.name == slot:
         return _Target(apps, has=lambda task: task.meta.name == slot)

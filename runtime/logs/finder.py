@@ -15,9 +15,11 @@ from runtime.logs import format as log_format
 
 MISSES_MAX = 8  # in a block, by the quick expression; then the one that knows the framing takes over
 LITERAL_LENGTH_MIN = 3
+SELECTIVE_LENGTH = 8
 FINDERS_KEPT = 4  # the tasks of one search share theirs
 
 _FRAME = rf"(?m:^)[^\n]{{{log_format.STAMP_LENGTH}}} (?:out|err|note) "
+_COMMON = 'ZTvhmgdlcp/-.9876543nisra1o2,0t:e" '  # in log files; the commonest last
 _NEVER = r"[^\x00-\x{10FFFF}]"
 _PLAIN = re.compile(r"[^\\.+*?()|\[\]{}^$]|\\[^0-9A-Za-z]")
 _REPEAT = re.compile(r"[*+?]|\{\d.*")
@@ -119,7 +121,7 @@ def _relaxed(tokens: Sequence[str], beginning: str) -> str:
 
 
 def _required_literal(tokens: Sequence[str]) -> str:
-    """The longest text that every match contains, as a pattern; RE2 finds that ten times as fast. Empty: none known."""
+    """A long text that every match contains, as a pattern; RE2 finds that several times as fast. Empty: none known."""
     runs: list[list[str]] = [[]]
     depth = 0
     for index, part in enumerate(tokens):
@@ -134,7 +136,11 @@ def _required_literal(tokens: Sequence[str]) -> str:
             runs[-1].pop()
         runs.append([])
     longest = max(runs, key=len)
-    return "".join(longest) if len(longest) >= LITERAL_LENGTH_MIN else ""
+    if len(longest) < LITERAL_LENGTH_MIN:
+        return ""
+    # RE2 skips from one occurrence of the first byte to the next, so the text should begin with a rare one.
+    starts = range(max(len(longest) - SELECTIVE_LENGTH, 0) + 1)
+    return "".join(longest[min(starts, key=lambda start: _COMMON.find(longest[start][-1])) :])
 
 
 def _required_value(filters: Sequence[Filter]) -> str:

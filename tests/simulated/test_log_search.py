@@ -62,6 +62,8 @@ def test_hits_of_all_hosts_and_of_ended_tasks_come_newest_first(cluster: Cluster
     ]
     assert [json.loads(line).get("context") for line in found("-C", "1", "-o", "json")[:2]] == [None, True]
     assert cluster.fairway("logs", "shop", "--grep", "nothing").stdout == ""
+    by_id = cluster.fairway("logs", cluster.json("ls")[0]["app"]["meta"]["id"], "--grep", "timeout")
+    assert by_id.stdout.splitlines() == found()
     for wrong in (["--grep", "(a"], ["--grep", ""], ["-i"], ["--grep", "a", "-C", "x"], ["--where", "a"]):
         assert cluster.fairway("logs", "shop", *wrong, ok=False).returncode == EXIT_USAGE
 

@@ -1,3 +1,3 @@
-// The charts and the log view, until their folders exist.
+// The charts, until their folder exists.
 export const HistoryCharts = (_: { kind: string; targets: string[]; tenant?: string }) => null;
-export const LogView = (_: { targets: string[]; tenant: string }) => null;
+export { LogView } from "../logs";
