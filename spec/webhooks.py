@@ -10,6 +10,7 @@ from urllib.parse import parse_qs, urlsplit
 from proto.rules.addresses import address_in, is_loopback, is_metadata
 from proto.rules.log_receivers import Address
 from proto.webhooks_pb2 import Webhook
+from spec.alerts import DEFAULT_ALERTS
 from spec.app import app_name_problem
 from spec.forms import CA_PEM, Form, Sealed, SealedLines
 from spec.kinds import Choice, Duration, Text, Texts, read_by
@@ -148,7 +149,17 @@ def _content_problems(webhook: Webhook, url: str) -> Iterator[tuple[str, str]]:
 
 
 def _warning(webhook: Any) -> str:
-    url = webhook.sealed_url.decode()
+    return "; ".join(filter(None, (_url_warning(webhook.sealed_url.decode()), *map(_event_warning, webhook.events))))
+
+
+def _event_warning(event: str) -> str:
+    name = event.partition(".")[2]
+    if not names_alerts(event) or name in ("", "critical", WARNING, *DEFAULT_ALERTS):
+        return ""
+    return f"there is no default alert {name!r}, so {event} matches only a service's own rule of that name"
+
+
+def _url_warning(url: str) -> str:
     parts = urlsplit(url)
     if (parts.scheme, parts.port) in ((STARTTLS, 465), (IMPLICIT_TLS, 587), (IMPLICIT_TLS, 25)):
         return "most mail servers need smtps:// on port 465, and smtp:// on 587 and 25; check with `fairway alert test`"

@@ -15,6 +15,7 @@ from proto.process import clock
 from proto.webhooks_pb2 import Webhook
 
 RETRY_S = 10.0
+FAILING_MS_MAX = 300_000
 
 
 class Heartbeats:
@@ -36,8 +37,13 @@ class Heartbeats:
     async def _beat(self, webhook: Webhook) -> Answer:
         try:
             store = await self._context.current_store()  # confirmed by a majority
+            failing = self._context.leading().failing
         except Refused as refused:
             return Answer(refused.message, again=True)
-        if why := why_no_heartbeat(store, webhook, clock.unix_ms()):
+        now_unix_ms = clock.unix_ms()
+        for name, failure in failing.items():  # such as the one that would raise an alert
+            if now_unix_ms - failure.since_unix_ms >= FAILING_MS_MAX:
+                return Answer(f"held back while the leader's loop {name!r} fails", again=True)
+        if why := why_no_heartbeat(store, webhook, now_unix_ms):
             return Answer(why, again=True)
         return await deliver(self._context, webhook, Message())

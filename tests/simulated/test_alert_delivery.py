@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
+import shlex
 from collections import defaultdict
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
 
+from daemon.leader.loops import Failure
 from daemon.webhooks import http
 from daemon.webhooks.reaching import Answer
 from proto.webhooks_pb2 import Notice, Webhook
@@ -164,6 +168,9 @@ def test_the_heartbeat_needs_a_majority_and_no_critical_alert(cluster: Cluster, 
     assert beats(20) == 0
     cluster.fairway("alert", "silence", other.name)
     assert beats(25) >= 2
+    cluster.wait_leader().daemon.parts.voter.leading().failing["some loop"] = Failure(0, "it fails")
+    cluster.sleep(1)
+    assert beats(10) == 0
 
 
 def test_alert_test_reports_each_answer_and_tenants_keep_to_their_own(single: Cluster, receivers: Receivers) -> None:
@@ -188,3 +195,16 @@ def test_alert_test_reports_each_answer_and_tenants_keep_to_their_own(single: Cl
     single.wait(lambda: len(receivers.bodies["chat"]) == 2, "the cluster's webhook gets the alert")
     single.sleep(5)
     assert len(receivers.bodies["red"]) == 2
+
+
+def test_the_commands_in_the_docs_create_webhooks(single: Cluster, receivers: Receivers) -> None:
+    page = (Path(__file__).parents[2] / "docs/webhooks.md").read_text()
+    commands = re.findall(
+        r"^    fairway webhook create \S+ (.*?)(?: < (\w+)| <<'END'\n((?s:.*?))END)?(?: +#.*)?$", page, re.M
+    )
+    for number, (options, file, text) in enumerate(commands):
+        given = text or ("https://chat.invalid" if file == "url" else "secret")
+        assert not single.fairway("webhook", "create", f"n{number}", *shlex.split(options), stdin=given).stderr
+    listed = single.json("webhook", "ls")
+    assert {f"TYPE_{each['type'].upper()}" for each in listed} == set(Webhook.Type.keys())
+    assert not any(value for each in listed for name, value in each.items() if name.startswith("sealed"))

@@ -53,3 +53,22 @@ def test_a_webhook_on_loopback_is_created_with_a_warning(server: ControlServer, 
     server.on("CreateObject", control_pb2.CreateObjectReply(object=control_pb2.InspectReply(webhooks=[Webhook()])))
     ended = fairway("webhook", "create", "team", "--url", "http://127.1:9000/key")
     assert ended.code == 0 and "fairway allow log-receiver http://127.1:9000`" in ended.err
+
+
+def test_a_cluster_that_would_ignore_an_option_is_not_sent_it(server: ControlServer, fairway: Fairway) -> None:
+    server.on("GetCluster", control_pb2.GetClusterReply(cluster=objects_pb2.Cluster(feature_level=6)))
+    for options in (("--type", "slack"), ("--event", "alert"), ("--user", "me", "--password", "pw")):
+        ended = fairway("webhook", "create", "team", "--url", "https://x.example/1", *options)
+        assert ended.code == 1 and "need feature level 7" in ended.err
+    assert "need feature level 7" in fairway("alert", "test").err and not server.asked("CreateObject")
+
+
+def test_headers_are_repeated_and_a_misspelled_alert_gets_a_warning(server: ControlServer, fairway: Fairway) -> None:
+    server.on("GetCluster", control_pb2.GetClusterReply(cluster=objects_pb2.Cluster(feature_level=7)))
+    server.on("CreateObject", control_pb2.CreateObjectReply(object=control_pb2.InspectReply(webhooks=[Webhook()])))
+    options = ("--header", "A: 1", "--header", "B: 2", "--event", "alert.hostdown")
+    assert (
+        "no default alert 'hostdown'" in fairway("webhook", "create", "a", "--url", "https://x.example", *options).err
+    )
+    assert server.asked("CreateObject")[0].object.webhooks[0].sealed_headers == b"A: 1\nB: 2"
+    assert "only one of --url and --secret" in fairway("webhook", "create", "a", "--url", "-", "--secret", "-").err
