@@ -10,11 +10,14 @@ import pytest
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
+from daemon.doctor.neighbour_findings_plan import neighbour_findings
 from daemon.host import disk_calls
 from daemon.host.counters import block_devices, uplinks
+from daemon.host.neighbours import Neighbours
 from daemon.metrics.routes import route_metrics
 from daemon.observe.metrics import Registry, Sample, family
 from net.proxy.traffic import Counts
+from proto.doctor_pb2 import FINDING_LEVEL_WARNING
 
 
 def test_a_disk_that_hangs_takes_one_thread_and_hides_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -50,6 +53,11 @@ def test_bytes_are_counted_on_one_device_only(tmp_path: Path) -> None:
     assert dict(block_devices("\n".join(rows), tmp_path)) == dict.fromkeys(("sda", "cciss/c0d0"), (1, 1024, 3, 2048, 5))
     rows = [f"{name}:{' 1' * 16}" for name in ("lo", "eth0", "fw-abc", "veth12", "wg0")]
     assert list(dict(uplinks("\n".join(["", "", *rows]), "fw"))) == ["eth0", "wg0"]
+
+
+def test_a_taken_metrics_port_is_only_a_warning() -> None:
+    (finding,) = neighbour_findings(Neighbours(metrics_port_taken=("7446/tcp (nginx)",)), (), member=False)
+    assert finding.level == FINDING_LEVEL_WARNING and "nginx" in str(finding)
 
 
 def test_any_text_can_be_a_label() -> None:

@@ -264,6 +264,13 @@ def test_bad_requests_get_an_answer_and_idle_connections_end(single: Cluster) ->
     assert exchange(single, host, b"GET /met") == b""
     assert single.simulation.now_s - began_s == pytest.approx(server.FIRST_REQUEST_S_MAX, abs=0.1)
 
+    connect = SimulatedSockets(host.wires.owner(None)).connect
+    idle = [single.simulation.call(connect, host.address, 7446) for _ in range(server.CONNECTIONS_PER_ADDRESS_MAX)]
+    with pytest.raises(trio.BrokenResourceError):
+        get(single, host, token)
+    single.simulation.call(idle[0].aclose)
+    assert get(single, host, token).status == 200
+
 
 def test_a_host_works_while_its_port_is_taken(single: Cluster) -> None:
     host = single.hosts[0]
@@ -279,6 +286,11 @@ def test_a_host_works_while_its_port_is_taken(single: Cluster) -> None:
     assert get(single, host, viewer(single)).status == 200
     worker = single.add_host(worker=True, metrics=MetricsConfig(port=7443))
     assert not single.node(worker).description.HasField("metrics_port")
+    opened = single.add_host(worker=True, metrics=MetricsConfig(port=9100, open_to_tasks=True))
+    single.simulation.sleep(1)
+    assert single.node(opened).description.metrics_port.number == 9100
+    closed_to_tasks = {port for each in worker.daemon.parts.network.desired.hosts for port in each.daemon_ports}
+    assert closed_to_tasks == {7443, 7444, 7445, 7446}
 
 
 def test_a_certificate_of_an_older_release_is_renewed(make_cluster: Callable[..., Cluster]) -> None:

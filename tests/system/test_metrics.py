@@ -44,7 +44,7 @@ def prometheus(cluster: Cluster, folder: Path, place: str) -> Iterator[Query]:
     (folder / "ca.pem").write_text(cluster.fairway("metrics", "--print", "ca").stdout)
     (folder / "rules.yaml").write_text(cluster.fairway("metrics", "--print", "rules").stdout)
     printed = cluster.fairway("metrics", "--prometheus-config", "--folder", str(folder)).stdout
-    (folder / "prometheus.yml").write_text(printed.replace("scrape_interval: 15s", "scrape_interval: 2s"))
+    (folder / "prometheus.yml").write_text(printed.replace("_interval: 15s", "_interval: 2s"))
     promtool("check", "config", folder / "prometheus.yml")
     pid = cluster.lab.process_ids(place)["fairwayd"]
     inside = ["nsenter", f"--net=/proc/{pid}/ns/net"]
@@ -98,7 +98,7 @@ def test_prometheus_scrapes_hosts_and_services(
         cluster.wait(agrees, "CPU and memory agree with the cgroup")
         assert value("fairway_task_memory_bytes") > 20e6 and value("fairway_task_memory_limit_bytes") == 64 << 20
         cluster.wait(lambda: len(query('up{task=""} == 1')) == 3, "all hosts are scraped, each once")
-        assert {each["metric"]["instance"] for each in query("fairway_info")} == set(cluster.lab.hosts)
+        assert {each["metric"]["instance"] for each in query("fairway_info")} == set(cluster.lab.hosts())
         cluster.wait(lambda: value("fairway_service_tasks_ready") == 1, "the leader is scraped")
         assert "instance" not in query(f'fairway_service_tasks_wanted{{app="{app}"}}')[0]["metric"]
         cluster.wait(lambda: value("orders_total") == 7, "the service's own metrics are scraped")
@@ -109,5 +109,5 @@ def test_prometheus_scrapes_hosts_and_services(
         assert query(
             memory.replace("$app", app).replace("$cluster", ".*").replace("$tenant", ".*").replace("$host", ".*")
         )
-    for host in cluster.lab.hosts:
+    for host in cluster.lab.hosts():
         promtool("check", "metrics", text=cluster.fairway("metrics", host).stdout)
