@@ -1,6 +1,6 @@
 """What collecting, recording and serving the usage of 50 tasks costs a host, beside Debian's node exporter.
 
-Two hosts run the same tasks at the same time. One has a build without metrics and history; the cost is the difference.
+Two hosts run the same tasks at the same time. One runs no loop of metrics or history; the cost is the difference.
 """
 
 from __future__ import annotations
@@ -31,7 +31,13 @@ WATCH_SECONDS = 60.0
 CPU_PERCENT_MAX = 1.0
 MEMORY_MB_MAX = 10.0
 _PACKAGES = ("fairway", "proto", "spec", "raft", "net", "storage", "runtime", "daemon", "cli", "lab", "web")
-_WITHOUT = "\nFEATURES = [each for each in FEATURES if each not in (metrics, history)]\n"
+_WITHOUT = """
+def _idle(feature):
+    from dataclasses import replace
+    return lambda parts: (replace(each, side_loops={}) for each in feature(parts))
+
+FEATURES = [_idle(each) if each in (metrics, history) else each for each in FEATURES]
+"""
 _NODE_JOB = "  - {job_name: node, scrape_interval: 15s, static_configs: [{targets: ['127.0.0.1:9100']}]}\n"
 
 
@@ -101,7 +107,7 @@ def _scraped(side: FairwaySide, folder: Path) -> Iterator[list[str]]:
     (folder / "prometheus.yml").write_text(printed + _NODE_JOB)
     exporter = [f"{programs}/prometheus-node-exporter", "--web.listen-address=127.0.0.1:9100", "--no-collector.systemd"]
     server = [f"{programs}/prometheus", "--web.listen-address=127.0.0.1:9090", f"--config.file={folder}/prometheus.yml"]
-    server.append(f"--storage.tsdb.path={folder}/data")
+    server.append("--storage.tsdb.path=/run/prometheus")
     started = [side.lab.popen(HOST, command, stderr=subprocess.DEVNULL) for command in (exporter, server)]
     try:
         yield [f"{programs}/promtool", "query", "instant", "-ojson", "http://127.0.0.1:9090"]
