@@ -9,9 +9,11 @@ from itertools import pairwise
 BLOCKS, ASCII = "▁▂▃▄▅▆▇█", "_.-=+*#@"
 
 
-def levels_for(encoding: str | None) -> str:
+def levels_for(*encodings: str | None) -> str:
+    """Blocks, if all these encodings have them."""
     try:
-        BLOCKS.encode(encoding or "ascii")
+        for encoding in encodings:
+            BLOCKS.encode(encoding or "ascii")
     except (UnicodeError, LookupError):
         return ASCII
     return BLOCKS

@@ -37,7 +37,10 @@ def course(line: Any, which: str = "mean") -> list[int | None]:
     return found[found[0] is None : -1 if found[-1] is None else None]
 
 
-def test_service_is_the_sum_of_its_slots_and_a_stopped_daemon_leaves_a_gap(cluster: Cluster, image: None) -> None:
+def test_service_is_the_sum_of_its_slots_and_a_stopped_daemon_leaves_a_gap(
+    cluster: Cluster, image: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("locale.getencoding", lambda: "UTF-8")
     cluster.deploy(APP.format(round=1, replicas=3))
     use(cluster, 100, 60)
     for host in cluster.hosts:
@@ -57,11 +60,13 @@ def test_service_is_the_sum_of_its_slots_and_a_stopped_daemon_leaves_a_gap(clust
     ]
     table = cluster.fairway("stats", "--since", "4m").stdout.splitlines()
     assert table[1].split() == ["SERVICE", "CPU", "MEAN", "MAX", "MEMORY", "MEAN", "MAX"]
+    assert "▅ " in table[2] and " █" in table[2] and table[2].endswith("600M")
+    monkeypatch.setattr("locale.getencoding", lambda: "ascii")
+    assert cluster.fairway("stats", "--since", "4m").stdout.isascii()
     for host in cluster.hosts[1:]:
         host.cut_power()
     cluster.sleep(5)
     assert course(memory(cluster)["lines"][0], "max")[0] == 300  # without a majority
-    assert "▅ " in table[2] and " █" in table[2] and table[2].endswith("600M")
 
 
 def test_history_outlives_the_leader_its_successor_and_its_removal(make_cluster: Callable[..., Cluster]) -> None:

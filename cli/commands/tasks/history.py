@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import locale
 import math
 import re
 import sys
@@ -94,7 +95,7 @@ def _range(reply: history.ReadHistoryReply) -> str:
 def _table(by: str, metrics: Sequence[str], reply: history.ReadHistoryReply) -> list[str]:
     room = (output.terminal_columns(sys.stdout) or PIPE_COLUMNS) - max(len(by), *(len(e.name) for e in reply.lines))
     columns = min(max(room // len(metrics) - _NUMBERS_COLUMNS, SPARKLINE_COLUMNS_MIN), SPARKLINE_COLUMNS_MAX)
-    levels = sparklines.levels_for(sys.stdout.encoding)
+    levels = sparklines.levels_for(sys.stdout.encoding, locale.getencoding())  # Python writes UTF-8 in locale C
     rows = []
     for line in reply.lines:
         row, by_metric = [line.name], {series.metric: series for series in line.series}

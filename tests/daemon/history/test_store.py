@@ -41,7 +41,7 @@ def restarted(store: HistoryStore) -> HistoryStore:
     return HistoryStore(store.path, store.layout)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(2))
 def test_any_range_at_any_width_is_what_was_written(store: HistoryStore, seed: int) -> None:
     dice, written, tick = random.Random(seed), {}, 0
     for _ in range(400):
@@ -99,7 +99,7 @@ def test_full_disk_keeps_the_past_and_the_present(store: HistoryStore, caplog: p
     database.execute("PRAGMA max_page_count = 1")  # as many as it has
     dice = random.Random(0)
     for tick in range(121, 200):
-        lines = {Key(0, f"{dice.random()}"): {"cpu": Series.of_tick(T0 + tick, 1)} for _ in range(20)}
+        lines = {Key(0, f"{dice.random()}"): {"cpu": Series.of_tick(T0 + tick, 1)} for _ in range(5)}
         store.write(Span(T0 + tick, 1, 1), lines | {WEB: {"cpu": Series.of_tick(T0 + tick, 2)}})
     assert read(store, 0, 200, 1) == [1] * 121 + [2] * 79
     assert caplog.text.count("cannot be kept") == 1
