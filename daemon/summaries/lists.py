@@ -226,7 +226,7 @@ class Lists:
             rollout=service.rollout.state,
             rollout_message=service.rollout.message,
             removing=service.removing,
-            last_run=run.outcome if run else None,
+            last_run=run.outcome if run else objects.JobRun.OUTCOME_NONE,
             failed_task_id=problem.task_id if problem else "",
             ports=[port for port in service.spec.ports if port.published],
             updated_unix_ms=service.meta.updated_unix_ms,
