@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from bench.observe import collection, log_search
+from bench.observe import collection, first_page, log_search
 from bench.table import Report
 
 PARTS: dict[str, Callable[[], Report]] = {
+    "page": first_page.measure,
     "logs": log_search.measure,
     "collection": collection.measure,
 }

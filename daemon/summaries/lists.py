@@ -149,7 +149,8 @@ class Lists:
             if not (on_page or words or query.problems or chosen is not None):
                 total += tally.task_count - (0 if query.ended else tally.history_count)
                 continue
-            for task in self._tasks.by("service", service.meta.id) if chosen is None else chosen[service.meta.id]:
+            tasks = self._tasks.by("service", service.meta.id) if chosen is None else chosen[service.meta.id]
+            async for task in InTurns(tasks):
                 if self._is_wanted(task, query, words):
                     total += 1
                     if on_page and (key := _task_key(prefix, task)) > after:

@@ -1,0 +1,102 @@
+"""The first page of a large cluster in Chromium, through `fairway ui`, beside the whole list of tasks."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import grpc
+
+from bench.observe.large_cluster import HOSTS, SOCKET, TASKS
+from bench.table import Report, Row
+from proto.control_pb2 import ListTasksRequest
+from proto.control_pb2_grpc import ControlStub
+
+RUNS = 5
+SECONDS_MAX = 1.0
+KILOBYTES_MAX = 300
+LATE_MS = 500  # what arrives this long after the page is shown still counts
+# When a problem of a service is on the screen, by the page's own clock.
+SHOWN = "() => document.body.innerText.includes('9 of 10 ready') && performance.now()"
+
+
+def measure() -> Report:
+    with tempfile.TemporaryDirectory(prefix="fairway-page-") as folder, contextlib.ExitStack() as stack:
+        socket = f"{folder}/{SOCKET}"
+        daemon = stack.enter_context(_running(sys.executable, "-m", "bench.observe.large_cluster", folder))
+        daemon.stdout.readline()
+        fairway = str(Path(sys.executable).with_name("fairway"))
+        gateway = stack.enter_context(_running(fairway, "ui", "--no-browser", "--socket", socket))
+        seconds, kilobytes = zip(*_loads(gateway), strict=True)
+        peer_seconds, peer_kilobytes = zip(*(_whole_list(socket) for _ in range(RUNS)), strict=True)
+        daemon.terminate()
+        unserved = sorted(set(daemon.stdout.read().splitlines()))
+    rows = [
+        _row("first page shown", "s", seconds, peer_seconds, SECONDS_MAX),
+        _row("first page, files included", "kB", kilobytes, peer_kilobytes, KILOBYTES_MAX),
+    ]
+    notes = [
+        "Made-up state behind the real handlers and gateway; a browser with an empty cache for each load.",
+        f"The first load, before which the voter has counted nothing, took {seconds[0]:.2f} s.",
+    ]
+    return Report("page", f"First page of {HOSTS:,} hosts and {TASKS:,} tasks", rows, notes + unserved)
+
+
+def _row(what: str, unit: str, ours: tuple[float, ...], peer: tuple[float, ...], bar: float) -> Row:
+    ratio, met = statistics.median(peer) / statistics.median(ours), max(ours) < bar
+    return Row(what, unit, list(ours), "ListTasks", list(peer), "ListTasks / page", ratio, f"under {bar:g} {unit}", met)
+
+
+@contextlib.contextmanager
+def _running(*command: str) -> Iterator[Any]:
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+def _loads(gateway: Any) -> Iterator[tuple[float, float]]:
+    from playwright.sync_api import sync_playwright
+
+    with sync_playwright() as playwright:
+        options = ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=options)
+        for _ in range(RUNS):
+            with browser.new_context() as context:
+                yield _load(context, gateway.stdout.readline().strip())
+            print(file=gateway.stdin, flush=True)  # asks for another link
+        browser.close()
+
+
+def _load(context: Any, link: str) -> tuple[float, float]:
+    """Seconds, and kilobytes on the wire with their headers."""
+    page = context.new_page()
+    session = context.new_cdp_session(page)
+    sizes: dict[str, int] = {}
+
+    def received(event: dict[str, Any]) -> None:
+        sizes[event["requestId"]] = sizes.get(event["requestId"], 0) + event["dataLength"]
+
+    session.on("Network.dataReceived", received)  # of a stream that stays open; counted as if it were not compressed
+    session.on("Network.loadingFinished", lambda event: sizes.update({event["requestId"]: event["encodedDataLength"]}))
+    session.send("Network.enable")
+    page.goto(link, wait_until="commit")
+    shown_ms = page.wait_for_function(SHOWN).json_value()
+    page.wait_for_timeout(LATE_MS)
+    return shown_ms / 1000, sum(sizes.values()) / 1000
+
+
+def _whole_list(socket: str) -> tuple[float, float]:
+    with grpc.insecure_channel(f"unix:{socket}", [("grpc.max_receive_message_length", -1)]) as channel:
+        began = time.perf_counter()
+        reply = ControlStub(channel).ListTasks(ListTasksRequest())
+        return time.perf_counter() - began, reply.ByteSize() / 1000

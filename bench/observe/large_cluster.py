@@ -1,0 +1,174 @@
+"""A made-up large cluster behind the real store, handlers and gRPC server: `python -m bench.observe.large_cluster DIR`.
+
+No host runs, and consensus is left out. Ten tasks a second change, so that a watch has something to send.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import random
+import sys
+from collections import defaultdict
+from collections.abc import Iterator
+from copy import deepcopy
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import trio
+
+from daemon.access.dispatch import dispatched
+from daemon.api.control.accounts import ControlAccounts
+from daemon.api.control.alerts import ControlAlerts
+from daemon.api.control.cluster import ControlCluster
+from daemon.api.control.events import ControlEvents
+from daemon.api.control.summaries import ControlSummaries
+from daemon.api.control.tasks import ControlTasks
+from daemon.api.control.tenants import ControlTenants
+from daemon.audit.index import AuditIndex
+from daemon.context import VoterContext
+from daemon.errors import Kind, Refused
+from daemon.ids import id_of
+from daemon.observe.event_archive import EventArchive
+from daemon.observe.event_log import EventLog
+from daemon.rpc.access import Gate, Standing
+from daemon.rpc.server import unix_server
+from daemon.rpc.service import CONTROL, Method, service_handler
+from daemon.summaries.tallies import Tallies
+from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Alert
+from proto.contexts_pb2 import GetContextReply
+from proto.process import clock, grpc_trio
+from raft.features import FEATURE_LEVEL
+from raft.schema import kind_of_message
+from raft.store import Change, Store
+
+HOSTS, APPS, SERVICES_PER_APP, REPLICAS = 1_000, 400, 5, 10
+TASKS = APPS * SERVICES_PER_APP * REPLICAS
+HOSTS_DOWN = 10
+FAILING_EVERY = 20  # one of so many services lacks a task
+SOCKET = "fairwayd.sock"
+
+
+def _meta(name: str, unique: str, tenant: str = "default") -> objects.Meta:
+    return objects.Meta(id=id_of(unique), name=name, tenant=tenant, created_unix_ms=clock.unix_ms())
+
+
+def _nodes() -> list[objects.Node]:
+    return [
+        objects.Node(
+            meta=_meta(f"host-{number}", f"host {number}", ""),
+            address=f"10.0.{number >> 8}.{number & 255}",
+            state=objects.NODE_STATE_DOWN if number > HOSTS - HOSTS_DOWN else objects.NODE_STATE_READY,
+            state_since_unix_ms=clock.unix_ms(),
+            description=objects.NodeDescription(cpu_millis=16_000, memory_bytes=64 << 30),
+        )
+        for number in range(1, HOSTS + 1)
+    ]
+
+
+def _app(number: int, nodes: list[objects.Node], draw: random.Random) -> Iterator[Any]:
+    app = f"app-{number}"
+    yield objects.App(meta=_meta(app, app))
+    for index in range(SERVICES_PER_APP):
+        name, spec = f"service-{index}", objects.ServiceSpec(replicas=REPLICAS, networks=["default"])
+        spec.container.image = f"registry.example/{app}/{name}:1.4.2"
+        spec.container.environment.update({f"SETTING_{each}": f"{draw.getrandbits(64):x}" for each in range(6)})
+        service = objects.Service(meta=_meta(name, f"{app}/{name}"), app=app, spec=spec, generation=1)
+        yield service
+        for slot in range(1, REPLICAS + 1):
+            meta = _meta(f"{name}.{slot}", f"{app}/{name}.{slot}")
+            task = objects.Task(meta=meta, app=app, service=name, service_id=service.meta.id, slot=slot, spec=spec)
+            task.generation, task.desired, task.node_id = 1, objects.DESIRED_STATE_RUNNING, draw.choice(nodes).meta.id
+            task.status.state, task.status.ready = objects.TASK_STATE_RUNNING, True
+            if slot == 1 and (number * SERVICES_PER_APP + index) % FAILING_EVERY == 0:
+                task.status.state, task.status.ready, task.status.exit_code = objects.TASK_STATE_EXITED, False, 1
+                yield _alert(task, draw)
+            yield task
+
+
+def _alert(task: objects.Task, draw: random.Random) -> Alert:
+    return Alert(
+        meta=_meta("below-replicas", f"alert {task.meta.id}"),
+        app=task.app,
+        subject_kind="service",
+        subject=f"{task.app}/{task.service}",
+        subject_id=task.service_id,
+        state=Alert.STATE_FIRING,
+        since_unix_ms=clock.unix_ms(),
+        reason="a task has ended with exit code 1",
+        task_id=task.meta.id,
+        log_lines=[f"request {draw.getrandbits(128):x} failed: no connection to the database" for _ in range(10)],
+    )
+
+
+def _commit(store: Store, found: list[Any], actor: str = "leader") -> None:
+    revision, changes = store.revision + 1, []
+    for each in found:
+        each.meta.version = revision
+        table, before = kind_of_message(type(each)).table, store.get(type(each), each.meta.id)
+        changes.append(Change(table, each.meta.id, before, each, clock.unix_ms(), each.SerializeToString(), actor))
+    store.absorb(changes, revision)
+
+
+async def _populate(store: Store) -> list[str]:
+    """Gives the ids of the tasks."""
+    nodes, draw, tasks = _nodes(), random.Random(1), []
+    cluster = objects.Cluster(meta=_meta("large", "cluster", ""), feature_level=FEATURE_LEVEL)
+    _commit(store, [cluster, objects.Tenant(meta=_meta("default", "tenant")), *nodes])
+    for number in range(APPS):
+        found = list(_app(number, nodes[:-HOSTS_DOWN], draw))
+        tasks += [each for each in found if isinstance(each, objects.Task)]
+        _commit(store, [each for each in found if not isinstance(each, objects.Task)], "user/anna")
+        _commit(store, [each for each in found if isinstance(each, objects.Task)])
+        await trio.sleep(0.005)
+    return [task.meta.id for task in tasks]
+
+
+def _handlers(store: Store, archive: EventArchive, audit: AuditIndex) -> Any:
+    async def nothing(*_: object) -> None:
+        return None
+
+    async def get_context(*_: object) -> GetContextReply:
+        return GetContextReply(has_leader=True)
+
+    async def refuse(_request: object, call: Any, *_: object) -> None:
+        print(f"not served: {call.method.path}", flush=True)
+        raise Refused("the benchmark does not serve this", Kind.NOT_POSSIBLE)
+
+    status = SimpleNamespace(leader_id=id_of("host 1"), term=1, voters=[id_of("host 1")])
+    member = SimpleNamespace(store=store, status=lambda: status, read_barrier=nothing)
+    absent: Any = None
+    leading: Any = SimpleNamespace(current=True)
+    voter = VoterContext(absent, absent, cast(Any, member), leading, absent, lambda: leading)
+    real = [ControlSummaries(Tallies(store), archive, audit), ControlEvents(archive), ControlTasks()]
+    real += [ControlAccounts(), ControlAlerts(), ControlTenants(), ControlCluster()]
+    handlers: dict[str, Any] = defaultdict(lambda: refuse, get_context=get_context)
+    for name in (Method.of(each).python_name for each in CONTROL.methods):
+        handlers.update((name, getattr(each, name)) for each in real if hasattr(each, name))
+    return SimpleNamespace(**dispatched(voter, handlers, []))
+
+
+async def _serve(folder: Path) -> None:
+    store = Store()
+    archive, audit = EventArchive(store, EventLog(), folder, os.statvfs), AuditIndex(store)
+    archive.filled.set()
+    async with trio.open_nursery() as nursery:
+        for loop in (archive.follow, archive.write, audit.run):
+            nursery.start_soon(loop)
+        gc.freeze()  # as the daemon does
+        task_ids = await _populate(store)
+        await archive.gaps()  # waits for the file
+        handler = service_handler(CONTROL, _handlers(store, archive, audit), grpc_trio.Portal(nursery))
+        async with unix_server(folder / SOCKET, Gate(lambda: Standing(None, lambda _: None)), [handler], []):
+            print("ready", flush=True)
+            while True:
+                await trio.sleep(0.1)
+                task: Any = deepcopy(store.get(objects.Task, random.choice(task_ids)))
+                task.status.reported_unix_ms = clock.unix_ms()
+                _commit(store, [task])
+
+
+if __name__ == "__main__":
+    grpc_trio.run(_serve, Path(sys.argv[1]))
