@@ -37,7 +37,7 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17proto/tenants_api.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\x9b\x01\n\x10SetTenantRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x1f\n\x03set\x18\x02 \x01(\x0b\x32\x12.fairway.v1.Tenant\x12\"\n\x06remove\x18\x03 \x01(\x0b\x32\x12.fairway.v1.Tenant\x12\r\n\x05\x63lear\x18\x04 \x03(\t\x12\x11\n\tplan_only\x18\x05 \x01(\x08\x12\x12\n\nrequest_id\x18\x06 \x01(\t\"\\\n\x0eSetTenantReply\x12&\n\x06tenant\x18\x01 \x01(\x0b\x32\x16.fairway.v1.TenantView\x12\x10\n\x08\x61\x64option\x18\x02 \x03(\t\x12\x10\n\x08warnings\x18\x03 \x03(\t\"\x83\x01\n\nTenantView\x12\"\n\x06tenant\x18\x01 \x01(\x0b\x32\x12.fairway.v1.Tenant\x12\x1f\n\x04used\x18\x02 \x01(\x0b\x32\x11.fairway.v1.Quota\x12\x11\n\tapp_count\x18\x03 \x01(\r\x12\r\n\x05hosts\x18\x04 \x03(\t\x12\x0e\n\x06strict\x18\x05 \x01(\x08\"\"\n\x12ListTenantsRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\";\n\x10ListTenantsReply\x12\'\n\x07tenants\x18\x01 \x03(\x0b\x32\x16.fairway.v1.TenantView\"6\n\x13RemoveTenantRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tplan_only\x18\x02 \x01(\x08\"$\n\x11RemoveTenantReply\x12\x0f\n\x07removed\x18\x01 \x03(\t\"\x15\n\x13\x43heckTenantsRequest\"\x13\n\x11\x43heckTenantsReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17proto/tenants_api.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\x9b\x01\n\x10SetTenantRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x1f\n\x03set\x18\x02 \x01(\x0b\x32\x12.fairway.v1.Tenant\x12\"\n\x06remove\x18\x03 \x01(\x0b\x32\x12.fairway.v1.Tenant\x12\r\n\x05\x63lear\x18\x04 \x03(\t\x12\x11\n\tplan_only\x18\x05 \x01(\x08\x12\x12\n\nrequest_id\x18\x06 \x01(\t\"\\\n\x0eSetTenantReply\x12&\n\x06tenant\x18\x01 \x01(\x0b\x32\x16.fairway.v1.TenantView\x12\x10\n\x08\x61\x64option\x18\x02 \x03(\t\x12\x10\n\x08warnings\x18\x03 \x03(\t\"\x83\x01\n\nTenantView\x12\"\n\x06tenant\x18\x01 \x01(\x0b\x32\x12.fairway.v1.Tenant\x12\x1f\n\x04used\x18\x02 \x01(\x0b\x32\x11.fairway.v1.Quota\x12\x11\n\tapp_count\x18\x03 \x01(\r\x12\r\n\x05hosts\x18\x04 \x03(\t\x12\x0e\n\x06strict\x18\x05 \x01(\x08\"9\n\x12ListTenantsRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rwithout_usage\x18\x02 \x01(\x08\";\n\x10ListTenantsReply\x12\'\n\x07tenants\x18\x01 \x03(\x0b\x32\x16.fairway.v1.TenantView\"6\n\x13RemoveTenantRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tplan_only\x18\x02 \x01(\x08\"$\n\x11RemoveTenantReply\x12\x0f\n\x07removed\x18\x01 \x03(\t\"\x15\n\x13\x43heckTenantsRequest\"\x13\n\x11\x43heckTenantsReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -51,15 +51,15 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TENANTVIEW']._serialized_start=311
   _globals['_TENANTVIEW']._serialized_end=442
   _globals['_LISTTENANTSREQUEST']._serialized_start=444
-  _globals['_LISTTENANTSREQUEST']._serialized_end=478
-  _globals['_LISTTENANTSREPLY']._serialized_start=480
-  _globals['_LISTTENANTSREPLY']._serialized_end=539
-  _globals['_REMOVETENANTREQUEST']._serialized_start=541
-  _globals['_REMOVETENANTREQUEST']._serialized_end=595
-  _globals['_REMOVETENANTREPLY']._serialized_start=597
-  _globals['_REMOVETENANTREPLY']._serialized_end=633
-  _globals['_CHECKTENANTSREQUEST']._serialized_start=635
-  _globals['_CHECKTENANTSREQUEST']._serialized_end=656
-  _globals['_CHECKTENANTSREPLY']._serialized_start=658
-  _globals['_CHECKTENANTSREPLY']._serialized_end=677
+  _globals['_LISTTENANTSREQUEST']._serialized_end=501
+  _globals['_LISTTENANTSREPLY']._serialized_start=503
+  _globals['_LISTTENANTSREPLY']._serialized_end=562
+  _globals['_REMOVETENANTREQUEST']._serialized_start=564
+  _globals['_REMOVETENANTREQUEST']._serialized_end=618
+  _globals['_REMOVETENANTREPLY']._serialized_start=620
+  _globals['_REMOVETENANTREPLY']._serialized_end=656
+  _globals['_CHECKTENANTSREQUEST']._serialized_start=658
+  _globals['_CHECKTENANTSREQUEST']._serialized_end=679
+  _globals['_CHECKTENANTSREPLY']._serialized_start=681
+  _globals['_CHECKTENANTSREPLY']._serialized_end=700
 # @@protoc_insertion_point(module_scope)

@@ -138,15 +138,20 @@ class ListTenantsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     NAME_FIELD_NUMBER: _builtins.int
+    WITHOUT_USAGE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """empty: all that the caller has a grant in"""
+    without_usage: _builtins.bool
+    """the views have only `tenant`, which spares a walk of all tasks"""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
+        without_usage: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "without_usage", b"without_usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -133,9 +133,11 @@ def _reply(store: Store, before: objects.Tenant, after: objects.Tenant, adoption
     )
 
 
-def tenant_views(store: Store, name: str) -> list[TenantView]:
+def tenant_views(store: Store, name: str, without_usage: bool = False) -> list[TenantView]:
     """Of one tenant, or of all that `store` shows."""
     tenants, strictness = [find_tenant(store, name)] if name else store.table(objects.Tenant), Strictness(store)
+    if without_usage:
+        return [TenantView(tenant=each) for each in sorted(tenants, key=tenant_of)]
     held = Holdings(store, name)
     return [_view(held.of(each.meta.name), each, strictness) for each in sorted(tenants, key=tenant_of)]
 

@@ -11,6 +11,7 @@ import pytest
 from proto.process.grpc_trio import call
 from proto.summaries_pb2 import GetOverviewRequest, Problem, Summary, WatchReply, WatchRequest
 from proto.summaries_pb2 import SummaryQuery as Query
+from proto.tenants_api_pb2 import ListTenantsRequest
 from tests.simulated.access.accounts import add_account, grant
 from tests.simulated.world.cluster import Cluster
 
@@ -86,6 +87,8 @@ def test_pages_filters_and_bad_queries(alone: Cluster) -> None:
     assert names(cluster, "TASK", search="SHOP/web.1 host-1") == ["web.1", "web.10", "web.11"]
     assert names(cluster, "TASK", search="hunter2") == names(cluster, "TASK", problems=True) == []
     assert names(cluster, "SERVICE", app="shop") == ["db", "web"]
+    (view,) = cluster.call(cluster.control().ListTenants, ListTenantsRequest(without_usage=True)).tenants
+    assert (view.tenant.meta.name, view.HasField("used")) == ("default", False)
     assert names(cluster, "APP") == ["blog", "shop"]
     assert names(cluster, "VOLUME", node="host-1") == ["data"]
     assert all_rows(cluster, kind="KIND_NODE")[0].node.task_count == 13

@@ -28,7 +28,8 @@ class ControlTenants:
         return await _set(call, request, lambda store, _now, _id: plan_update_tenant(store, request))
 
     async def list_tenants(self, request: api.ListTenantsRequest, call: Call) -> api.ListTenantsReply:
-        return api.ListTenantsReply(tenants=tenant_views(await call.current_store(), request.name))
+        store = await call.current_store()
+        return api.ListTenantsReply(tenants=tenant_views(store, request.name, request.without_usage))
 
     async def remove_tenant(self, request: api.RemoveTenantRequest, call: Call) -> api.RemoveTenantReply:
         if request.plan_only:
