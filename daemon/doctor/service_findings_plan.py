@@ -114,7 +114,7 @@ class ServiceHealth:
         new = [task for task in self.tasks if task.generation == service.generation]
         unready = (each for each in new if not each.status.ready)
         task = max(unready, key=lambda each: (ended(each), age_key(each)), default=None)
-        advice = "`fairway why {name}` says more; `fairway rollback {name}` goes back"
+        advice = "`fairway why {name}` says more; `fairway service rollback {name}` goes back"
         if rollout.state == objects.Rollout.STATE_FAILED:
             return self._trouble(f"its rollout has stopped: {rollout.message}", advice, task)
         if rollout.state != objects.Rollout.STATE_GOING or (rollout.settled_unix_ms and not rollout.message):
