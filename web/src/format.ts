@@ -30,6 +30,7 @@ export function count(number: Integer, noun: string, plural = `${noun}s`): strin
   return `${number.toLocaleString("en")} ${Number(number) === 1 ? noun : plural}`;
 }
 
+/** A text that begins with a name such as host-1 or shop/web stays as it is. */
 export function capital(text: string): string {
-  return text.charAt(0).toUpperCase() + text.slice(1);
+  return text.replace(/^[a-z](?=[a-z']*( |$))/, (letter) => letter.toUpperCase());
 }

@@ -51,6 +51,11 @@ class User:
         self.page.goto(self.origin + path)
         return self.page
 
+    def go(self, path: str) -> Page:
+        """Changes the view without loading the page, as the browser's Back button does."""
+        self.page.evaluate("path => { history.pushState(null, '', path); dispatchEvent(new Event('popstate')) }", path)
+        return self.page
+
     def look(self, theme: str = "light", size: tuple[int, int] = DESKTOP) -> None:
         self.page.emulate_media(color_scheme="dark" if theme == "dark" else "light")
         self.page.set_viewport_size({"width": size[0], "height": size[1]})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import signal
 from collections.abc import Iterator
 
@@ -106,7 +105,7 @@ def expect_offered(user: User, control: Locator) -> None:
 
 def test_the_first_page_says_what_is_wrong_and_leads_to_the_log(user: User) -> None:
     page = user.open("/")
-    expect(item(page, "What is wrong now", "store/gpu")).to_contain_text("Why?")
+    expect(item(page, "What is wrong now", "store/gpu")).to_contain_text("no host fits")
     expect(item(page, "Changed in the last hour", "store").filter(has_text="local/root").first).to_be_visible()
     expect(page.get_by_role("link", name="Hosts ready")).to_contain_text("3 of 3")
     user.assert_accessible()
@@ -114,17 +113,16 @@ def test_the_first_page_says_what_is_wrong_and_leads_to_the_log(user: User) -> N
     expect(page.get_by_role("heading", level=1)).to_have_text("store/worker.1")
     expect(page.get_by_text(f"no queue at {MARKUP}")).to_be_visible()
     page.go_back()
-    expect(page).to_have_title("Overview · Fairway")
+    item(page, "What is wrong now", "store/gpu").get_by_role("link", name="Log of").click()
+    expect(row(page, "host-3")).to_contain_text("fairway node label host-3 gpu=yes")  # in place of a log
 
 
 def test_hosts(user: User, cluster: Cluster) -> None:
     page = user.open("/hosts")
     expect(row(page, cluster.leader())).to_contain_text("Leader")
-    user.assert_accessible()
     follow(page, "host-2")
     expect(page.get_by_role("main")).to_contain_text(cluster.lab.address("host-2"))
     expect_offered(user, button(page, "Drain"))
-    user.assert_accessible()
 
 
 def test_apps_and_services(user: User) -> None:
@@ -132,7 +130,6 @@ def test_apps_and_services(user: User) -> None:
     expect(row(page, "store")).to_contain_text("Degraded")
     follow(page, "store")
     expect(row(page, "store/web")).to_contain_text("2/2")
-    user.assert_accessible()
     follow(page, "Services")
     button(page, "Only problems").click()
     expect(row(page, "store/web")).to_have_count(0)
@@ -144,7 +141,6 @@ def test_apps_and_services(user: User) -> None:
     expect_offered(user, button(page, "Scale"))
     tab(page, "Why")
     expect(row(page, "host-3")).to_contain_text("gpu")
-    user.assert_accessible()
 
 
 def test_tasks(user: User) -> None:
@@ -154,7 +150,6 @@ def test_tasks(user: User) -> None:
     expect(page.get_by_role("region", name="Events")).to_contain_text("store/web.2")
     expect_offered(user, page.get_by_role("link", name="Shell"))
     expect_offered(user, button(page, "Restart"))
-    user.assert_accessible()
 
 
 def test_routes_and_volumes(user: User) -> None:
@@ -166,18 +161,15 @@ def test_routes_and_volumes(user: User) -> None:
     expect(row(page, "store/data")).to_contain_text("host-")
     follow(page, "store/data")
     expect(page.get_by_role("region", name="State")).to_contain_text("host-")
-    user.assert_accessible()
 
 
 def test_events_audit_and_doctor(user: User) -> None:
     page = user.open("/events?search=store/worker&filter=only-warnings")
     expect(row(page, "store/worker.1").first).to_be_visible()
-    user.assert_accessible()
     expect_offered(user, page.get_by_role("link", name="Audit"))
     follow(page, "Doctor")
     expect(page.get_by_text("3 of 3 hosts answered")).to_be_visible()
     expect(page.get_by_role("region", name="Findings")).to_contain_text("store/gpu")
-    user.assert_accessible()
     user.open("/audit")
     if is_admin(user):
         expect(row(page, "deploy-app store").first).to_contain_text("local/root")
@@ -219,7 +211,7 @@ def test_scaling_asks_first_and_others_see_it_live(admin: User, viewer: User, cl
     expect(page.get_by_text("50 of 60 tasks")).to_be_visible()
     follow(page, "Next page")
     expect(page.get_by_text("10 of 60 tasks")).to_be_visible()
-    cluster.fairway("scale", "store/gpu=1", "--detach")
+    cluster.fairway("scale", "store/gpu=1")
     expect(page.get_by_text("No tasks match")).to_be_visible()
     admin.open("/audit")
     expect(row(page, "scale-service").filter(has_text=admin.actor)).to_have_count(1)
@@ -241,10 +233,7 @@ def test_promote_roll_back_and_restart(admin: User, viewer: User, cluster: Clust
     button(row(page, "Revision 1"), "Roll back").click()
     confirm(page, "Roll back")
     expect(row(page, "Revision 3")).to_contain_text(admin.actor)
-    assert (
-        cluster.fairway("inspect", "store/web", "--format", "{{.spec.container.environment.EDITION}}").stdout.strip()
-        == "1"
-    )
+    assert cluster.json("inspect", "store/web")[0]["spec"]["container"]["environment"] == {"EDITION": "1"}
 
     before = {task["meta"]["id"] for task in cluster.tasks("store/db")}
     admin.open("/services/default/store/db")
@@ -350,8 +339,10 @@ def test_a_tenant_sees_its_own_and_the_page_says_when_it_is_offline(
         page = viewer.open("/apps")
         page.get_by_label("Tenant", exact=True).select_option(tenant)
         expect(page.get_by_text("No apps")).to_be_visible()
-        follow(page, "Services")
-        expect(page).to_have_url(re.compile(f"/services\\?tenant={tenant}$"))
+        expect(page.get_by_role("link", name="Tasks")).to_have_attribute("href", f"/tasks?tenant={tenant}")
+        page.keyboard.press("Tab")
+        page.keyboard.type("gs")
+        expect(page).to_have_url(f"{viewer.origin}/services?tenant={tenant}")
 
         with signed_in(cluster, chromium, "member", "--role", "developer", "--tenant", tenant) as member:
             page = member.page
@@ -366,33 +357,33 @@ def test_a_tenant_sees_its_own_and_the_page_says_when_it_is_offline(
             os.kill(member.server.pid, signal.SIGKILL)
             expect(page.get_by_role("alert")).to_contain_text("Connection lost")
             expect(page.get_by_role("link", name="Hosts ready")).to_be_visible()
+            follow(page, "Hosts")
+            expect(page.get_by_text("This could not be loaded")).to_be_visible()
     finally:
         cluster.fairway("tenant", "rm", tenant, ok=False)
+
+
+def assert_all_views_accessible(user: User, cluster: Cluster) -> None:
+    lists = ["alerts", "apps", "services", "tasks", "rollouts", "routes", "volumes", "hosts", "maintenance", "events"]
+    task = cluster.tasks("store/db")[0]["meta"]["id"]
+    volume = cluster.json("volume", "inspect", "store/data")[0]["meta"]["id"]
+    objects = ["/hosts/host-1", "/apps/default/store", f"/tasks/{task}", f"/volumes/{volume}"]
+    tabs = [f"{WEB}?tab={name}" for name in ("overview", "logs", "metrics", "routes", "revisions")]
+    others = ["/audit", "/services/default/store/gpu?tab=why", "/doctor"]
+    user.open("/")
+    user.assert_accessible()
+    for path in [*(f"/{name}" for name in lists), *objects, *tabs, *others]:
+        expect(user.go(path).get_by_role("heading", level=1)).to_be_visible()
+        user.assert_accessible()
+
+
+def test_every_view_is_accessible(admin: User, cluster: Cluster) -> None:
+    assert_all_views_accessible(admin, cluster)
 
 
 @pytest.mark.release
 @pytest.mark.parametrize("size", [DESKTOP, PHONE], ids=["desktop", "phone"])
 @pytest.mark.parametrize("theme", ["light", "dark"])
-def test_every_view_is_accessible(admin: User, cluster: Cluster, theme: str, size: tuple[int, int]) -> None:
-    lists = [
-        "alerts",
-        "apps",
-        "services",
-        "tasks",
-        "rollouts",
-        "routes",
-        "volumes",
-        "hosts",
-        "maintenance",
-        "doctor",
-        "events",
-        "audit",
-    ]
-    task = cluster.tasks("store/db")[0]["meta"]["id"]
-    objects = ["/hosts/host-1", "/apps/default/store", f"/tasks/{task}", "/services/default/store/gpu?tab=why"]
-    tabs = [f"{WEB}?tab={name}" for name in ("overview", "logs", "metrics", "routes", "revisions")]
-    admin.look(theme, size)
-    for path in ["/", *(f"/{name}" for name in lists), *objects, *tabs]:
-        page = admin.open(path)
-        expect(page.get_by_role("heading", level=1)).to_be_visible()
-        admin.assert_accessible()
+def test_every_view_in_every_look(user: User, cluster: Cluster, theme: str, size: tuple[int, int]) -> None:
+    user.look(theme, size)
+    assert_all_views_accessible(user, cluster)

@@ -9,6 +9,7 @@ import { type Right, useMay } from "../api/rights";
 import { capital } from "../format";
 import { Store, useStore } from "../store";
 import { Dialog } from "./dialog";
+import { Message } from "./values";
 
 const RESULT_SHOWN_MS = 8000;
 
@@ -45,7 +46,7 @@ export function Action(props: Props) {
 }
 
 function tell(text: string): void {
-  const told = { text: capital(text) };
+  const told = { text };
   result.set(told);
   setTimeout(() => result.value === told && result.set({ text: "" }), RESULT_SHOWN_MS);
 }
@@ -106,7 +107,11 @@ export function ActionOutlet() {
     <>
       {action && <Confirmation key={action.question} action={action} />}
       <div class="toast" role="status">
-        {text && <p>{text}</p>}
+        {text && (
+          <p>
+            <Message text={text} />
+          </p>
+        )}
       </div>
     </>
   );

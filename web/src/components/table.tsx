@@ -1,7 +1,8 @@
 // Tables, and the live, paged list that most views are made of.
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { type DetailsCase, type DetailsOf, detailsOf, type Filter, useRows } from "../api/live";
+import { type DetailsCase, type DetailsOf, detailsOf, type Filter, type Rows, useRows } from "../api/live";
+import type { Query } from "../api/query";
 import type { Summary, SummaryQuery_Kind } from "../gen/api_pb";
 import { navigate, useParam, withParams } from "../router";
 import { Card } from "./card";
@@ -174,11 +175,10 @@ export function List<Case extends DetailsCase>(props: ListProps<Case>) {
 }
 
 /** The first rows of a list, with a link to all of it. */
-export function ShortList<Case extends DetailsCase>(props: ListProps<Case> & { all: string }) {
-  const { of, filter, title, all } = props;
-  const page = useRows({ limit: 6, ...filter, kind: of.kind });
+export function ShortList<Case extends DetailsCase>(props: Omit<ListProps<Case>, "filter"> & { page: Query<Rows> }) {
+  const { of, title, page } = props;
   return (
-    <Card title={title} tools={<a href={all}>All {of.plural}</a>} flush>
+    <Card title={title} tools={<a href={`/${of.plural}`}>All {of.plural}</a>} flush>
       <Loaded query={page}>
         {({ rows }) =>
           rows.length ? <ListTable {...props} rows={rows} /> : <Empty title={`No ${of.plural}`}>{of.hint}</Empty>

@@ -14,15 +14,32 @@ const TICK_MS = 5000;
 const tick = new Store(0);
 setInterval(() => document.hidden || tick.set(tick.value + 1), TICK_MS);
 
-/** "5 min ago" or "in 2 h"; the exact time is its tooltip. */
-export function Time({ unixMs }: { unixMs: bigint | number | undefined }) {
+/** "5 min ago", or "in 2 h" if it may lie `ahead`: otherwise the browser's clock is behind. The tooltip is exact. */
+export function Time({ unixMs, ahead }: { unixMs: bigint | number | undefined; ahead?: boolean }) {
   useStore(tick);
   if (!unixMs) return <Nothing />;
-  const age = Date.now() - Number(unixMs);
+  const age = Math.max(Date.now() - Number(unixMs), ahead ? -Infinity : 0);
   return (
     <time dateTime={new Date(Number(unixMs)).toISOString()} title={dateTime(unixMs)}>
       {Math.abs(age) < TICK_MS ? "just now" : age > 0 ? `${duration(age)} ago` : `in ${duration(-age)}`}
     </time>
+  );
+}
+
+/** A message of the cluster. Its `commands` are set as code. */
+export function Message({ text }: { text: string }) {
+  return (
+    <>
+      {text.split(/`([^`]+)`/).map((part, index) =>
+        index % 2 ? (
+          <code key={part} class="command">
+            {part}
+          </code>
+        ) : (
+          part
+        ),
+      )}
+    </>
   );
 }
 

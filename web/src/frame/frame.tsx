@@ -1,7 +1,7 @@
 // What surrounds every view: menu, top bar, and the state of the connection.
 import type { ComponentChildren } from "preact";
 import { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "preact/hooks";
-import { control, errorText } from "../api/client";
+import { ALL_TENANTS, control, errorText } from "../api/client";
 import { connection, reconnect, scope } from "../api/live";
 import { useQuery } from "../api/query";
 import { signOut } from "../api/session";
@@ -33,7 +33,10 @@ function Menu({ current, tenant }: { current?: Section; tenant: string }) {
       {SECTIONS.map((section) => {
         const { title, path, icon, group, needs } = section;
         const link = (
-          <a href={path} aria-current={section === current ? "page" : undefined}>
+          <a
+            href={tenant === ALL_TENANTS ? path : `${path}?${new URLSearchParams({ tenant })}`}
+            aria-current={section === current ? "page" : undefined}
+          >
             <Icon name={icon} />
             {title}
             {icon === "alert" && alertCount > 0 && <span class="counter">{alertCount}</span>}

@@ -8,8 +8,8 @@ import { Card } from "../components/card";
 import { Page, Tabs } from "../components/page";
 import { Empty, Loaded } from "../components/states";
 import { type Column, Table } from "../components/table";
-import { Badge, type Status, Time } from "../components/values";
-import { capital, count, dateTime } from "../format";
+import { Badge, Message, type Status, Time } from "../components/values";
+import { count, dateTime } from "../format";
 import { type Alert, Alert_State, AlertSeverity, type Silence } from "../gen/api_pb";
 import { links } from "../links";
 import { useParam, withParams } from "../router";
@@ -100,8 +100,14 @@ function AlertItem({ alert }: { alert: Alert }) {
       <div>
         <Name href={alertUrl(alert)} text={alert.subject} tenant={alert.meta?.tenant} /> <code>{alert.meta?.name}</code>{" "}
         <Badge status={status} />
-        <div>{capital(alert.reason)}</div>
-        {!over && <div class="note">{capital(alert.advice)}</div>}
+        <div>
+          <Message text={alert.reason} />
+        </div>
+        {!over && (
+          <div class="note">
+            <Message text={alert.advice} />
+          </div>
+        )}
         {alert.logLines.length > 0 && (
           <details>
             <summary>Last log lines of {alert.task}</summary>
@@ -182,7 +188,7 @@ const SILENCES: Column<Silence>[] = [
     ),
   },
   { title: "By", kind: "extra", cell: ({ createdBy }) => <Actor actor={createdBy} /> },
-  { title: "Ends", cell: ({ endsUnixMs }) => <Time unixMs={endsUnixMs} /> },
+  { title: "Ends", cell: ({ endsUnixMs }) => <Time ahead unixMs={endsUnixMs} /> },
   { title: "End", kind: "tools", cell: (silence) => <EndSilence silence={silence} /> },
 ];
 

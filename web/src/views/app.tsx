@@ -1,12 +1,13 @@
 // One app.
 
+import { HistoryCharts } from "../charts";
 import { Page, Tabs } from "../components/page";
 import { List } from "../components/table";
 import { Time } from "../components/values";
 import { count } from "../format";
+import { LogView } from "../logs";
 import { Detail } from "./detail";
 import { APPS, EVENTS, ROUTES, SERVICES, TASKS, TenantTag, VOLUMES } from "./listings";
-import { HistoryCharts, LogView } from "./panels";
 import { appStatus } from "./status";
 
 export function AppView({ tenant, app }: { tenant: string; app: string }) {

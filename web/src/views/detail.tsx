@@ -7,7 +7,7 @@ import { Card } from "../components/card";
 import { Page } from "../components/page";
 import { Loaded } from "../components/states";
 import { type Listing, type Row, rowOf } from "../components/table";
-import { chips, code } from "../components/values";
+import { chips, code, Message } from "../components/values";
 import { bytes, capital, cores } from "../format";
 import type { InspectReply, ServiceSpec, Summary } from "../gen/api_pb";
 import { portsText } from "./listings";
@@ -42,7 +42,9 @@ export function useInspect(kind: string, { id, tenant, version }: Summary): Quer
 export function ProblemNotice({ text, children }: { text: string; children?: ComponentChildren }) {
   return text ? (
     <div class="notice warn problem">
-      <span>{capital(text)}</span>
+      <span>
+        <Message text={text} />
+      </span>
       <div class="toolbar">{children}</div>
     </div>
   ) : null;

@@ -5,8 +5,8 @@ import { useQuery } from "../api/query";
 import { Card } from "../components/card";
 import { Page } from "../components/page";
 import { Empty, Loaded } from "../components/states";
-import { Badge, chips, type Status, Time } from "../components/values";
-import { capital, count } from "../format";
+import { Badge, chips, Message, type Status, Time } from "../components/values";
+import { count } from "../format";
 import { type DoctorReply, FindingLevel } from "../gen/api_pb";
 import { Name } from "./listings";
 import { UNKNOWN } from "./status";
@@ -27,8 +27,12 @@ function Findings({ findings }: DoctorReply) {
           <li key={`${where}/${message}`} class={`marked ${status[0]}`}>
             <div>
               <Name text={`${where}: ${check}`} /> <Badge status={status} />
-              <div>{capital(message)}</div>
-              <div class="note">{capital(advice)}</div>
+              <div>
+                <Message text={message} />
+              </div>
+              <div class="note">
+                <Message text={advice} />
+              </div>
             </div>
           </li>
         );

@@ -1,6 +1,7 @@
 // One host.
 import { control } from "../api/client";
 import { useMay } from "../api/rights";
+import { HistoryCharts } from "../charts";
 import { Action } from "../components/action";
 import { Card } from "../components/card";
 import { Page, Tabs } from "../components/page";
@@ -10,7 +11,6 @@ import { bytes, cores, count } from "../format";
 import { Availability } from "../gen/api_pb";
 import { Detail, ProblemNotice, useInspect } from "./detail";
 import { EVENTS, HOSTS, roleText, TASKS, VOLUMES } from "./listings";
-import { HistoryCharts } from "./panels";
 import { hostStatus } from "./status";
 
 function HostActions({ host: { id, name, its } }: { host: Row<"node"> }) {

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from "preact";
 import { Icon } from "../components/icons";
 import type { Listing } from "../components/table";
-import { Badge, code, Nothing, Ready, Reserved, type Status, Time } from "../components/values";
+import { Badge, code, Message, Nothing, Ready, Reserved, type Status, Time } from "../components/values";
 import { bytes, capital, cores } from "../format";
 import {
   AuditRecord_Outcome,
@@ -29,17 +29,7 @@ export function TenantTag({ tenant }: { tenant: string | undefined }) {
 }
 
 /** The first cell of a row: a link, with a line below it. */
-export function Name({
-  href,
-  text,
-  tenant,
-  note,
-}: {
-  href?: string;
-  text: string;
-  tenant?: string;
-  note?: ComponentChildren;
-}) {
+export function Name({ href, text, tenant, note }: { href?: string; text: string; tenant?: string; note?: string }) {
   return (
     <>
       {href ? (
@@ -50,7 +40,11 @@ export function Name({
         <span class="name">{text}</span>
       )}
       <TenantTag tenant={tenant} />
-      {note && <div class="note">{note}</div>}
+      {note && (
+        <div class="note">
+          <Message text={note} />
+        </div>
+      )}
     </>
   );
 }
@@ -257,7 +251,7 @@ export const ROUTES: Listing<"route"> = {
     },
     { title: "Endpoints", cell: ({ its }) => its.endpointCount },
     { title: "TLS", kind: "extra", cell: ({ its }) => its.tls || <Nothing /> },
-    { title: "Certificate expires", kind: "extra", cell: ({ its }) => <Time unixMs={its.expiresUnixMs} /> },
+    { title: "Certificate expires", kind: "extra", cell: ({ its }) => <Time ahead unixMs={its.expiresUnixMs} /> },
   ],
 };
 

@@ -72,7 +72,7 @@ const RUNS: Column<Maintenance>[] = [
 const SCHEDULES: Column<MaintenanceSchedule>[] = [
   { title: "Schedule", cell: ({ meta, lastResult }) => <Name text={meta?.name ?? ""} note={lastResult} /> },
   { title: "Windows", cell: ({ windows, timeZone }) => `${windows.join(", ")} ${timeZone}` },
-  { title: "Next", cell: ({ nextStartUnixMs }) => <Time unixMs={nextStartUnixMs} /> },
+  { title: "Next", cell: ({ nextStartUnixMs }) => <Time ahead unixMs={nextStartUnixMs} /> },
 ];
 
 const idOf = ({ meta }: Maintenance | MaintenanceSchedule) => meta?.id ?? "";

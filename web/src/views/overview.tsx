@@ -1,12 +1,12 @@
 // The first page: what is wrong now, what changed in the last hour, and who changed it.
 import type { ComponentChildren } from "preact";
-import { useOverview } from "../api/live";
+import { useOverview, useRows } from "../api/live";
 import { Card } from "../components/card";
 import { Icon, type IconName } from "../components/icons";
 import { Page } from "../components/page";
 import { Empty, Loaded } from "../components/states";
 import { ShortList } from "../components/table";
-import { Badge, type Status, Time, type Tone } from "../components/values";
+import { Badge, Message, type Status, Time, type Tone } from "../components/values";
 import { capital, count } from "../format";
 import { type Alert, type Event, type Overview, type Problem, Problem_Kind } from "../gen/api_pb";
 import { links } from "../links";
@@ -15,6 +15,7 @@ import { alertStatus, alertUrl, firing } from "./alerts";
 import { Actor, APPS, eventStatus, fullName, HOSTS, LogLink, Name, subjectUrl } from "./listings";
 
 const PROBLEMS_SHOWN_MAX = 50;
+const ROWS_SHOWN_MAX = 5;
 
 const PROBLEMS: Partial<Record<Problem_Kind, Status>> = {
   [Problem_Kind.NODE_DOWN]: ["bad", "Host down"],
@@ -81,7 +82,9 @@ function Troubles({ troubles, total }: { troubles: Trouble[]; total: number }) {
         <li key={key} class={`marked ${status[0]}`}>
           <div>
             <Name href={url} text={name} tenant={tenant} /> <Badge status={status} />
-            <div class="note">{capital(message)}</div>
+            <div class="note">
+              <Message text={message} />
+            </div>
           </div>
           <div class="toolbar">
             {sinceUnixMs > 0 && <Time unixMs={sinceUnixMs} />}
@@ -119,7 +122,11 @@ function Changes({ changes }: { changes: Event[] }) {
           <div>
             <Name href={subjectUrl(event)} text={event.subject} tenant={event.tenant} />{" "}
             <span class="muted">{eventStatus(event)[1].toLowerCase()}</span>
-            {event.message && <div class="note">{event.message}</div>}
+            {event.message && (
+              <div class="note">
+                <Message text={event.message} />
+              </div>
+            )}
           </div>
           <div class="toolbar">
             {event.actor && <Actor actor={event.actor} />}
@@ -153,7 +160,8 @@ function Tile({
   );
 }
 
-function Summary({ overview, alerts }: { overview: Overview; alerts: Alert[] | undefined }) {
+function Summary({ overview, children }: { overview: Overview; children: ComponentChildren }) {
+  const alerts = useStore(firing);
   const { counts, problems, problemCount, changes } = overview;
   const listed = new Set(problems.map(({ id }) => id));
   const others = alerts?.filter(({ subjectId, explainedBy }) => !listed.has(subjectId) && !explainedBy) ?? [];
@@ -196,6 +204,7 @@ function Summary({ overview, alerts }: { overview: Overview; alerts: Alert[] | u
           <Card title="What is wrong now" flush>
             <Troubles troubles={troubles} total={problemCount + others.length} />
           </Card>
+          {children}
         </div>
         <Card title="Changed in the last hour" tools={<a href="/events">All events</a>} flush>
           <Changes changes={changes} />
@@ -206,20 +215,25 @@ function Summary({ overview, alerts }: { overview: Overview; alerts: Alert[] | u
 }
 
 export function OverviewView() {
+  // Asked for here, so that the first reply of the stream has all three.
   const overview = useOverview();
-  const alerts = useStore(firing);
+  const apps = useRows({ kind: APPS.kind, limit: ROWS_SHOWN_MAX });
+  const hosts = useRows({ kind: HOSTS.kind, limit: ROWS_SHOWN_MAX });
   return (
     <Page title="Overview">
-      <Loaded query={overview}>{(data) => <Summary overview={data} alerts={alerts} />}</Loaded>
-      <div class="columns">
-        <ShortList of={APPS} title="Apps" all="/apps" without={["Services", "Deployed"]} />
-        <ShortList
-          of={HOSTS}
-          title="Hosts"
-          all="/hosts"
-          without={["Address", "Cores reserved", "Memory reserved", "Version"]}
-        />
-      </div>
+      <Loaded query={overview}>
+        {(data) => (
+          <Summary overview={data}>
+            <ShortList of={APPS} page={apps} title="Apps" without={["Services", "Deployed"]} />
+            <ShortList
+              of={HOSTS}
+              page={hosts}
+              title="Hosts"
+              without={["Address", "Cores reserved", "Memory reserved", "Version"]}
+            />
+          </Summary>
+        )}
+      </Loaded>
     </Page>
   );
 }

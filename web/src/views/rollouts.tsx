@@ -1,9 +1,9 @@
 // Rollouts that are under way, and the revisions of a service.
+import { useRows } from "../api/live";
 import { Card } from "../components/card";
 import { Page } from "../components/page";
 import { type Column, List, type Listing, type Row, ShortList, Table } from "../components/table";
-import { Badge, code, Facts, Meter, Time } from "../components/values";
-import { capital } from "../format";
+import { Badge, code, Facts, Message, Meter, Time } from "../components/values";
 import { type Revision, type Rollout, Rollout_State, type Service, type ServiceSummary } from "../gen/api_pb";
 import { links } from "../links";
 import { Actor, EVENTS, fullName, LogLink, Name, SERVICES } from "./listings";
@@ -18,7 +18,7 @@ export function RolloutProgress({ service, rollout }: { service: Row<"service">;
   const facts = {
     Updated: <Updated {...service.its} />,
     Change: rollout?.reason,
-    State: capital(service.its.rolloutMessage),
+    State: service.its.rolloutMessage && <Message text={service.its.rolloutMessage} />,
     Check: rollout?.checkMessage,
     Started: rollout && (
       <>
@@ -113,8 +113,7 @@ export function RolloutsView() {
       <ShortList
         of={EVENTS}
         title="Recent changes of services"
-        filter={{ eventKind: "service", limit: 20 }}
-        all="/events"
+        page={useRows({ kind: EVENTS.kind, eventKind: "service", limit: 20 })}
       />
     </Page>
   );

@@ -29,9 +29,7 @@ export function Scale({ service }: Props) {
   };
   return (
     <Action label="Scale" right={rightTo("ScaleService", service)} question={`Scale ${name}?`} run={run}>
-      <p>
-        It should have {count(service.its.wanted, "task")} now. To make the change last, also edit the Compose file.
-      </p>
+      <p>It is set to {count(service.its.wanted, "replica")}. To make the change last, also edit the Compose file.</p>
       <label class="field">
         Replicas{" "}
         <input name="replicas" type="number" min={0} max={2 ** 32 - 1} required defaultValue={service.its.wanted} />

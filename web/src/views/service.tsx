@@ -1,5 +1,6 @@
 // One service.
 
+import { HistoryCharts } from "../charts";
 import { Card } from "../components/card";
 import { Page, Tabs } from "../components/page";
 import { Loaded } from "../components/states";
@@ -7,9 +8,9 @@ import { List, type Row } from "../components/table";
 import { code, Facts, Ready, Time } from "../components/values";
 import { ServiceKind } from "../gen/api_pb";
 import { links } from "../links";
+import { LogView } from "../logs";
 import { Detail, ProblemNotice, specFacts, useInspect } from "./detail";
 import { EVENTS, fullName, LogLink, ROUTES, SERVICES, TASKS, TenantTag } from "./listings";
-import { HistoryCharts, LogView } from "./panels";
 import { Revisions, RolloutProgress } from "./rollouts";
 import { Restart, RollBack, Scale } from "./service-actions";
 import { isJob, ROLLOUTS, serviceStatus } from "./status";
@@ -26,7 +27,7 @@ function Service({ service }: { service: Row<"service"> }) {
     Revision: String(its.generation),
     Changed: <Time unixMs={its.updatedUnixMs} />,
     "Virtual IP": code(stored?.vip),
-    "Next run": !!stored?.nextRunUnixMs && <Time unixMs={stored.nextRunUnixMs} />,
+    "Next run": !!stored?.nextRunUnixMs && <Time ahead unixMs={stored.nextRunUnixMs} />,
     ...specFacts(stored?.spec, stored?.meta?.labels),
     ID: code(id),
   };

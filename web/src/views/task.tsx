@@ -1,17 +1,17 @@
 // One task.
 import { control, inTenant } from "../api/client";
+import { HistoryCharts } from "../charts";
 import { Action, IfAllowed } from "../components/action";
 import { Card } from "../components/card";
 import { Icon } from "../components/icons";
 import { Page, Tabs } from "../components/page";
 import { List, type Row } from "../components/table";
 import { code, Facts, Time } from "../components/values";
-import { capital } from "../format";
 import { DesiredState, Health, TaskState } from "../gen/api_pb";
 import { links } from "../links";
+import { LogView } from "../logs";
 import { Detail, ProblemNotice, specFacts, useInspect } from "./detail";
 import { EVENTS, fullName, hostLink, TASKS } from "./listings";
-import { HistoryCharts, LogView } from "./panels";
 import { taskStatus } from "./status";
 import { Why } from "./why";
 
@@ -63,7 +63,7 @@ function Task({ task }: { task: Row<"task"> }) {
       its.finishedUnixMs > 0 &&
       !stored?.status?.endUnseen &&
       `${its.exitCode}${stored?.status?.outOfMemory ? " (out of memory)" : ""}`,
-    Message: capital(its.message),
+    Message: its.message !== task.problem && its.message,
     "Stopped because": stored?.desiredMessage,
     "Earlier failures": its.attempt > 0 && String(its.attempt),
     Revision: String(its.generation),
@@ -92,7 +92,14 @@ function Task({ task }: { task: Row<"task"> }) {
               <List of={EVENTS} title="Events" filter={{ id }} />
             </>
           ),
-          logs: <LogView targets={[id]} tenant={tenant} />,
+          logs: its.nodeId ? (
+            <LogView targets={[id]} tenant={tenant} />
+          ) : (
+            <>
+              <p class="muted">This task has no log, because it has not had a host.</p>
+              <Why target={id} tenant={tenant} />
+            </>
+          ),
           metrics: <HistoryCharts kind="slot" targets={[id]} tenant={tenant} />,
           why: <Why target={id} tenant={tenant} />,
         }}

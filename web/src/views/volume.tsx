@@ -1,6 +1,7 @@
 // One volume.
 import { control, inTenant } from "../api/client";
 import { useQuery } from "../api/query";
+import { HistoryCharts } from "../charts";
 import { Card } from "../components/card";
 import { Page, Tabs } from "../components/page";
 import { Loaded } from "../components/states";
@@ -11,7 +12,6 @@ import type { VolumeSnapshot } from "../gen/api_pb";
 import { links } from "../links";
 import { Detail, ProblemNotice, useInspect } from "./detail";
 import { EVENTS, fullName, hostLink, VOLUMES } from "./listings";
-import { HistoryCharts } from "./panels";
 import { volumeStatus } from "./status";
 
 const SNAPSHOTS: Column<VolumeSnapshot>[] = [

@@ -4,8 +4,8 @@ import { useQuery } from "../api/query";
 import { Card } from "../components/card";
 import { Empty, Loaded } from "../components/states";
 import { type Column, Table } from "../components/table";
-import { Badge } from "../components/values";
-import { capital, count } from "../format";
+import { Badge, Message } from "../components/values";
+import { count } from "../format";
 import type { WhyHost, WhyTask } from "../gen/api_pb";
 import { hostLink } from "./listings";
 import { TASKS, UNKNOWN } from "./status";
@@ -19,7 +19,11 @@ const HOSTS: Column<WhyHost>[] = [
         ? against.map(({ reason, remedy }) => (
             <div key={reason}>
               It {reason}
-              {remedy && <div class="note">{capital(remedy)}</div>}
+              {remedy && (
+                <div class="note">
+                  <Message text={remedy} />
+                </div>
+              )}
             </div>
           ))
         : "Nothing: it would fit",
@@ -31,7 +35,9 @@ function Answer({ answer: { tasks, state, node, reason, hosts, hostsLeftOutCount
     <Card title={tasks.join(", ")} tools={<Badge status={TASKS[state] ?? UNKNOWN} />} flush>
       <div class="card-body">
         {node && <p>On {hostLink(node)}</p>}
-        <p>{capital(reason)}</p>
+        <p>
+          <Message text={reason} />
+        </p>
         {stops.length > 0 && <p>To make room, these stop: {stops.join(", ")}</p>}
         {hostsLeftOutCount > 0 && <p class="muted">Not listed: {count(hostsLeftOutCount, "host")}</p>}
       </div>
