@@ -24,7 +24,7 @@ services:
 """
 
 
-@pytest.mark.parametrize("leads", [False, True])
+@pytest.mark.parametrize("leads", [pytest.param(False, marks=pytest.mark.release), True])
 def test_a_lost_host_is_one_message(cluster: Cluster, leads: bool) -> None:
     watch, host = Watch(cluster), cluster.leader() if leads else cluster.followers()[0]
     cluster.deploy(APP % host.name)
@@ -46,6 +46,7 @@ def test_a_lost_host_is_one_message(cluster: Cluster, leads: bool) -> None:
     assert {each["state"] for each in cluster.json("alert", "ls", "--all")} == {"resolved"}
 
 
+@pytest.mark.release
 def test_maintenance_of_all_hosts_is_no_alert(cluster: Cluster) -> None:
     watch = Watch(cluster)
     cluster.deploy(APP % "host-2")
@@ -59,6 +60,7 @@ def test_maintenance_of_all_hosts_is_no_alert(cluster: Cluster) -> None:
     assert not watch.stored
 
 
+@pytest.mark.release
 def test_new_leader_neither_repeats_nor_resolves(cluster: Cluster) -> None:
     for _ in range(2):
         cluster.add_host(worker=True)
