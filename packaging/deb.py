@@ -103,7 +103,7 @@ def _build(work: Path, output: Path) -> Path:
 
 def _own_wheel(work: Path) -> Path:
     """From a copy, for setuptools writes beside what it builds."""
-    left_out = shutil.ignore_patterns(".*", "tests", "build", "dist", "*.egg-info", "__pycache__")
+    left_out = shutil.ignore_patterns(".*", "tests", "build", "dist", "*.egg-info", "__pycache__", "node_modules")
     shutil.copytree(SOURCE, work / "source", ignore=left_out)
     _run(*PIP, "wheel", "--no-deps", "--no-build-isolation", "-w", work, work / "source")
     return next(work.glob("*.whl"))

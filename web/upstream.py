@@ -25,6 +25,7 @@ ATTEMPTS_MAX = 3
 RATE_LIMITED_S_MAX = 30.0  # for which a call is sent again while its caller is above the rate limit
 UNCHECKED_S_MAX = 2.0  # after which the voter is checked before a call
 WATCH_INTERVAL_S = 5.0  # between checks while calls are open: a host without power closes no connection
+MISSED_CHECKS_MAX = 2  # then its streams are given up
 CONNECTION_S_MAX = 120.0  # for new calls; connecting renews the certificate and the list of voters
 
 _threads = trio.CapacityLimiter(THREADS_MAX)
@@ -64,6 +65,7 @@ class _Opened:
     checked_s: float
     calls: int = 0
     failed: bool = False
+    missed_checks: int = 0  # in a row
 
 
 async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
@@ -91,10 +93,6 @@ class Upstream:
         for scope in self._calls:
             scope.cancel()
         self._retire()
-
-    async def connect(self) -> None:
-        """Raises Failure."""
-        await self._current()
 
     async def call(
         self, call: Call, request: bytes | Iterator[bytes], deliver: Callable[[bytes], Awaitable[None]]
@@ -179,7 +177,8 @@ class Upstream:
         opened.checked_s = trio.current_time()
         has_leader = await in_thread(opened.connection.has_leader)
         opened.failed |= not has_leader
-        if has_leader is None:  # a voter that only lacks a leader still serves shells and logs
+        opened.missed_checks = opened.missed_checks + 1 if has_leader is None else 0
+        if opened.missed_checks >= MISSED_CHECKS_MAX:  # a voter that only lacks a leader still serves shells and logs
             opened.connection.close()
 
     @contextlib.asynccontextmanager

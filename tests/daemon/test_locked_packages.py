@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import configparser
 import re
+from importlib import metadata
 from pathlib import Path
 
 from packaging.requirements import Requirement
@@ -33,3 +34,10 @@ def test_the_lock_has_what_setup_cfg_asks_for() -> None:
             wanted = Requirement(line)
             assert all(wanted.specifier.contains(each) for each in versions[canonicalize_name(wanted.name)]), line
     assert "setuptools" in locked("build.lock")
+
+
+def test_the_lock_has_what_the_web_server_needs() -> None:
+    """pip takes nothing that the lock lacks."""
+    needed = map(Requirement, metadata.requires("hypercorn") or ())
+    names = {canonicalize_name(each.name) for each in needed if each.marker is None}
+    assert "wsproto" in names and names <= locked("requirements.lock").keys()

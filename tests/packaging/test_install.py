@@ -25,6 +25,10 @@ for each in opt etc usr/local usr/share var/lib run; do
 done
 cd /
 """
+LOADS_THE_PAGE = """import sys
+sys.path.insert(0, sys.argv[1])
+import cli.commands.ui.team, web.files
+assert (web.files.FOLDER / "index.html").is_relative_to(sys.argv[1]) and (web.files.FOLDER / "index.html").exists()"""
 INSTALLED = (
     "/etc/fairway/fairwayd.toml",
     "/etc/fish/completions/fairway.fish",
@@ -43,7 +47,8 @@ INSTALLED = (
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("wheel")
     source = folder / "source"
-    shutil.copytree(ROOT, source, ignore=shutil.ignore_patterns(".*", "tests", "build", "*.egg-info", "__pycache__"))
+    left_out = shutil.ignore_patterns(".*", "tests", "build", "*.egg-info", "__pycache__", "node_modules")
+    shutil.copytree(ROOT, source, ignore=left_out)
     for lock in (source / "packaging").glob("*.lock"):
         lock.write_text("")
     (source / "build/lib/net").mkdir(parents=True)  # by an earlier version
@@ -98,7 +103,8 @@ def run(tmp_path: Path, steps: str) -> str:
 
 
 def test_a_wheel_has_every_file_of_the_source(wheel: Path) -> None:
-    command = ["git", "ls-files", "--", "*/*", ":!.*", ":!bench", ":!tests"]
+    page_sources = [":!web/src", ":!web/tools", ":!web/.npmrc", ":(exclude,glob)web/*.json"]
+    command = ["git", "ls-files", "--", "*/*", ":!.*", ":!bench", ":!tests", *page_sources]
     tracked = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout.splitlines()
     assert {f"fairway/{name.removeprefix('fairway/')}" for name in tracked} <= set(zipfile.ZipFile(wheel).namelist())
 
@@ -120,6 +126,7 @@ def test_an_installation_is_one_package_with_all_that_belongs_to_it(
         fairway schema compose | cmp - /usr/share/doc/fairway/compose.schema.json
         fairwayd --check --config /etc/fairway/fairwayd.toml
         fairway lab --help
+        /opt/fairway/bin/python -c '{LOADS_THE_PAGE}' {SITE}/fairway
         # The real one would clean this host.
         printf '#!/bin/sh\\necho "$*" > {tmp_path}/clean' > /opt/fairway/bin/fairwayd
         bash /opt/fairway/install.sh --uninstall
