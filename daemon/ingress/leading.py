@@ -45,7 +45,13 @@ class IngressKeeper:
     def loops(self) -> list[Loop]:
         ordering = changes_to("certificates", "issuers", "clusters", "route_authorities")
         return [
-            Loop("wanted certificates", 60, self._list, wakes=changes_to("services", "certificates"), share_max=0.05),
+            Loop(
+                "wanted certificates",
+                60,
+                self._list,
+                wakes=changes_to("services", "certificates", "clusters"),
+                share_max=0.05,
+            ),
             Loop("cluster certificates", 60, partial(self._renew, own=True), wakes=ordering),
             Loop("ACME certificates", 10, partial(self._renew, own=False), wakes=ordering),
             Loop("faults", 60, self._end_faults, wakes=changes_to("faults")),
