@@ -156,7 +156,7 @@ def examples(app: str, archive: bytes = b"") -> dict[str, tuple[Needs, dict[str,
         "RemovePart": {"part": {"name": "shared"}},
         "CreateObject": {"object": {"webhooks": [{"meta": {"name": "new"}, "sealed_url": b"https://hooks.example/"}]}},
         "RemoveObject": {"kind": "webhook", "name": "chat"},
-        "TestWebhooks": {},
+        "TestWebhooks": {"names": ["chat"]},
     }
     groups = {Needs.APP: of_an_app, Needs.ANY_APP: of_any_app, Needs.TENANT: of_the_tenant}
     return {name: (needs, fields) for needs, group in groups.items() for name, fields in group.items()}

@@ -15,6 +15,7 @@ import logging
 import math
 import os
 import random
+import socket
 import subprocess
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -373,6 +374,7 @@ def simulated(seed: int) -> Iterator[Simulation]:
         (os, "chown", lambda *_, **__: None),  # it needs root, so the owners of files are not simulated
         (os, "fchown", lambda *_: None),
         (subprocess.Popen, "__init__", _refuse_program),
+        (socket, "getaddrinfo", _refuse_network),
         (trio.socket, "getaddrinfo", _refuse_network),
         (trio, "open_tcp_stream", _refuse_network),
     )
