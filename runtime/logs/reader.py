@@ -115,7 +115,8 @@ def _next_records(
     folder: Path, position: Position, until: Position | None = None, snapshot: Snapshot | None = None
 ) -> tuple[bytes, Position]:
     # Listed before reading: a file with a successor is complete.
-    present = sorted({*log_files.numbers(folder), *(snapshot.numbers if snapshot else ())})
+    listed = log_files.numbers(folder) if until is None else []
+    present = sorted({*listed, *(snapshot.numbers if snapshot else ())})
     if position.number not in present:
         later = [number for number in present if number > position.number]
         if not later:
