@@ -15,7 +15,7 @@ from net.policy import Policy
 
 # TCP, where the proxy listens on the tunnel address: for local members of the mesh, for other proxies, for rate limits.
 MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT = 7450, 7451, 7452
-WEB_PAGE_PORT = 7453  # of voters, for the proxies
+WEB_PAGE_PORT = 7454  # of voters, for the proxies; 7453 is in dns_ports.py
 PROBE_PORT = 7447  # UDP: probes of paths, and heartbeats
 
 
