@@ -1,0 +1,1 @@
+"""Routes and the mesh on one real Envoy, without a lab."""
