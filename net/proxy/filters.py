@@ -7,17 +7,16 @@ import re
 from collections.abc import Iterator, Sequence
 
 from net.proxy import syntax
-from net.proxy.clusters import CANARY, cluster_of, counters
+from net.proxy.auth import authentication
+from net.proxy.clusters import CANARY, counters
 from net.proxy.parts import Parts
-from net.proxy.syntax import Json, extension, http_filter, seconds, share, some, typed
-from net.proxy.table import MESH_LABEL, Entry
-from net.proxy.vouched import BASIC_USER
+from net.proxy.syntax import Json, extension, http_filter, seconds, share, some, typed, with_headers
+from net.proxy.table import Entry
 from proto import http_pb2 as http
 from proto.objects_pb2 import Frontend
 from spec.http.faults import ends_unix_ms
-from spec.http.files import files_of_route, htpasswd, text_in
+from spec.http.files import files_of_route, text_in
 
-AUTH_MS_MAX = 5_000
 COUNT_MS_MAX = 500  # after that, a request passes a cluster-wide limit uncounted
 CLIENTS_COUNTED_MAX = 10_000  # of one rate limit; the one that was quiet longest is forgotten
 HTML = "text/html; charset=utf-8"
@@ -42,10 +41,6 @@ def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], *last: J
     parts.files(*files_of_route(route))
     filters = [*_on_responses(parts, route), *_guards(parts, entry), *_on_requests(parts, entry, targets), *last]
     return per_route(filters, **({"envoy.filters.http.cors": _cors(route.cors)} if route.HasField("cors") else {}))
-
-
-def with_headers(headers: dict[str, str]) -> Json:
-    return http_filter("header_mutation.v3.HeaderMutation", mutations={"request_mutations": syntax.replaced(headers)})
 
 
 def choosing_tasks(header: str, key: str) -> Json:
@@ -121,15 +116,7 @@ def _guards(parts: Parts, entry: Entry) -> Iterator[Json]:
         yield http_filter("cors.v3.Cors")
     if route.HasField("rate_limit"):
         yield from _rate_limits(parts, entry)
-    if entry.label != MESH_LABEL and (vouched := parts.vouched.removed_on(entry.service, route)):
-        yield with_headers(dict.fromkeys(vouched, ""))
-    if route.HasField("basic_auth"):
-        users = {"inline_string": htpasswd(*parts.files(route.basic_auth))}
-        yield http_filter("basic_auth.v3.BasicAuth", users=users, forward_username_header=BASIC_USER, realm="Login")
-    if route.HasField("jwt_auth"):
-        yield _jwt(parts, route.jwt_auth)
-    if route.HasField("external_auth"):
-        yield _external(parts, entry.service, route.external_auth)
+    yield from authentication(parts, entry)
     if route.body_bytes_max:
         yield http_filter("body_size_limit.v3.BodySizeLimit", max_request_bytes=route.body_bytes_max)
 
@@ -139,55 +126,12 @@ def _rate_limits(parts: Parts, entry: Entry) -> Iterator[Json]:
     name = limit.by.partition(":")[2]
     key = f"%REQ({name}):1024%" if name else syntax.CLIENT_ADDRESS
     if limit.cluster_wide:
-        asked = _asking(counters(parts), COUNT_MS_MAX, {syntax.LIMIT: entry.name, syntax.LIMIT_KEY: key})
+        asked = syntax.asking(counters(parts), COUNT_MS_MAX, {syntax.LIMIT: entry.name, syntax.LIMIT_KEY: key})
         yield http_filter("ext_authz.v3.ExtAuthz", http_service=asked | {"path_override": "/"}, failure_mode_allow=True)
         return
     if limit.by:
         yield with_headers({syntax.LIMIT_KEY: key})
     yield rate_limit(limit)
-
-
-def _asking(cluster: str, timeout_ms: int, headers: dict[str, str]) -> Json:
-    return {
-        "server_uri": {"uri": cluster, "cluster": cluster, "timeout": seconds(timeout_ms)},
-        "authorization_request": {"headers_to_add": [{"key": name, "value": value} for name, value in headers.items()]},
-    }
-
-
-def _names(names: Sequence[str]) -> Json:
-    return some(patterns=[{"exact": name.lower()} for name in names])
-
-
-def _external(parts: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
-    about = {
-        "x-forwarded-method": "%REQ(:method)%",
-        "x-forwarded-host": "%REQ(:authority)%",
-        "x-forwarded-uri": "%REQ(:path)%",
-        "x-forwarded-for": syntax.CLIENT_ADDRESS,
-    }
-    asked = _asking(cluster_of(parts, parts.sibling(service, auth.service), auth.port), AUTH_MS_MAX, about)
-    passed = some(
-        allowed_upstream_headers=_names(auth.headers), allowed_client_headers_on_success=_names(["set-cookie"])
-    )
-    return http_filter(
-        "ext_authz.v3.ExtAuthz",
-        http_service=asked | some(path_override=auth.path, authorization_response=passed),
-        allowed_headers={"patterns": [syntax.pattern(".+")]},
-        disallowed_headers=_names(["connection", "upgrade", "expect", "transfer-encoding"]),
-        status_on_error={"code": 503},
-    )
-
-
-def _jwt(parts: Parts, auth: http.JwtAuth) -> Json:
-    provider = some(
-        issuer=auth.issuer,
-        audiences=list(auth.audiences),
-        local_jwks={"inline_string": text_in(*parts.files(auth.keys))},
-        forward=True,
-        claim_to_headers=[{"header_name": name, "claim_name": claim} for name, claim in sorted(auth.claims.items())],
-    )
-    rule = {"match": {"prefix": ""}, "requires": {"provider_name": "route"}}
-    return http_filter("jwt_authn.v3.JwtAuthentication", providers={"route": provider}, rules=[rule])
 
 
 def _cors(cors: http.Cors) -> Json:

@@ -13,11 +13,11 @@ from collections.abc import Sequence
 from net.model import MESH_IN_PORT, MESH_OUT_PORT
 from net.proxy import routes, syntax
 from net.proxy.clusters import ADDRESS, addressed_task, local_task
-from net.proxy.filters import allowing, choosing_tasks, filters_of, per_route, with_headers
+from net.proxy.filters import allowing, choosing_tasks, filters_of, per_route
 from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
 from net.proxy.model import INGRESS, mesh_port, spiffe_id
 from net.proxy.parts import Lacking, Parts
-from net.proxy.syntax import Json, answer, extension, header_is
+from net.proxy.syntax import Json, answer, extension, header_is, with_headers
 from net.proxy.table import MESH_LABEL, Entry
 from proto.http_pb2 import MeshRule
 from proto.objects_pb2 import Frontend

@@ -80,3 +80,14 @@ def replaced(headers: dict[str, str]) -> list[Json]:
 
 def answer(status: int, text: str = "") -> Json:
     return {"direct_response": some(status=status, body=text and {"inline_string": text})}
+
+
+def with_headers(headers: dict[str, str]) -> Json:
+    return http_filter("header_mutation.v3.HeaderMutation", mutations={"request_mutations": replaced(headers)})
+
+
+def asking(cluster: str, timeout_ms: int, headers: dict[str, str]) -> Json:
+    return {
+        "server_uri": {"uri": cluster, "cluster": cluster, "timeout": seconds(timeout_ms)},
+        "authorization_request": {"headers_to_add": [{"key": name, "value": value} for name, value in headers.items()]},
+    }

@@ -5,80 +5,22 @@ from __future__ import annotations
 import ipaddress
 import re
 import warnings
-from collections.abc import Callable
 from typing import Any
 
-from proto import objects_pb2 as objects
 from spec import words
-from spec.kinds import Choice, Duration, Flag, Integer, Kind, Pairs, Scaled, Size, Text, Texts, one_of, read_by, text_of
+from spec.http.auth import AUTH
+from spec.http.fields import CONFIG, HEADER, HEADERS, PATH, PORT, SECRET, SERVICE, TOKEN, Checked, not_empty
+from spec.kinds import Choice, Duration, Flag, Integer, Pairs, Scaled, Size, Text, Texts, one_of, read_by, text_of
 from spec.problems import At
 from spec.rollout import MILLION, share_millionths
-from spec.table import Field, Part, Parts, Table, value_of
+from spec.table import Field, Part, Parts, Table
 
 CLUSTER_ISSUER, LETS_ENCRYPT = "cluster", "letsencrypt"
 PATTERN_CHARACTERS_MAX = 512
 DAY_MS = 86_400_000
-TOKEN = r"[A-Za-z0-9!#$&'*+.^_`|~-]+"  # noqa: S105 - RFC 9110, section 5.6.2, without %
 _LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
 _NAME = rf"{_LABEL}(?:\.{_LABEL})*"
 _NOT_IN_RE2 = re.compile(r"(?<!\\)(?:\(\?<?[=!]|\(\?P=|\\[1-9])")
-
-
-class Checked(Table):
-    """`needs`: keys that must be given. `apart`: groups of keys that exclude each other. `rule`: (message, place).
-    `guards`: keys that must not be empty, as the message cannot tell that from absent, which allows all."""
-
-    def __init__(
-        self,
-        *fields: Field,
-        needs: tuple[str, ...] = (),
-        apart: tuple[tuple[str, ...], ...] = (),
-        guards: tuple[str, ...] = (),
-        rule: Callable[[Any, At], None] | None = None,
-    ) -> None:
-        super().__init__(*fields)
-        self._needs, self._apart, self._guards, self._rule = needs, apart, guards, rule
-        self._by_key = {field.key: field for field in fields}
-
-    def read(self, value: Any, message: Any, at: At) -> None:
-        for key in self._guards if isinstance(value, dict) else ():
-            said = value.get(key, True)
-            if said in (None, [], {}) or (isinstance(said, dict) and None in said.values()):
-                below = [each.path[1] for each in self.fields if each.key.startswith(f"{key}.")]
-                at[key].refuse(
-                    f"needs {one_of(below)}, with a value" if below else "is empty; leave it out to allow all"
-                )
-        super().read(value, message, at)
-
-    def given(self, message: Any, keys: tuple[str, ...]) -> list[str]:
-        return [key for key in keys if value_of(message, self._by_key[key].target) is not None]
-
-    def check(self, message: Any, at: At, whole: Any = None) -> None:
-        if missing := [key for key in self._needs if not self.given(message, (key,))]:
-            at.refuse(f"needs {' and '.join(missing)}")
-        for group in self._apart:
-            if len(given := self.given(message, group)) > 1:
-                at.below(given[1].split(".")).refuse(f"cannot be combined with {given[0]}")
-        if self._rule is not None:
-            self._rule(message, at)
-        super().check(message, at, whole)
-
-
-class FileName(Kind):
-    """The name of a secret or config of the file. The proxy reads it; no task does."""
-
-    def __init__(self, kind: objects.FileKind.ValueType) -> None:
-        super().__init__()
-        self._kind = kind
-
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
-        file = getattr(message, name)
-        file.name, file.kind = text_of(value), self._kind
-        at.findings.files.append((at.path, file))
-
-    def check(self, value: Any, at: At) -> None:
-        if value.kind != self._kind or not value.name:  # or a page could show a secret
-            at.refuse(f"must name a {'secret' if self._kind == objects.FILE_KIND_SECRET else 'config'}")
 
 
 class _HostName(Text):
@@ -91,13 +33,9 @@ class _Method(Text):
         return text_of(value).strip().upper()
 
 
-def _not_empty(text: str) -> str:
-    return "" if text else "is empty"
-
-
 def _host_problem(name: str) -> str:
     """Hosts know each other by certificates for these names."""
-    return "names below .fairway are reserved" if name.rpartition(".")[2] == "fairway" else _not_empty(name)
+    return "names below .fairway are reserved" if name.rpartition(".")[2] == "fairway" else not_empty(name)
 
 
 def _pattern_problem(pattern: str) -> str:
@@ -111,42 +49,14 @@ def _pattern_problem(pattern: str) -> str:
     return ""
 
 
-def _path_problem(path: str) -> str:
-    unclean = "//" in path or {".", ".."} & set(path.split("/"))
-    return "contains //, /. or /.., which the proxy removes from requests" if unclean else _not_empty(path)
-
-
-def _header_problem(name: str) -> str:
-    if not re.fullmatch(TOKEN, name):
-        return f"{name!r} is not the name of a header"
-    if name.lower() == "host":
-        return "cannot be Host; use hosts or rewrite.host"
-    return "headers that begin with X-Fairway- are reserved" if name.lower().startswith("x-fairway-") else ""
-
-
-def _value_problem(value: str) -> str:
-    if len(value) > 8192:
-        return f"has {len(value)} characters; the limit is 8192"
-    return "contains a control character" if re.search(r"[\x00-\x08\x0a-\x1f\x7f]", value) else ""
-
-
-SECRET, CONFIG = FileName(objects.FILE_KIND_SECRET), FileName(objects.FILE_KIND_CONFIG)
-PORT = Integer(1, 65_535)
 SHARE = Scaled(share_millionths, words.share_text, MILLION, low=1)
 TIME = Duration(1, 7 * DAY_MS)
-HEADER = Text(rule=_header_problem, characters_max=256)
-METHODS = Texts(_Method(r"[A-Z-]{1,32}", "GET", what="a method", rule=_not_empty), count_max=32)
-PATH = Text(r"/[A-Za-z0-9/._~!$&'()+,=:@%-]*", "/api", what="a path", characters_max=1024, rule=_path_problem)
-_HEADERS = Pairs(rule=_header_problem, value_rule=_value_problem, count_max=64, value_required=True)
+METHODS = Texts(_Method(r"[A-Z-]{1,32}", "GET", what="a method", rule=not_empty), count_max=32)
 _STATUSES = Texts(Integer(400, 599), count_max=200)
-_SERVICE = (
-    Field("service", "service", Text(), "Service of the same app"),
-    Field("port", "port", PORT, "Its port; default: its `http.port`"),
-)
 _CHANGES = Part(
     Table(
-        Field("set", "set", _HEADERS),
-        Field("add", "add", _HEADERS),
+        Field("set", "set", HEADERS),
+        Field("add", "add", HEADERS),
         Field("remove", "remove", Texts(HEADER, count_max=64)),
     )
 )
@@ -182,12 +92,12 @@ _TLS = Checked(
     rule=_check_tls,
 )
 _BACKEND = Checked(
-    *_SERVICE,
+    *SERVICE,
     Field("weight", "weight", Integer(0, MILLION), "Relative share of the requests; default: 1"),
     Field("request_headers", "request_headers", _CHANGES, "Header changes for this backend"),
     needs=("service",),
 )
-_MIRROR = Checked(*_SERVICE, Field("share", "share_millionths", SHARE, "Default: 100%"), needs=("service",))
+_MIRROR = Checked(*SERVICE, Field("share", "share_millionths", SHARE, "Default: 100%"), needs=("service",))
 _REDIRECT = Checked(
     Field("scheme", "scheme", Choice({"http": "http", "https": "https"}), "`http` or `https`"),
     *_URL,
@@ -223,21 +133,8 @@ _RATE = Checked(
     needs=("requests",),
     rule=_check_rate,
 )
-_JWT = Checked(
-    Field("keys", "keys", SECRET, "Secret with a JSON Web Key Set"),
-    Field("issuer", "issuer", Text(), "Required `iss`", needs_value=True),
-    Field("audiences", "audiences", Texts(count_max=32), "Accepted `aud`", needs_value=True),
-    Field("claims", "claims", _HEADERS, "`HEADER: CLAIM` to pass to the service"),
-    needs=("keys",),
-)
-_EXTERNAL = Checked(
-    *_SERVICE,
-    Field("path", "path", PATH, "Path to ask; default: that of the request"),
-    Field("headers", "headers", Texts(HEADER, count_max=64), "Headers of its answer to pass to the service"),
-    needs=("service",),
-)
 _ORIGIN = Text(
-    rf"\*|https?://(?:\*\.)?{_NAME}(?::[0-9]{{1,5}})?", "https://example.com", what="an origin", rule=_not_empty
+    rf"\*|https?://(?:\*\.)?{_NAME}(?::[0-9]{{1,5}})?", "https://example.com", what="an origin", rule=not_empty
 )
 _CORS = Checked(
     Field("origins", "origins", Texts(_ORIGIN, count_max=64), "Such as `https://*.example.com`, or `*`"),
@@ -332,7 +229,7 @@ ROUTE: Checked = Checked(
         needs_value=True,
     ),
     Field("methods", "methods", METHODS, "Methods to match", needs_value=True),
-    Field("headers", "headers", _HEADERS, "Headers with exactly these values", needs_value=True),
+    Field("headers", "headers", HEADERS, "Headers with exactly these values", needs_value=True),
     Field(
         "query",
         "query",
@@ -363,9 +260,7 @@ ROUTE: Checked = Checked(
     Field("response_headers", "response_headers", _CHANGES, "The same for responses"),
     *CALLS,
     Field("allow_from", "allow_from", Texts(Text(rule=read_by(ipaddress.ip_network))), "Other addresses get 403"),
-    Field("auth.basic", "basic_auth", SECRET, "Secret with lines of `USER:PASSWORD`, or from `htpasswd -s`"),
-    Field("auth.jwt", "jwt_auth", Part(_JWT, short="keys"), "Require a bearer token"),
-    Field("auth.external", "external_auth", Part(_EXTERNAL, short="service"), "Ask a service; 200 allows the request"),
+    *AUTH,
     Field("cors", "cors", Part(_CORS, short="origins"), "Allow requests from pages of other origins"),
     Field("compress", "compress", Flag(), "Compress text with Brotli or gzip, except event streams"),
     Field("error_pages", "error_pages", Parts(_ERROR_PAGE, count_max=16), "Replace the bodies of errors"),

@@ -7,22 +7,9 @@ from typing import Any
 
 from proto import control_pb2 as control
 from proto.http_pb2 import Http, Route
+from spec.http.fields import HEADER, PATH, PORT, TOKEN, Checked
 from spec.http.files import check_contents
-from spec.http.routes import (
-    CALLS,
-    HEADER,
-    METHODS,
-    PATH,
-    PORT,
-    ROUTE,
-    SHARE,
-    TIME,
-    TOKEN,
-    Checked,
-    forwards,
-    match_of,
-    match_text,
-)
+from spec.http.routes import CALLS, METHODS, ROUTE, SHARE, TIME, forwards, match_of, match_text
 from spec.kinds import Choice, Flag, Integer, Own, Text, Texts
 from spec.problems import At, Path
 from spec.table import Field, Part, Parts, Table

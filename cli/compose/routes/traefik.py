@@ -12,7 +12,8 @@ from cli.compose.routes.traefik_middlewares import keys_of
 from cli.compose.routes.traefik_rule import matches_of
 from cli.compose.tree import Node, plain
 from proto.http_pb2 import Route
-from spec.http.routes import LETS_ENCRYPT, MATCHING, OF_FORWARDING, PORT
+from spec.http.fields import PORT
+from spec.http.routes import LETS_ENCRYPT, MATCHING, OF_FORWARDING
 from spec.kinds import Integer, one_of
 
 MIDDLEWARES_MAX = 32  # of a router, with those in chains

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from cli.compose.routes.arranging import Keys
 from cli.compose.routes.source import NO_EQUIVALENT, Labels, listed
 from proto.http_pb2 import Route
-from spec.http.routes import PORT
+from spec.http.fields import PORT
 from spec.kinds import Integer
 
 _NUMBER = Integer(0, 1 << 53)

@@ -1,0 +1,105 @@
+"""The kinds of values that the keys of routes share."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any
+
+from proto import objects_pb2 as objects
+from spec.kinds import Integer, Kind, Pairs, Text, one_of, text_of
+from spec.problems import At
+from spec.table import Field, Table, value_of
+
+TOKEN = r"[A-Za-z0-9!#$&'*+.^_`|~-]+"  # noqa: S105 - RFC 9110, section 5.6.2, without %
+
+
+class Checked(Table):
+    """`needs`: keys that must be given. `apart`: groups of keys that exclude each other. `rule`: (message, place).
+    `guards`: keys that must not be empty, as the message cannot tell that from absent, which allows all."""
+
+    def __init__(
+        self,
+        *fields: Field,
+        needs: tuple[str, ...] = (),
+        apart: tuple[tuple[str, ...], ...] = (),
+        guards: tuple[str, ...] = (),
+        rule: Callable[[Any, At], None] | None = None,
+    ) -> None:
+        super().__init__(*fields)
+        self._needs, self._apart, self._guards, self._rule = needs, apart, guards, rule
+        self._by_key = {field.key: field for field in fields}
+
+    def read(self, value: Any, message: Any, at: At) -> None:
+        for key in self._guards if isinstance(value, dict) else ():
+            said = value.get(key, True)
+            if said in (None, [], {}) or (isinstance(said, dict) and None in said.values()):
+                below = [each.path[1] for each in self.fields if each.key.startswith(f"{key}.")]
+                at[key].refuse(
+                    f"needs {one_of(below)}, with a value" if below else "is empty; leave it out to allow all"
+                )
+        super().read(value, message, at)
+
+    def given(self, message: Any, keys: tuple[str, ...]) -> list[str]:
+        return [key for key in keys if value_of(message, self._by_key[key].target) is not None]
+
+    def check(self, message: Any, at: At, whole: Any = None) -> None:
+        if missing := [key for key in self._needs if not self.given(message, (key,))]:
+            at.refuse(f"needs {' and '.join(missing)}")
+        for group in self._apart:
+            if len(given := self.given(message, group)) > 1:
+                at.below(given[1].split(".")).refuse(f"cannot be combined with {given[0]}")
+        if self._rule is not None:
+            self._rule(message, at)
+        super().check(message, at, whole)
+
+
+class FileName(Kind):
+    """The name of a secret or config of the file. The proxy reads it; no task does."""
+
+    def __init__(self, kind: objects.FileKind.ValueType) -> None:
+        super().__init__()
+        self._kind = kind
+
+    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+        file = getattr(message, name)
+        file.name, file.kind = text_of(value), self._kind
+        at.findings.files.append((at.path, file))
+
+    def check(self, value: Any, at: At) -> None:
+        if value.kind != self._kind or not value.name:  # or a page could show a secret
+            at.refuse(f"must name a {'secret' if self._kind == objects.FILE_KIND_SECRET else 'config'}")
+
+
+def not_empty(text: str) -> str:
+    return "" if text else "is empty"
+
+
+def _path_problem(path: str) -> str:
+    unclean = "//" in path or {".", ".."} & set(path.split("/"))
+    return "contains //, /. or /.., which the proxy removes from requests" if unclean else not_empty(path)
+
+
+def _header_problem(name: str) -> str:
+    if not re.fullmatch(TOKEN, name):
+        return f"{name!r} is not the name of a header"
+    if name.lower() == "host":
+        return "cannot be Host; use hosts or rewrite.host"
+    return "headers that begin with X-Fairway- are reserved" if name.lower().startswith("x-fairway-") else ""
+
+
+def _value_problem(value: str) -> str:
+    if len(value) > 8192:
+        return f"has {len(value)} characters; the limit is 8192"
+    return "contains a control character" if re.search(r"[\x00-\x08\x0a-\x1f\x7f]", value) else ""
+
+
+SECRET, CONFIG = FileName(objects.FILE_KIND_SECRET), FileName(objects.FILE_KIND_CONFIG)
+PORT = Integer(1, 65_535)
+HEADER = Text(rule=_header_problem, characters_max=256)
+PATH = Text(r"/[A-Za-z0-9/._~!$&'()+,=:@%-]*", "/api", what="a path", characters_max=1024, rule=_path_problem)
+HEADERS = Pairs(rule=_header_problem, value_rule=_value_problem, count_max=64, value_required=True)
+SERVICE = (
+    Field("service", "service", Text(), "Service of the same app"),
+    Field("port", "port", PORT, "Its port; default: its `http.port`"),
+)
