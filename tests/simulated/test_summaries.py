@@ -8,7 +8,9 @@ from typing import Any
 import grpc
 import pytest
 
+from proto.control_pb2 import ListTasksRequest
 from proto.process.grpc_trio import call
+from proto.rules.task_listings import whole_listings
 from proto.summaries_pb2 import GetOverviewRequest, Problem, Summary, WatchReply, WatchRequest
 from proto.summaries_pb2 import SummaryQuery as Query
 from proto.tenants_api_pb2 import ListTenantsRequest
@@ -53,12 +55,12 @@ def names(cluster: Cluster, kind: str, **fields: Any) -> list[str]:
     return [row.name for row in all_rows(cluster, kind=f"KIND_{kind}", limit=3, **fields)]
 
 
-def watch(cluster: Cluster, stub: Any, request: WatchRequest) -> list[Any]:
+def watch(cluster: Cluster, method: Any, request: Any) -> list[Any]:
     """The replies so far, and at last the error."""
     replies: list[Any] = []
 
     async def read() -> None:
-        stream = stub.Watch(request)
+        stream = method(request)
         try:
             while True:
                 replies.append(await call(stream.read()))
@@ -158,11 +160,24 @@ def test_a_failed_rollout_names_its_task_although_the_old_ones_serve(alone: Clus
     alone.fairway("rm", "blog")
 
 
+def test_the_changes_of_watch_tasks_add_up_to_the_listing(alone: Cluster) -> None:
+    alone.deploy(SHOP.replace("11", "3"))
+    replies = watch(alone, alone.control().WatchTasks, ListTasksRequest(app="shop", changes_only=True))
+    for count in (4, 2):
+        alone.fairway("scale", f"shop/web={count}")
+        alone.sleep(1)
+    alone.sleep(15)
+    assert {task.meta.name for reply in replies[1:] for task in reply.tasks} == {"web.3", "web.4"}
+    *_, last = whole_listings(replies)
+    listed = alone.call(alone.control().ListTasks, ListTasksRequest(app="shop"))
+    assert (last.tasks, last.services, last.nodes) == (listed.tasks, listed.services, listed.nodes)
+
+
 def test_a_follower_sends_only_changes_also_across_an_election(cluster: Cluster, image: None) -> None:
     cluster.deploy(SHOP.replace("11", "4").replace(', volumes: ["data:/data"]', ""))
     leader, (follower, _) = cluster.leader(), cluster.followers()
     queries = [Query(kind=kind) for kind in ("KIND_TASK", "KIND_NODE", "KIND_EVENT")]
-    replies = watch(cluster, cluster.control(follower), WatchRequest(queries=queries, overview=True))
+    replies = watch(cluster, cluster.control(follower).Watch, WatchRequest(queries=queries, overview=True))
     cluster.sleep(21)
     assert [bool(reply.pages) for reply in replies] == [True, False]
     cluster.fairway("scale", "shop/web=5")
