@@ -37,15 +37,15 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12proto/alerts.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\xa4\x04\n\x05\x41lert\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0b\n\x03\x61pp\x18\x02 \x01(\t\x12\x14\n\x0csubject_kind\x18\x03 \x01(\t\x12\x0f\n\x07subject\x18\x04 \x01(\t\x12\x12\n\nsubject_id\x18\x05 \x01(\t\x12&\n\x05state\x18\x06 \x01(\x0e\x32\x17.fairway.v1.Alert.State\x12+\n\x08severity\x18\x07 \x01(\x0e\x32\x19.fairway.v1.AlertSeverity\x12\x15\n\rsince_unix_ms\x18\x08 \x01(\x03\x12\x15\n\rfired_unix_ms\x18\t \x01(\x03\x12\x18\n\x10resolved_unix_ms\x18\n \x01(\x03\x12\x0e\n\x06reason\x18\x0b \x01(\t\x12\x0e\n\x06\x61\x64vice\x18\x0c \x01(\t\x12\x0f\n\x07task_id\x18\r \x01(\t\x12\x0c\n\x04task\x18\x0e \x01(\t\x12\x0c\n\x04node\x18\x0f \x01(\t\x12\x11\n\tlog_lines\x18\x10 \x03(\t\x12\x13\n\x0bsilenced_by\x18\x11 \x01(\t\x12\x14\n\x0c\x65xplained_by\x18\x12 \x01(\t\x12\r\n\x05group\x18\x13 \x01(\t\x12#\n\x04rule\x18\x14 \x01(\x0b\x32\x15.fairway.v1.AlertRule\"W\n\x05State\x12\x15\n\x11STATE_UNSPECIFIED\x10\x00\x12\x11\n\rSTATE_PENDING\x10\x01\x12\x10\n\x0cSTATE_FIRING\x10\x02\x12\x12\n\x0eSTATE_RESOLVED\x10\x03\"\x91\x01\n\x07Silence\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0b\n\x03\x61pp\x18\x02 \x01(\t\x12\r\n\x05\x61lert\x18\x03 \x01(\t\x12\x0f\n\x07subject\x18\x04 \x01(\t\x12\x14\n\x0c\x65nds_unix_ms\x18\x05 \x01(\x03\x12\x0f\n\x07\x63omment\x18\x06 \x01(\t\x12\x12\n\ncreated_by\x18\x07 \x01(\t\"2\n\x11ListAlertsRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x10\n\x08resolved\x18\x02 \x01(\x08\"[\n\x0fListAlertsReply\x12!\n\x06\x61lerts\x18\x01 \x03(\x0b\x32\x11.fairway.v1.Alert\x12%\n\x08silences\x18\x02 \x03(\x0b\x32\x13.fairway.v1.Silence\"[\n\x14\x43reateSilenceRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\r\n\x05\x61lert\x18\x02 \x01(\t\x12\x13\n\x0b\x64uration_ms\x18\x03 \x01(\x03\x12\x0f\n\x07\x63omment\x18\x04 \x01(\t\"O\n\x12\x43reateSilenceReply\x12$\n\x07silence\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Silence\x12\x13\n\x0b\x61lert_count\x18\x02 \x01(\r\"\'\n\x14RemoveSilenceRequest\x12\x0f\n\x07silence\x18\x01 \x01(\t\":\n\x12RemoveSilenceReply\x12$\n\x07silence\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Silence\"F\n\rAlertSettings\x12$\n\x05rules\x18\x01 \x03(\x0b\x32\x15.fairway.v1.AlertRule\x12\x0f\n\x07ignored\x18\x02 \x03(\t\"\xe0\x01\n\tAlertRule\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x63pu_percent\x18\x02 \x01(\r\x12\x16\n\x0ememory_percent\x18\x03 \x01(\r\x12\x14\n\x0cmemory_bytes\x18\x04 \x01(\x03\x12\x13\n\x0blog_pattern\x18\x05 \x01(\t\x12\x13\n\x06\x66or_ms\x18\x06 \x01(\x03H\x00\x88\x01\x01\x12\r\n\x05\x63ount\x18\x07 \x01(\r\x12\x11\n\twithin_ms\x18\x08 \x01(\x03\x12+\n\x08severity\x18\t \x01(\x0e\x32\x19.fairway.v1.AlertSeverityB\t\n\x07_for_ms\"1\n\x08Symptoms\x12%\n\x08symptoms\x18\x01 \x03(\x0b\x32\x13.fairway.v1.Symptom\"\xab\x01\n\x07Symptom\x12\r\n\x05\x61lert\x18\x01 \x01(\t\x12\x12\n\nsubject_id\x18\x02 \x01(\t\x12\x0f\n\x07task_id\x18\x03 \x01(\t\x12+\n\x08severity\x18\x04 \x01(\x0e\x32\x19.fairway.v1.AlertSeverity\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0e\n\x06\x61\x64vice\x18\x06 \x01(\t\x12\x11\n\tlog_lines\x18\x07 \x03(\t\x12\x0c\n\x04near\x18\x08 \x01(\x08*H\n\rAlertSeverity\x12\x1a\n\x16\x41LERT_SEVERITY_WARNING\x10\x00\x12\x1b\n\x17\x41LERT_SEVERITY_CRITICAL\x10\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12proto/alerts.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\xa4\x04\n\x05\x41lert\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0b\n\x03\x61pp\x18\x02 \x01(\t\x12\x14\n\x0csubject_kind\x18\x03 \x01(\t\x12\x0f\n\x07subject\x18\x04 \x01(\t\x12\x12\n\nsubject_id\x18\x05 \x01(\t\x12&\n\x05state\x18\x06 \x01(\x0e\x32\x17.fairway.v1.Alert.State\x12+\n\x08severity\x18\x07 \x01(\x0e\x32\x19.fairway.v1.AlertSeverity\x12\x15\n\rsince_unix_ms\x18\x08 \x01(\x03\x12\x15\n\rfired_unix_ms\x18\t \x01(\x03\x12\x18\n\x10resolved_unix_ms\x18\n \x01(\x03\x12\x0e\n\x06reason\x18\x0b \x01(\t\x12\x0e\n\x06\x61\x64vice\x18\x0c \x01(\t\x12\x0f\n\x07task_id\x18\r \x01(\t\x12\x0c\n\x04task\x18\x0e \x01(\t\x12\x0c\n\x04node\x18\x0f \x01(\t\x12\x11\n\tlog_lines\x18\x10 \x03(\t\x12\x13\n\x0bsilenced_by\x18\x11 \x01(\t\x12\x14\n\x0c\x65xplained_by\x18\x12 \x01(\t\x12\r\n\x05group\x18\x13 \x01(\t\x12#\n\x04rule\x18\x14 \x01(\x0b\x32\x15.fairway.v1.AlertRule\"W\n\x05State\x12\x15\n\x11STATE_UNSPECIFIED\x10\x00\x12\x11\n\rSTATE_PENDING\x10\x01\x12\x10\n\x0cSTATE_FIRING\x10\x02\x12\x12\n\x0eSTATE_RESOLVED\x10\x03\"\x91\x01\n\x07Silence\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0b\n\x03\x61pp\x18\x02 \x01(\t\x12\r\n\x05\x61lert\x18\x03 \x01(\t\x12\x0f\n\x07subject\x18\x04 \x01(\t\x12\x14\n\x0c\x65nds_unix_ms\x18\x05 \x01(\x03\x12\x0f\n\x07\x63omment\x18\x06 \x01(\t\x12\x12\n\ncreated_by\x18\x07 \x01(\t\"M\n\x11ListAlertsRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x10\n\x08resolved\x18\x02 \x01(\x08\x12\x19\n\x11without_log_lines\x18\t \x01(\x08\"[\n\x0fListAlertsReply\x12!\n\x06\x61lerts\x18\x01 \x03(\x0b\x32\x11.fairway.v1.Alert\x12%\n\x08silences\x18\x02 \x03(\x0b\x32\x13.fairway.v1.Silence\"[\n\x14\x43reateSilenceRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\r\n\x05\x61lert\x18\x02 \x01(\t\x12\x13\n\x0b\x64uration_ms\x18\x03 \x01(\x03\x12\x0f\n\x07\x63omment\x18\x04 \x01(\t\"O\n\x12\x43reateSilenceReply\x12$\n\x07silence\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Silence\x12\x13\n\x0b\x61lert_count\x18\x02 \x01(\r\"\'\n\x14RemoveSilenceRequest\x12\x0f\n\x07silence\x18\x01 \x01(\t\":\n\x12RemoveSilenceReply\x12$\n\x07silence\x18\x01 \x01(\x0b\x32\x13.fairway.v1.Silence\"F\n\rAlertSettings\x12$\n\x05rules\x18\x01 \x03(\x0b\x32\x15.fairway.v1.AlertRule\x12\x0f\n\x07ignored\x18\x02 \x03(\t\"\xe0\x01\n\tAlertRule\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x63pu_percent\x18\x02 \x01(\r\x12\x16\n\x0ememory_percent\x18\x03 \x01(\r\x12\x14\n\x0cmemory_bytes\x18\x04 \x01(\x03\x12\x13\n\x0blog_pattern\x18\x05 \x01(\t\x12\x13\n\x06\x66or_ms\x18\x06 \x01(\x03H\x00\x88\x01\x01\x12\r\n\x05\x63ount\x18\x07 \x01(\r\x12\x11\n\twithin_ms\x18\x08 \x01(\x03\x12+\n\x08severity\x18\t \x01(\x0e\x32\x19.fairway.v1.AlertSeverityB\t\n\x07_for_ms\"1\n\x08Symptoms\x12%\n\x08symptoms\x18\x01 \x03(\x0b\x32\x13.fairway.v1.Symptom\"\xab\x01\n\x07Symptom\x12\r\n\x05\x61lert\x18\x01 \x01(\t\x12\x12\n\nsubject_id\x18\x02 \x01(\t\x12\x0f\n\x07task_id\x18\x03 \x01(\t\x12+\n\x08severity\x18\x04 \x01(\x0e\x32\x19.fairway.v1.AlertSeverity\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0e\n\x06\x61\x64vice\x18\x06 \x01(\t\x12\x11\n\tlog_lines\x18\x07 \x03(\t\x12\x0c\n\x04near\x18\x08 \x01(\x08*H\n\rAlertSeverity\x12\x1a\n\x16\x41LERT_SEVERITY_WARNING\x10\x00\x12\x1b\n\x17\x41LERT_SEVERITY_CRITICAL\x10\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.alerts_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_ALERTSEVERITY']._serialized_start=1696
-  _globals['_ALERTSEVERITY']._serialized_end=1768
+  _globals['_ALERTSEVERITY']._serialized_start=1723
+  _globals['_ALERTSEVERITY']._serialized_end=1795
   _globals['_ALERT']._serialized_start=54
   _globals['_ALERT']._serialized_end=602
   _globals['_ALERT_STATE']._serialized_start=515
@@ -53,23 +53,23 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SILENCE']._serialized_start=605
   _globals['_SILENCE']._serialized_end=750
   _globals['_LISTALERTSREQUEST']._serialized_start=752
-  _globals['_LISTALERTSREQUEST']._serialized_end=802
-  _globals['_LISTALERTSREPLY']._serialized_start=804
-  _globals['_LISTALERTSREPLY']._serialized_end=895
-  _globals['_CREATESILENCEREQUEST']._serialized_start=897
-  _globals['_CREATESILENCEREQUEST']._serialized_end=988
-  _globals['_CREATESILENCEREPLY']._serialized_start=990
-  _globals['_CREATESILENCEREPLY']._serialized_end=1069
-  _globals['_REMOVESILENCEREQUEST']._serialized_start=1071
-  _globals['_REMOVESILENCEREQUEST']._serialized_end=1110
-  _globals['_REMOVESILENCEREPLY']._serialized_start=1112
-  _globals['_REMOVESILENCEREPLY']._serialized_end=1170
-  _globals['_ALERTSETTINGS']._serialized_start=1172
-  _globals['_ALERTSETTINGS']._serialized_end=1242
-  _globals['_ALERTRULE']._serialized_start=1245
-  _globals['_ALERTRULE']._serialized_end=1469
-  _globals['_SYMPTOMS']._serialized_start=1471
-  _globals['_SYMPTOMS']._serialized_end=1520
-  _globals['_SYMPTOM']._serialized_start=1523
-  _globals['_SYMPTOM']._serialized_end=1694
+  _globals['_LISTALERTSREQUEST']._serialized_end=829
+  _globals['_LISTALERTSREPLY']._serialized_start=831
+  _globals['_LISTALERTSREPLY']._serialized_end=922
+  _globals['_CREATESILENCEREQUEST']._serialized_start=924
+  _globals['_CREATESILENCEREQUEST']._serialized_end=1015
+  _globals['_CREATESILENCEREPLY']._serialized_start=1017
+  _globals['_CREATESILENCEREPLY']._serialized_end=1096
+  _globals['_REMOVESILENCEREQUEST']._serialized_start=1098
+  _globals['_REMOVESILENCEREQUEST']._serialized_end=1137
+  _globals['_REMOVESILENCEREPLY']._serialized_start=1139
+  _globals['_REMOVESILENCEREPLY']._serialized_end=1197
+  _globals['_ALERTSETTINGS']._serialized_start=1199
+  _globals['_ALERTSETTINGS']._serialized_end=1269
+  _globals['_ALERTRULE']._serialized_start=1272
+  _globals['_ALERTRULE']._serialized_end=1496
+  _globals['_SYMPTOMS']._serialized_start=1498
+  _globals['_SYMPTOMS']._serialized_end=1547
+  _globals['_SYMPTOM']._serialized_start=1550
+  _globals['_SYMPTOM']._serialized_end=1721
 # @@protoc_insertion_point(module_scope)

@@ -201,18 +201,22 @@ class ListAlertsRequest(_message.Message):
 
     APP_FIELD_NUMBER: _builtins.int
     RESOLVED_FIELD_NUMBER: _builtins.int
+    WITHOUT_LOG_LINES_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     resolved: _builtins.bool
     """also those that are over"""
+    without_log_lines: _builtins.bool
+    """they are most of a long reply"""
     def __init__(
         self,
         *,
         app: _builtins.str = ...,
         resolved: _builtins.bool = ...,
+        without_log_lines: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "resolved", b"resolved"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "resolved", b"resolved", "without_log_lines", b"without_log_lines"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

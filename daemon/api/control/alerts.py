@@ -27,7 +27,7 @@ class ControlAlerts:
         for alert in in_order(store.table(alerts.Alert)):
             if request.app in ("", alert.app) and (request.resolved or is_open(alert)):
                 reply.alerts.append(alert)
-                if (size_bytes := size_bytes + alert.ByteSize()) > DETAILED_BYTES_MAX:
+                if request.without_log_lines or (size_bytes := size_bytes + alert.ByteSize()) > DETAILED_BYTES_MAX:
                     reply.alerts[-1].ClearField("log_lines")
         reply.silences.extend(
             each
