@@ -7,12 +7,13 @@ import signal
 from collections.abc import Iterator
 
 import pytest
-from playwright.sync_api import Browser, Locator, Page, expect
+from playwright.sync_api import Browser, Locator, expect
 
 from proto import control_pb2 as control
 from tests.system.cluster import Cluster
 from tests.system.conftest import unique_name
 from tests.system.web.browser import DESKTOP, PHONE, User, signed_in
+from tests.system.web.finding import button, confirm, follow, item, row, tab
 
 pytestmark = pytest.mark.lab
 
@@ -72,35 +73,10 @@ def is_admin(user: User) -> bool:
     return user.actor == "token/web-admin"
 
 
-def row(within: Page | Locator, text: str) -> Locator:
-    return within.get_by_role("row").filter(has_text=text)
-
-
-def item(page: Page, region: str, text: str) -> Locator:
-    return page.get_by_role("region", name=region).get_by_role("listitem").filter(has_text=text)
-
-
-def button(within: Page | Locator, name: str) -> Locator:
-    return within.get_by_role("button", name=name, exact=True)
-
-
-def follow(within: Page | Locator, name: str) -> None:
-    within.get_by_role("link", name=name, exact=True).first.click()
-
-
-def tab(page: Page, name: str) -> None:
-    follow(page.get_by_role("navigation", name="Tabs"), name)
-
-
-def confirm(page: Page, name: str) -> None:
-    button(page.get_by_role("dialog"), name).click()
-    expect(page.get_by_role("dialog")).to_have_count(0)
-
-
-def expect_offered(user: User, control: Locator) -> None:
+def expect_offered(user: User, offer: Locator) -> None:
     """To the admin and not to the viewer, once the page has its answers."""
     user.wait_answered()
-    expect(control).to_have_count(int(is_admin(user)))
+    expect(offer).to_have_count(int(is_admin(user)))
 
 
 def test_the_first_page_says_what_is_wrong_and_leads_to_the_log(user: User) -> None:
@@ -369,7 +345,7 @@ def assert_all_views_accessible(user: User, cluster: Cluster) -> None:
     volume = cluster.json("volume", "inspect", "store/data")[0]["meta"]["id"]
     objects = ["/hosts/host-1", "/apps/default/store", f"/tasks/{task}", f"/volumes/{volume}"]
     tabs = [f"{WEB}?tab={name}" for name in ("overview", "logs", "metrics", "routes", "revisions")]
-    others = ["/audit", "/services/default/store/gpu?tab=why", "/doctor"]
+    others = ["/hosts?tab=metrics", "/audit", "/services/default/store/gpu?tab=why", "/doctor"]
     user.open("/")
     user.assert_accessible()
     for path in [*(f"/{name}" for name in lists), *objects, *tabs, *others]:

@@ -23,8 +23,8 @@ const SILENCE_HOURS = { "1 hour": 1, "4 hours": 4, "1 day": 24, "1 week": 168 };
 /** Alerts that fire and are not silenced; undefined while they are not known. */
 export const firing = new Store<Alert[] | undefined>(undefined);
 
-function useAlerts(tenant: string, resolved: boolean, everyMs: number) {
-  return useQuery((signal) => control.listAlerts({ resolved }, inTenant(tenant, signal)), [tenant, resolved], {
+function useAlerts(tenant: string, request: { resolved?: boolean; withoutLogLines?: boolean }, everyMs: number) {
+  return useQuery((signal) => control.listAlerts(request, inTenant(tenant, signal)), [tenant, request], {
     kinds: ["alert", "silence"],
     everyMs,
   });
@@ -32,7 +32,7 @@ function useAlerts(tenant: string, resolved: boolean, everyMs: number) {
 
 /** Keeps `firing` up to date. */
 export function useFiringAlerts(tenant: string): void {
-  const { data } = useAlerts(tenant, false, 30_000);
+  const { data } = useAlerts(tenant, { withoutLogLines: true }, 30_000);
   useEffect(
     () => firing.set(data?.alerts.filter(({ state, silencedBy }) => state === Alert_State.FIRING && !silencedBy)),
     [data],
@@ -125,7 +125,7 @@ function AlertItem({ alert }: { alert: Alert }) {
 }
 
 function Alerts({ tenant, resolved }: { tenant: string; resolved: boolean }) {
-  const query = useAlerts(tenant, resolved, resolved ? 30_000 : 5000);
+  const query = useAlerts(tenant, { resolved }, resolved ? 30_000 : 5000);
   const start = Math.max(Number(useParam("after")[0]) || 0, 0);
   const end = start + PAGE_ALERTS;
   return (
@@ -195,7 +195,7 @@ const SILENCES: Column<Silence>[] = [
 function Silences({ tenant }: { tenant: string }) {
   return (
     <Card flush>
-      <Loaded query={useAlerts(tenant, false, 5000)}>
+      <Loaded query={useAlerts(tenant, { withoutLogLines: true }, 5000)}>
         {({ silences }) =>
           silences.length ? (
             <Table rows={silences} columns={SILENCES} rowKey={({ meta }) => meta?.id ?? ""} />

@@ -1,4 +1,4 @@
-// One host.
+// All hosts, and one of them.
 import { control } from "../api/client";
 import { useMay } from "../api/rights";
 import { HistoryCharts } from "../charts";
@@ -12,6 +12,8 @@ import { Availability } from "../gen/api_pb";
 import { Detail, ProblemNotice, useInspect } from "./detail";
 import { EVENTS, HOSTS, roleText, TASKS, VOLUMES } from "./listings";
 import { hostStatus } from "./status";
+
+const SEES_USAGE = { action: "ReadMetrics" };
 
 function HostActions({ host: { id, name, its } }: { host: Row<"node"> }) {
   const right = { action: "UpdateNode" };
@@ -68,7 +70,7 @@ function Host({ host }: { host: Row<"node"> }) {
   const { id, name, its } = host;
   const node = useInspect("node", host).data?.nodes[0];
   const system = node?.description;
-  const seesUsage = useMay({ action: "ReadMetrics" });
+  const seesUsage = useMay(SEES_USAGE);
   const facts = {
     Role: roleText(its),
     Address: code(its.address),
@@ -109,6 +111,15 @@ function Host({ host }: { host: Row<"node"> }) {
           events: <List of={EVENTS} filter={{ node: id }} />,
         }}
       />
+    </Page>
+  );
+}
+
+export function HostsView() {
+  const metrics = useMay(SEES_USAGE) && <HistoryCharts kind="host" targets={[]} />;
+  return (
+    <Page title="Hosts">
+      <Tabs tabs={{ list: <List of={HOSTS} />, metrics }} />
     </Page>
   );
 }

@@ -10,8 +10,8 @@ import { List, type Listing } from "../components/table";
 import { AlertsView } from "./alerts";
 import { AppView } from "./app";
 import { DoctorView } from "./doctor";
-import { HostView } from "./host";
-import { APPS, AUDIT, EVENTS, HOSTS, ROUTES, SERVICES, TASKS, VOLUMES } from "./listings";
+import { HostsView, HostView } from "./host";
+import { APPS, AUDIT, EVENTS, ROUTES, SERVICES, TASKS, VOLUMES } from "./listings";
 import { MaintenanceView, RunView } from "./maintenance";
 import { OverviewView } from "./overview";
 import { RolloutsView } from "./rollouts";
@@ -53,7 +53,7 @@ export const SECTIONS: Section[] = [
   { title: "Rollouts", path: "/rollouts", icon: "rollout", shortcut: "u", view: () => <RolloutsView /> },
   { ...listed("Routes", ROUTES), icon: "route", shortcut: "r" },
   { ...listed("Volumes", VOLUMES), icon: "volume", shortcut: "v" },
-  { ...listed("Hosts", HOSTS), icon: "host", shortcut: "h", group: "Cluster" },
+  { title: "Hosts", path: "/hosts", view: () => <HostsView />, icon: "host", shortcut: "h", group: "Cluster" },
   {
     title: "Maintenance",
     path: "/maintenance",

@@ -1,0 +1,30 @@
+"""Finds and presses things on the page by their role and name, as a screen reader would."""
+
+from __future__ import annotations
+
+from playwright.sync_api import Locator, Page, expect
+
+
+def row(within: Page | Locator, text: str) -> Locator:
+    return within.get_by_role("row").filter(has_text=text)
+
+
+def item(page: Page, region: str, text: str) -> Locator:
+    return page.get_by_role("region", name=region).get_by_role("listitem").filter(has_text=text)
+
+
+def button(within: Page | Locator, name: str) -> Locator:
+    return within.get_by_role("button", name=name, exact=True)
+
+
+def follow(within: Page | Locator, name: str) -> None:
+    within.get_by_role("link", name=name, exact=True).first.click()
+
+
+def tab(page: Page, name: str) -> None:
+    follow(page.get_by_role("navigation", name="Tabs"), name)
+
+
+def confirm(page: Page, name: str) -> None:
+    button(page.get_by_role("dialog"), name).click()
+    expect(page.get_by_role("dialog")).to_have_count(0)
