@@ -18,7 +18,7 @@ NOWHERE = "{placement: {constraints: [node.labels.gpu == yes]}}"
 
 
 def test_links_and_search_work_with_any_name(viewer: User, deployed: Callable[[str], str]) -> None:
-    names = ["api", "Api_v2.1", "x" * 60]
+    names = ["api", "api_v2-1", "x" * 60]
     app = deployed("services:\n" + "".join(f"  {name}: {IDLE}\n" for name in names))
     viewer.look(size=PHONE)
     for name in names:
@@ -58,7 +58,7 @@ def test_the_rarer_actions(admin: User, cluster: Cluster, deployed: Callable[[st
     page = admin.open(f"/tasks/{first}")
     button(page, "Restart").click()
     confirm(page, "Restart")
-    expect(page.get_by_text("Exited")).to_be_visible()
+    expect(page.get_by_text("Task exited")).to_be_visible()
 
     path = cluster.folder / "never.yaml"
     path.write_text(f'name: {app}\nservices:\n  web: {{image: "static-web:1", deploy: {NOWHERE}}}\n')

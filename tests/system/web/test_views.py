@@ -316,7 +316,7 @@ def test_a_tenant_sees_its_own_and_the_page_says_when_it_is_offline(
         page.get_by_label("Tenant", exact=True).select_option(tenant)
         expect(page.get_by_text("No apps")).to_be_visible()
         expect(page.get_by_role("link", name="Tasks")).to_have_attribute("href", f"/tasks?tenant={tenant}")
-        page.keyboard.press("Tab")
+        page.get_by_role("heading", level=1).click()
         page.keyboard.type("gs")
         expect(page).to_have_url(f"{viewer.origin}/services?tenant={tenant}")
 

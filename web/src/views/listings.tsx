@@ -185,7 +185,7 @@ export const TASKS: Listing<"task"> = {
         />
       ),
     },
-    { title: "Status", cell: ({ its }) => <Badge status={taskStatus(its)} /> },
+    { title: "Status", cell: (row) => <Badge status={taskStatus(row)} /> },
     { title: "Host", kind: "extra", cell: ({ its }) => hostLink(its.node) || <Nothing /> },
     { title: "Image", kind: "extra", cell: ({ its }) => code(its.image) },
     { title: "Address", kind: "extra", cell: ({ its }) => code(its.address) || <Nothing /> },

@@ -11,7 +11,7 @@ import {
   Rollout_State,
   ServiceKind,
   TaskState,
-  type TaskSummary,
+  
 } from "../gen/api_pb";
 
 export const UNKNOWN: Status = ["idle", "Unknown"];
@@ -69,13 +69,13 @@ export const TASKS: Partial<Record<TaskState, Status>> = {
   [TaskState.LOST]: ["bad", "Lost"],
 };
 
-export function taskStatus(task: TaskSummary): Status {
+export function taskStatus({ its: task, problem }: Row<"task">): Status {
   if (task.state === TaskState.RUNNING) {
     if (task.desired === DesiredState.STOPPED) return ["idle", "Stopping"];
     if (task.health === Health.UNHEALTHY) return ["bad", "Unhealthy"];
     if (!task.ready) return ["warn", "Not ready"];
   }
-  if (task.state === TaskState.EXITED && task.exitCode) return ["warn", `Exited (${task.exitCode})`];
+  if (task.state === TaskState.EXITED && task.exitCode) return [problem ? "warn" : "idle", `Exited (${task.exitCode})`];
   return TASKS[task.state] ?? UNKNOWN;
 }
 

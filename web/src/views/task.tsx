@@ -78,7 +78,7 @@ function Task({ task }: { task: Row<"task"> }) {
         [app, links.app(tenant, app)],
         [its.service, serviceUrl],
       ]}
-      status={taskStatus(its)}
+      status={taskStatus(task)}
       actions={its.state === TaskState.RUNNING && <TaskActions task={task} />}
     >
       <ProblemNotice text={task.problem} />
