@@ -14,8 +14,8 @@ const TYPING_PAUSE_MS = 200;
 export interface Column<Row> {
   title: string;
   cell(row: Row): ComponentChildren;
-  /** "extra" is left out on narrow screens; "tools" has no visible title. */
-  kind?: "extra" | "tools";
+  /** "extra" is left out on narrow screens; with a "when", rows take two lines there; "tools" has no visible title. */
+  kind?: "extra" | "when" | "tools";
 }
 
 export function Table<Row>({

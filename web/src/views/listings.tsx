@@ -267,7 +267,7 @@ export const EVENTS: Listing<"event"> = {
     },
     { title: "Event", cell: ({ its }) => <Badge status={eventStatus(its)} /> },
     { title: "By", kind: "extra", cell: ({ its }) => <Actor actor={its.actor} /> },
-    { title: "When", cell: ({ its }) => <Time unixMs={its.unixMs} /> },
+    { title: "When", kind: "when", cell: ({ its }) => <Time unixMs={its.unixMs} /> },
   ],
 };
 
@@ -287,7 +287,8 @@ export const AUDIT: Listing<"audit"> = {
       title: "Action",
       cell: ({ its, tenant }) => {
         const details = Object.entries(its.details).map(([name, value]) => `${name}=${value}`);
-        const text = `${its.action} ${its.target}${its.count > 1 ? ` (${its.count} times)` : ""}`;
+        const named = its.objects.find(({ id }) => id === its.target);
+        const text = `${its.action} ${named ? fullName(named) : its.target}${its.count > 1 ? ` (${its.count} times)` : ""}`;
         return (
           <Name
             text={text}
@@ -300,6 +301,6 @@ export const AUDIT: Listing<"audit"> = {
     { title: "By", cell: ({ its }) => <Actor actor={its.actor} /> },
     { title: "Outcome", cell: ({ its }) => <Badge status={OUTCOMES[its.outcome] ?? UNKNOWN} /> },
     { title: "From", kind: "extra", cell: ({ its }) => code(its.origin) },
-    { title: "When", cell: ({ its }) => <Time unixMs={its.unixMs} /> },
+    { title: "When", kind: "when", cell: ({ its }) => <Time unixMs={its.unixMs} /> },
   ],
 };

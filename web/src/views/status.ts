@@ -11,7 +11,6 @@ import {
   Rollout_State,
   ServiceKind,
   TaskState,
-  
 } from "../gen/api_pb";
 
 export const UNKNOWN: Status = ["idle", "Unknown"];
