@@ -113,14 +113,18 @@ def test_a_session_has_the_rights_of_its_token_until_that_is_revoked(page):
 
 def test_a_shell_runs_through_the_route(page):
     visitor = Visitor(page)
-    visitor.sign_in(token=token(page, "bert", "developer"))
-    start = ExecStart(task_id=page.cluster.tasks("shop/web")[0]["meta"]["id"], command=["cat"], stdin=True)
+    visitor.sign_in(token=token(page, "boss", "admin"))  # the task mounts folders of its host
+    start = ExecStart(
+        task_id=min(page.cluster.tasks("shop/web"), key=lambda each: each["meta"]["name"])["meta"]["id"],
+        command=["cat"],
+        stdin=True,
+    )
     plain = page.inside(lambda: socket.create_connection((page.lab.address("host-3"), 443)))
     options = {"sock": plain, "ssl": page.trust, "proxy": None, "additional_headers": visitor.headers}
     with connect(f"wss://{NAME}{API}Exec", **options) as shell:
         for each in (ExecInput(start=start), ExecInput(stdin=b"hello")):
             shell.send(each.SerializeToString())
-        assert ExecOutput.FromString(shell.recv(60)).stdout == b"hello"
+        assert shell.recv(60) == ExecOutput(stdout=b"hello").SerializeToString()
         assert visitor.ask("/auth/signout", "").status == 204
         assert json.loads(shell.recv(60))["error"]["code"] == "unauthenticated"
 
