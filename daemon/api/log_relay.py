@@ -6,7 +6,6 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 import grpc
@@ -82,12 +81,18 @@ class LogRelay:
             over = {task.meta.id for task in tasks if ended(task)}
             await self._merge(tasks)
             following |= over
+
+        async def follow(task: objects.Task, task_status: trio.TaskStatus[None]) -> None:
+            task_status.started()
+            await self._log(task, tail_lines, self._pass_on, follow=True)
+
         async with trio.open_nursery() as nursery:
             while True:
-                for task in tasks:
+                # Where the caller's streams do not suffice for all, those go first of which nothing was shown yet.
+                for task in sorted(tasks, key=lambda each: each.meta.id in self._places):
                     if task.meta.id not in following:
                         following.add(task.meta.id)
-                        nursery.start_soon(partial(self._log, task, tail_lines, self._pass_on, follow=True))
+                        await nursery.start(follow, task)
                 if 0 < self._request.until_unix_ms < clock.unix_ms():
                     return
                 await trio.sleep(FOLLOW_LOOK_S)
