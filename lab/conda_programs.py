@@ -1,0 +1,39 @@
+"""Programs that Debian does not have: the user's own, or conda-forge's. Nothing on the machine is installed."""
+
+from __future__ import annotations
+
+import fcntl
+import shutil
+import subprocess
+from pathlib import Path
+
+from lab.layout import CACHE, LabError
+
+_DOWNLOAD_TIMEOUT_SECONDS = 300
+
+
+def program(name: str) -> Path:
+    """From PATH, or else from the package `name`, which is kept in CACHE. Raises LabError."""
+    if own := shutil.which(name):
+        return Path(own)
+    folder = CACHE / "conda" / name
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    with (folder.parent / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / ".complete").exists():
+            _fetch(name, folder)
+            (folder / ".complete").touch()
+    return folder / "bin" / name
+
+
+def _fetch(name: str, folder: Path) -> None:
+    if not shutil.which("micromamba"):
+        raise LabError(f"put {name} on PATH, or install micromamba, which fetches it from conda-forge")
+    shutil.rmtree(folder, ignore_errors=True)
+    command = ["micromamba", "create", "-qy", "-p", str(folder), "--override-channels", "-c", "conda-forge", name]
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=_DOWNLOAD_TIMEOUT_SECONDS, check=False)
+    except subprocess.TimeoutExpired:
+        raise LabError(f"fetching {name} took longer than {_DOWNLOAD_TIMEOUT_SECONDS} s") from None
+    if done.returncode:
+        raise LabError(f"micromamba cannot fetch {name}: {done.stderr.strip()[-800:]}")
