@@ -52,6 +52,7 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
 from spec.http.files import all_files
+from spec.http.level import has_new_keys
 from spec.kinds import Pairs
 from spec.problems import At, Findings
 from spec.volumes.options import settle_volume_options
@@ -303,7 +304,7 @@ class _Deploy:
             self.builder.needs(MONITORING_LEVEL)
         if any(map(has_hostname_template, self.app.services.values())):
             self.builder.needs(DATA_LEVEL)
-        if any(spec.HasField("metrics") for spec in self.app.services.values()):
+        if any(spec.HasField("metrics") or has_new_keys(spec.http) for spec in self.app.services.values()):
             self.builder.needs(MONITORING_LEVEL)
         known = {service.meta.name: service for service in self.store.table(objects.Service).by("app", self.key)}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
