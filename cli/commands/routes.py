@@ -46,10 +46,15 @@ def test(options: argparse.Namespace) -> int:
     listed, names = _routes(options, host), names_covering(host)
     every = listed.routes
     views = next(filter(None, ([view for view in every if view.host == name] for name in names)), [])
+    tcp = _tcp_route(every, views, names, url.scheme)
+    views = [view for view in views if not view.route.HasField("tcp")]
     skipped: list[dict[str, str]] = []
     taken, outcome = None, f"404: no route of {views[0].host} matches" if views else "404: no route has this host name"
     if listed.served_by_others:
         views, outcome = [], "not one of your routes: this host name belongs to another tenant or app"
+    elif tcp is not None:
+        views, taken = [], tcp
+        outcome = f"TCP to {_action(tcp)}" if url.scheme == "https" else "redirect 308 to HTTPS"
     elif url.scheme == "https" and not any(view.tls and view.host in names for view in every):
         views, outcome = [], "no connection: no route has tls for this host name"
     elif refuses_ambiguous_paths([view.route for view in views]) and re.fullmatch(AMBIGUOUS_PATH, url.path):
@@ -65,6 +70,17 @@ def test(options: argparse.Namespace) -> int:
     else:
         _print_test(taken, outcome, skipped)
     return EXIT_OK if taken is not None else EXIT_FOUND_BROKEN
+
+
+def _tcp_route(
+    every: Sequence[http.RouteView], own: Sequence[http.RouteView], names: Sequence[str], scheme: str
+) -> http.RouteView | None:
+    """That takes the connection or, over plain HTTP, redirects. `own`: the routes of the most specific name."""
+    if scheme == "http":
+        first = own[0] if len(own) == 1 else None
+    else:
+        first = next((view for name in names for view in every if view.host == name and view.tls), None)
+    return first if first is not None and first.route.HasField("tcp") else None
 
 
 def _print_test(taken: http.RouteView | None, outcome: str, skipped: Sequence[dict[str, str]]) -> None:

@@ -10,6 +10,7 @@ from proto import http_pb2 as http
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import whole
+from spec.http.backends import passes_through
 from spec.http.matching import names_covering
 from spec.http.routes import forwards
 from spec.tenants import domain_owners
@@ -21,8 +22,10 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
     table = shown if store is whole(store) else _table(whole(store))
     for host, entries in shown.items():
         name = certified_as(table, host)
-        tls, issued = tls_of(table.get(name, ())), whole(store).table(http.Certificate).unique("name", name)
+        of_http = tls_of(table.get(name, ()))
+        issued = whole(store).table(http.Certificate).unique("name", name or host)
         for entry in entries:
+            tls = entry.route.tls if entry.route.HasField("tcp") and entry.route.HasField("tls") else of_http
             view = http.RouteView(
                 name=names.shown(entry.name), host=host, route=entry.route, tenant=entry.service.tenant
             )
@@ -30,6 +33,8 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
             view.route.ClearField("hosts")
             if any(each.weight and not each.addresses for each in view.backends):
                 view.problem = "no ready task"
+            if passes_through(entry.route):
+                view.tls = "passthrough"
             if tls is not None:
                 view.tls = tls.issuer or "secret"
             if tls is not None and tls.issuer:

@@ -29,7 +29,7 @@ from proto.http_pb2 import Http, Route
 from raft.store import Store
 from raft.view import whole
 from spec.app import DEFAULT_TENANT
-from spec.http.files import all_files, check_contents, files_of_route, proxy_files
+from spec.http.files import all_files, check_authorities, check_contents, files_of_route, proxy_files
 from spec.http.service import hosts_of, route_name
 from spec.problems import At, Findings
 from spec.words import bytes_text
@@ -141,6 +141,7 @@ def first_problem(services: list[objects.Frontend], contents: Mapping[str, bytes
         findings = Findings()
         for service in services:
             service.http.ClearField("routes")
+            check_authorities(service.http, lambda file: contents.get(file.file_id), At(findings))
         for service, route in chosen:
             service.http.routes.append(route)
             check_contents(route, lambda file: contents.get(file.file_id), At(findings))

@@ -61,7 +61,7 @@ class Domains:
             return False
         path = route.exact_path or route.path
         prefixes = [each.path.rstrip("/") for each in own if _is_plain_prefix(each) and _is_below(path, each.path)]
-        if route.path_pattern or not prefixes:
+        if route.path_pattern or route.HasField("tcp") or not prefixes:
             return True
         # Below its own prefix it may add routes, unless the other app has a more specific one there.
         longest = max(prefixes, key=len)
@@ -116,7 +116,8 @@ def _by_host(services: Iterable[objects.Service]) -> ByHost:
 
 
 def _is_plain_prefix(route: Route) -> bool:
-    return not (route.exact_path or route.path_pattern or route.methods or route.headers or route.query)
+    narrowed = route.exact_path or route.path_pattern or route.methods or route.headers or route.query
+    return not narrowed and not route.HasField("tcp")
 
 
 def _is_below(path: str, prefix: str) -> bool:

@@ -24,6 +24,7 @@ from spec.http.service import (
     PROXY_PROGRAM,
     WEB_PAGE_APP,
     hosts_of,
+    https_conflict,
     route_name,
     tls_source,
 )
@@ -124,6 +125,7 @@ def _check_hosts(store: Store) -> None:
 def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequence[objects.Service]) -> None:
     matches: dict[tuple[object, ...], str] = {}
     sources: dict[str, tuple[str, ...]] = {}
+    uses: dict[str, bool] = {}
     foreign: set[str] = set()
     granted: set[str] = set()  # names of other tenants, where a grant decides and not who came first
     domains, isolated = Domains(store, tenant, app), isolated_tenants(store)
@@ -132,6 +134,8 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
         for route in other.spec.http.routes:
             matches.update({(host, *match_of(route)): name for host in hosts_of(route)})
             sources.update(dict.fromkeys(route.hosts if route.HasField("tls") else (), tls_source(route)))
+            for host in route.hosts:
+                https_conflict(uses, route, host)
             if other.meta.tenant != tenant:
                 (foreign if isolated.isdisjoint((tenant, other.meta.tenant)) else granted).update(hosts_of(route))
     of_page = {host for each in others if each.app == WEB_PAGE_APP for host in each.spec.http.routes[0].hosts}
@@ -148,6 +152,8 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
                     raise Refused(f"{where}: another tenant has routes for {host}", Kind.CONFLICT)
                 if (owner := matches.setdefault((host, *match_of(route)), service)) != service:
                     raise Refused(f"{where} takes the same requests for {host} as a route of {owner}", Kind.CONFLICT)
+                if problem := https_conflict(uses, route, host):
+                    raise Refused(f"{where}: {problem}", Kind.CONFLICT)
                 if route.HasField("tls") and sources.get(host, tls_source(route)) != tls_source(route):
                     raise Refused(f"{where}: another service has set tls for {host}; leave it out here", Kind.CONFLICT)
     if len(matches) > ROUTES_MAX:

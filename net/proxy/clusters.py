@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Sequence
 
 from net.model import COUNTER_PORT, MESH_IN_PORT
+from net.proxy.backend_tls import transport_to
 from net.proxy.model import INGRESS, full_name, mesh_port, spiffe_id
 from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import Json, extension, seconds, socket_address, some, typed
 from net.proxy.web_page import WEB_PAGE
-from proto.http_pb2 import Http
+from proto.http_pb2 import Http, Route, RouteBackend, RouteMirror
 from proto.objects_pb2 import Endpoint, Frontend
+from spec.http.backends import Speaks, speaks
 from spec.rollout import MILLION
 
 CONNECT_MS_MAX = 2_000  # a lost first packet is sent again after one second
@@ -21,27 +24,62 @@ REQUESTS_MAX = 10_000
 RETRIES_ALWAYS = 32  # at once, whatever the budget
 CANARY, ADDRESS = "canary", "address"  # metadata of endpoints, and of requests that choose
 COUNTERS = "counters"
+TCP_BUFFER_BYTES_MAX = 256 << 10
+# Finds a peer that is gone, and keeps a silent connection in the tables of NAT gateways. In seconds.
+KEEPALIVE = {"keepalive_time": 60, "keepalive_interval": 15, "keepalive_probes": 8}
+Way = Route | RouteBackend | RouteMirror
 _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
 
-def cluster_of(parts: Parts, target: Frontend, port: int = 0, caller: Frontend | None = None) -> str:
-    """The name of the cluster with the ready tasks of `target`. `caller` None: for the ingress. Raises Lacking."""
+def cluster_of(
+    parts: Parts, target: Frontend, port: int = 0, caller: Frontend | None = None, way: Way | None = None
+) -> str:
+    """The name of the cluster with the ready tasks of `target`. `caller` None: for the ingress. `way` may name another
+    protocol than the service. Raises Lacking."""
     http, port = target.http, port or target.http.port
     if not port:
         raise Lacking  # a rollback took it away
     name = f"{full_name(caller) if caller is not None else INGRESS}>{full_name(target)}/{port}"
+    meshed, spoken = port == mesh_port(target), speaks(http, way)
+    if not meshed and spoken != speaks(http):
+        tls = spoken.tls.SerializeToString(deterministic=True) if spoken.tls is not None else b""
+        name += f"/h{1 + spoken.http2}-{hashlib.sha256(tls).hexdigest()[:16]}"
     if name not in parts.clusters:
-        meshed = port == mesh_port(target)
         secured = meshed or target.service_id == WEB_PAGE  # tokens and cookies cross the network
         subsets = {"fallback_policy": "ANY_ENDPOINT", "subset_selectors": [{"keys": [CANARY]}]}
         parts.clusters[name] = {
-            **(_through_mesh(parts, name, target, caller) if secured else _plain(name, http)),
-            "lb_policy": Http.Balance.Name(http.balance).removeprefix("BALANCE_"),
-            "load_assignment": _assignment(parts, name, target, MESH_IN_PORT if meshed else port),
-            "outlier_detection": _outliers(http),
+            **(_through_mesh(parts, name, target, caller) if secured else _direct(parts, name, target, spoken)),
+            **_balanced(parts, name, target, MESH_IN_PORT if meshed else port),
             **some(lb_subset_config=http.canary_header and subsets),
         }
     return name
+
+
+def tcp_cluster(parts: Parts, name: str, target: Frontend, port: int) -> Json:
+    return typed(
+        "config.cluster.v3.Cluster",
+        name=name,
+        connect_timeout=seconds(CONNECT_MS_MAX),
+        circuit_breakers=_breakers(target.http),
+        upstream_connection_options={"tcp_keepalive": KEEPALIVE},
+        per_connection_buffer_limit_bytes=TCP_BUFFER_BYTES_MAX,
+        **_balanced(parts, name, target, port),
+    )
+
+
+def _balanced(parts: Parts, name: str, target: Frontend, port: int) -> Json:
+    return {
+        "lb_policy": Http.Balance.Name(target.http.balance).removeprefix("BALANCE_"),
+        "load_assignment": _assignment(parts, name, target, port),
+        "outlier_detection": _outliers(target.http),
+    }
+
+
+def _direct(parts: Parts, name: str, target: Frontend, spoken: Speaks) -> Json:
+    made = _plain(name, target.http, http2=spoken.http2)
+    if spoken.tls is not None:
+        made["transport_socket"] = transport_to(parts, target, spoken.tls, ["h2" if spoken.http2 else "http/1.1"])
+    return made
 
 
 def addressed_task(parts: Parts, target: Frontend, caller: Frontend) -> str:
@@ -86,10 +124,11 @@ def counters(parts: Parts) -> str:
     return COUNTERS
 
 
-def _plain(name: str, http: Http, idle_ms: int = 0) -> Json:
+def _plain(name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -> Json:
+    http2 = http.http2 if http2 is None else http2
     options = typed(
         _OPTIONS,
-        explicit_http_config={"http2_protocol_options" if http.http2 else "http_protocol_options": {}},
+        explicit_http_config={"http2_protocol_options" if http2 else "http_protocol_options": {}},
         common_http_protocol_options=some(
             idle_timeout=seconds(idle_ms or http.connection_idle_ms or IDLE_MS),
             max_requests_per_connection=http.connection_requests_max,

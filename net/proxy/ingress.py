@@ -6,11 +6,13 @@ import contextlib
 from collections.abc import Mapping, Sequence
 
 from net.proxy import routes
+from net.proxy.clusters import KEEPALIVE
 from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
 from net.proxy.model import INGRESS, SecretName
 from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import CLIENT_ADDRESS, Json, answer, extension, header, header_is
-from net.proxy.table import Entry, certified_as, tls_of, withheld_names
+from net.proxy.table import Entry, certified_as, tcp_of, tls_of, withheld_names
+from net.proxy.tcp import MISDIRECTED, tcp_chains
 from proto import http_pb2 as http
 from spec.http.matching import refuses_ambiguous_paths
 from spec.http.service import HTTP_PORT, HTTPS_PORT
@@ -45,6 +47,10 @@ def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], 
         for each in filter(None, map(parts.desired.certificates.get, names))
         if each.key_authorization and each.challenge == http.CHALLENGE_KIND_HTTP
     ]
+    if tcp := tcp_of(entries):
+        listed.append(MISDIRECTED)
+        if not (entries := entries[1:]):
+            listed.append({"name": tcp.name, "match": routes.EVERY_PATH, **_TO_HTTPS})
     if refuses_ambiguous_paths([each.route for each in entries]):
         listed.append(routes.REFUSE_AMBIGUOUS)
     for entry in entries:
@@ -69,11 +75,16 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
                 context = parts.certificate(host, *_certificate(parts, host, tls))
                 secure.append(chain | tls_for(host, context | {"alpn_protocols": ["h2", "http/1.1"]}))
                 quic.append(quic_chain | _quic_for(host, context))
+    served = {name for each in secure for name in each["filter_chain_match"]["server_names"]}
+    secure += tcp_chains(
+        parts, table, served, lambda host, tls: parts.certificate(host, *_certificate(parts, host, tls))
+    )
     secure += [_challenge(parts, host, pem) for host, pem in sorted(parts.desired.challenges.items())]
     first = [extension("filters.listener.proxy_protocol.v3.ProxyProtocol")] if settings.proxy_protocol else []
     made = [listener("http", settings.addresses, HTTP_PORT, [chain], listener_filters=first)]
     if secure:
         made.append(listener("https", settings.addresses, HTTPS_PORT, secure, listener_filters=[*first, TLS_INSPECTOR]))
+        made[-1]["tcp_keepalive"] = KEEPALIVE
     if quic and not settings.proxy_protocol:
         made.append(
             listener("quic", settings.addresses, HTTPS_PORT, quic, "UDP", udp_listener_config={"quic_options": {}})

@@ -120,7 +120,7 @@ def _forward(parts: Parts, entry: Entry, targets: Sequence[Frontend], caller: Fr
     route = entry.route
     weighted = [
         {
-            "name": cluster_of(parts, target, each.port),
+            "name": cluster_of(parts, target, each.port, way=each),
             "weight": each.weight,
             **_changes("request", each.request_headers),
         }
@@ -129,14 +129,14 @@ def _forward(parts: Parts, entry: Entry, targets: Sequence[Frontend], caller: Fr
     ]
     mirrors = [
         {
-            "cluster": cluster_of(parts, parts.sibling(entry.service, each.service), each.port),
+            "cluster": cluster_of(parts, parts.sibling(entry.service, each.service), each.port, way=each),
             "runtime_fraction": {"default_value": syntax.share(each.share_millionths)},
             "disable_shadow_host_suffix_append": True,
         }
         for each in route.mirrors
     ]
     return _new_path(route, route.rewrite) | some(
-        cluster=not weighted and cluster_of(parts, entry.service, route.port, caller),
+        cluster=not weighted and cluster_of(parts, entry.service, route.port, caller, route),
         weighted_clusters=some(clusters=weighted),
         request_mirror_policies=mirrors,
         host_rewrite_literal=route.rewrite.host,

@@ -40,12 +40,19 @@ def route_table(services: Iterable[Frontend]) -> dict[str, list[Entry]]:
 
 
 def tls_of(entries: Sequence[Entry]) -> RouteTls | None:
-    """Of a host name."""
-    return next((each.route.tls for each in entries if each.route.HasField("tls")), None)
+    """Of the HTTP routes of a host name."""
+    return None if tcp_of(entries) else next((each.route.tls for each in entries if each.route.HasField("tls")), None)
+
+
+def tcp_of(entries: Sequence[Entry]) -> Entry | None:
+    """The TCP route of a host name. It has the HTTPS port; any other routes serve plain HTTP."""
+    return entries[0] if entries and entries[0].route.HasField("tcp") else None
 
 
 def certified_as(table: Mapping[str, Sequence[Entry]], host: str) -> str:
     """The name whose certificate a host name is served with: itself, or a wildcard. Empty where there is none."""
+    if tcp_of(table[host]):
+        return ""
     names = (host,) if host.startswith("*") else (host, f"*.{host.partition('.')[2]}")
     own = {each.service.tenant for each in table[host]}
     secured = (name for name in names if tls_of(table.get(name, ())) is not None)

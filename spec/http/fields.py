@@ -12,6 +12,13 @@ from spec.problems import At
 from spec.table import Field, Table, value_of
 
 TOKEN = r"[A-Za-z0-9!#$&'*+.^_`|~-]+"  # noqa: S105 - RFC 9110, section 5.6.2, without %
+LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
+NAME = rf"{LABEL}(?:\.{LABEL})*"
+
+
+class HostName(Text):
+    def parse(self, value: Any) -> str:
+        return text_of(value).strip().lower().removesuffix(".")
 
 
 class Checked(Table):

@@ -13,7 +13,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from google.protobuf.message import DecodeError
 
 from proto import objects_pb2 as objects
-from proto.http_pb2 import Http, Route
+from proto.http_pb2 import Http, Route, RouteBackend, RouteMirror
 from spec.encodings import decoded
 from spec.problems import At
 
@@ -25,10 +25,17 @@ _PEM = re.compile(r"-----BEGIN ([A-Z ]+)-----[^-]+-----END \1-----")
 def files_of_route(route: Route) -> list[objects.FileMount]:
     """Without its certificate, which belongs to the host name."""
     files = [route.basic_auth, route.jwt_auth.keys, route.respond.page, route.transcode.descriptors]
+    files += [each.backend_tls.ca for each in _ways(route)]
     return [each for each in (*files, *(page.page for page in route.error_pages)) if each.name]
 
 
+def _ways(route: Route) -> list[Route | RouteBackend | RouteMirror]:
+    return [route, *route.backends, *route.mirrors]
+
+
 def proxy_files(http: Http) -> Iterator[objects.FileMount]:
+    if http.backend_tls.ca.name:
+        yield http.backend_tls.ca
     for route in http.routes:
         yield from files_of_route(route)
         yield from (each for each in (route.tls.certificate, route.tls.key) if each.name)
@@ -79,6 +86,10 @@ def check_contents(route: Route, content_of: ContentOf, at: At) -> None:
         (at["respond"], _check_page, [route.respond.page]),
         *((at["error_pages"][index], _check_page, [each.page]) for index, each in enumerate(route.error_pages)),
     ]
+    check_authorities(route, content_of, at)
+    for key in ("backends", "mirrors"):
+        for index, each in enumerate(getattr(route, key)):
+            check_authorities(each, content_of, at[key][index])
     for place, check, files in checks:
         contents = [content_of(each) for each in files if each.name]
         if contents and all(contents):
@@ -86,6 +97,24 @@ def check_contents(route: Route, content_of: ContentOf, at: At) -> None:
                 check(*contents)
             except ValueError as error:
                 place.refuse(f"{files[0].name}: {error}")
+
+
+def check_authorities(way: Http | Route | RouteBackend | RouteMirror, content_of: ContentOf, at: At) -> None:
+    """Those of its `backend_tls`."""
+    file = way.backend_tls.ca
+    if not file.name or (content := content_of(file)) is None:
+        return
+    from cryptography import x509  # slow to load
+
+    try:
+        x509.load_pem_x509_certificates(authorities_in(content).encode())
+    except ValueError:
+        at["backend_tls"]["ca"].refuse(f"{file.name}: is not a list of certificates in PEM")
+
+
+def authorities_in(content: bytes) -> str:
+    """Its certificates in PEM, and nothing else. Raises ValueError."""
+    return "".join(f"{each[0]}\n" for each in _PEM.finditer(text_in(content)) if each[1] == "CERTIFICATE")
 
 
 def _check_page(content: bytes) -> None:

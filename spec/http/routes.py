@@ -9,7 +9,22 @@ from typing import Any
 
 from spec import words
 from spec.http.auth import AUTH
-from spec.http.fields import CONFIG, HEADER, HEADERS, PATH, PORT, SECRET, SERVICE, TOKEN, Checked, not_empty
+from spec.http.backends import OF_BACKEND, OF_ROUTE, TCP, check_tcp
+from spec.http.fields import (
+    CONFIG,
+    HEADER,
+    HEADERS,
+    LABEL,
+    NAME,
+    PATH,
+    PORT,
+    SECRET,
+    SERVICE,
+    TOKEN,
+    Checked,
+    HostName,
+    not_empty,
+)
 from spec.kinds import Choice, Duration, Flag, Integer, Pairs, Scaled, Size, Text, Texts, one_of, read_by, text_of
 from spec.problems import At
 from spec.rollout import MILLION, share_millionths
@@ -18,14 +33,7 @@ from spec.table import Field, Part, Parts, Table
 CLUSTER_ISSUER, LETS_ENCRYPT = "cluster", "letsencrypt"
 PATTERN_CHARACTERS_MAX = 512
 DAY_MS = 86_400_000
-_LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
-_NAME = rf"{_LABEL}(?:\.{_LABEL})*"
 _NOT_IN_RE2 = re.compile(r"(?<!\\)(?:\(\?<?[=!]|\(\?P=|\\[1-9])")
-
-
-class _HostName(Text):
-    def parse(self, value: Any) -> str:
-        return text_of(value).strip().lower().removesuffix(".")
 
 
 class _Method(Text):
@@ -61,7 +69,7 @@ _CHANGES = Part(
     )
 )
 _URL = (
-    Field("host", "host", _HostName(_NAME, "example.com", what="a host name", characters_max=253), "New host name"),
+    Field("host", "host", HostName(NAME, "example.com", what="a host name", characters_max=253), "New host name"),
     Field("path", "path", PATH, "New path"),
     Field("prefix", "prefix", PATH, "Replaces the part that `path` of the route matched"),
 )
@@ -85,7 +93,7 @@ def _check_rate(limit: Any, at: At) -> None:
 
 
 _TLS = Checked(
-    Field("issuer", "issuer", Text(_LABEL, what="a name"), "`letsencrypt`, `cluster`, or the name of an issuer"),
+    Field("issuer", "issuer", Text(LABEL, what="a name"), "`letsencrypt`, `cluster`, or the name of an issuer"),
     Field("certificate", "certificate", SECRET, "Secret with the chain in PEM"),
     Field("key", "key", SECRET, "Secret with the key, unless it is in `certificate`"),
     apart=(("issuer", "certificate"), ("issuer", "key")),
@@ -93,11 +101,12 @@ _TLS = Checked(
 )
 _BACKEND = Checked(
     *SERVICE,
+    *OF_BACKEND,
     Field("weight", "weight", Integer(0, MILLION), "Relative share of the requests; default: 1"),
     Field("request_headers", "request_headers", _CHANGES, "Header changes for this backend"),
     needs=("service",),
 )
-_MIRROR = Checked(*SERVICE, Field("share", "share_millionths", SHARE, "Default: 100%"), needs=("service",))
+_MIRROR = Checked(*SERVICE, *OF_BACKEND, Field("share", "share_millionths", SHARE, "Default: 100%"), needs=("service",))
 _REDIRECT = Checked(
     Field("scheme", "scheme", Choice({"http": "http", "https": "https"}), "`http` or `https`"),
     *_URL,
@@ -134,7 +143,7 @@ _RATE = Checked(
     rule=_check_rate,
 )
 _ORIGIN = Text(
-    rf"\*|https?://(?:\*\.)?{_NAME}(?::[0-9]{{1,5}})?", "https://example.com", what="an origin", rule=not_empty
+    rf"\*|https?://(?:\*\.)?{NAME}(?::[0-9]{{1,5}})?", "https://example.com", what="an origin", rule=not_empty
 )
 _CORS = Checked(
     Field("origins", "origins", Texts(_ORIGIN, count_max=64), "Such as `https://*.example.com`, or `*`"),
@@ -175,7 +184,7 @@ CALLS = (
 MATCHING = ("hosts", "host", "path", "exact_path", "path_pattern", "methods", "headers", "query")
 OF_FORWARDING = (
     *("port", "backends", "mirrors", "rewrite", "request_headers", "timeout", "idle_timeout", "retries"),
-    *("grpc_web", "transcode"),
+    *("protocol", "backend_tls", "grpc_web", "transcode"),
 )
 
 
@@ -185,6 +194,7 @@ def forwards(route: Any) -> bool:
 
 
 def _check_route(route: Any, at: At) -> None:
+    check_tcp(ROUTE, route, at)
     for key in () if forwards(route) else ROUTE.given(route, OF_FORWARDING):
         at[key].refuse("has no effect with redirect or respond")
     if route.HasField("redirect") and not _REDIRECT.given(
@@ -202,15 +212,15 @@ def _check_route(route: Any, at: At) -> None:
         at["tls"].refuse("needs host names, not addresses")
 
 
-_HOST = _HostName(
-    rf"(?:\*\.)?{_NAME}",
+_HOST = HostName(
+    rf"(?:\*\.)?{NAME}",
     "example.com or *.example.com (other scripts as xn--...)",
     what="a host name",
     characters_max=253,
     rule=_host_problem,
 )
 ROUTE: Checked = Checked(
-    Field("name", "name", Text(_LABEL, "api", what="a name"), "Name in lists and metrics; default: its number"),
+    Field("name", "name", Text(LABEL, "api", what="a name"), "Name in lists and metrics; default: its number"),
     Field(
         "hosts",
         "hosts",
@@ -246,6 +256,8 @@ ROUTE: Checked = Checked(
     ),
     Field("allow_http", "allow_http", Flag(), "Do not redirect HTTP to HTTPS"),
     Field("port", "port", PORT, "Another port of the service"),
+    *OF_ROUTE,
+    TCP,
     Field(
         "backends",
         "backends",
@@ -269,6 +281,7 @@ ROUTE: Checked = Checked(
     apart=(
         ("path", "exact_path", "path_pattern"),
         ("redirect", "respond"),
+        *(("backends", key) for key in ("protocol", "backend_tls")),
         ("port", "backends"),
         ("auth.basic", "auth.jwt"),
     ),
@@ -281,17 +294,19 @@ def match_of(route: Any) -> tuple[object, ...]:
     """Two routes of a host name that agree in this take the same requests."""
     headers = frozenset((name.lower(), value) for name, value in route.headers.items())
     path = (route.path.rstrip("/"), route.exact_path, route.path_pattern)
-    return (*path, frozenset(route.methods), headers, frozenset(route.query.items()))
+    return (*path, frozenset(route.methods), headers, frozenset(route.query.items()), route.HasField("tcp"))
 
 
 def precedence(route: Any) -> tuple[int, ...]:
     """Of the routes of a host name, the lowest is tried first."""
-    path = (not route.exact_path, not route.path_pattern, -len(route.path.rstrip("/")))
+    path = (not route.HasField("tcp"), not route.exact_path, not route.path_pattern, -len(route.path.rstrip("/")))
     return (*path, not route.methods, -len(route.headers), -len(route.query))
 
 
 def match_text(route: Any) -> str:
     """ "GET /api x-version=2" """
+    if route.HasField("tcp"):
+        return "TCP"
     path = (
         f"={route.exact_path}" if route.exact_path else f"~{route.path_pattern}" if route.path_pattern else route.path
     )

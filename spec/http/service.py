@@ -7,8 +7,9 @@ from typing import Any
 
 from proto import control_pb2 as control
 from proto.http_pb2 import Http, Route
+from spec.http.backends import OF_SERVICE, speaks
 from spec.http.fields import HEADER, PATH, PORT, TOKEN, Checked
-from spec.http.files import check_contents
+from spec.http.files import check_authorities, check_contents
 from spec.http.routes import CALLS, METHODS, ROUTE, SHARE, TIME, forwards, match_of, match_text
 from spec.kinds import Choice, Flag, Integer, Own, Text, Texts
 from spec.problems import At, Path
@@ -59,6 +60,8 @@ def _check_http(http: Http, at: At) -> None:
         at["hash_by"].refuse("has no effect without balance: ring-hash or maglev")
     if not http.port and http.mesh.ListFields():
         at["mesh"].refuse("has no effect on calls without http.port; to only call others, write mesh: true")
+    if http.port and http.HasField("mesh") and http.HasField("backend_tls"):
+        at["backend_tls"].refuse("cannot be combined with mesh, which reads the calls and encrypts them itself")
     if not http.port and not http.routes and not http.HasField("mesh"):
         at.refuse("needs port, routes or mesh")
 
@@ -82,7 +85,7 @@ def _imported(*types: str) -> Own:
 
 TABLE = Checked(
     Field("port", "port", PORT, "Port on which the tasks serve HTTP. Only a change of this key replaces them"),
-    Field("protocol", "http2", Choice({"http": False, "h2c": True, "grpc": True}), "`http` (default), `h2c` or `grpc`"),
+    *OF_SERVICE,
     Field(
         "routes",
         "routes",
@@ -134,6 +137,14 @@ def tls_source(route: Route) -> tuple[str, ...]:
     return (route.tls.issuer, route.tls.certificate.name, route.tls.key.name)
 
 
+def https_conflict(uses: dict[str, bool], route: Route, host: str) -> str:
+    """A host name has either HTTPS or a TCP route. `uses`: whether it is the latter, by name; this adds to it."""
+    tcp = route.HasField("tcp")
+    if (tcp or route.HasField("tls")) and uses.setdefault(host, tcp) != tcp:
+        return f"{host} cannot have both a TCP route and an HTTP route with tls"
+    return ""
+
+
 def targets_of(route: Route, own: str) -> Iterator[tuple[Path, str, int]]:
     """(key, service, port or 0) of everything that the route sends requests to."""
     if forwards(route) and not route.backends:
@@ -157,6 +168,7 @@ def _check_in_app(whole: Any, at: At) -> None:
                 at["mesh"]["allow"][index].refuse(f"names {name!r}, which is not a service of the app with mesh")
     contents = {(file.kind, file.name): file.content for file in whole.app.files}
     names: set[str] = set()
+    check_authorities(http, lambda file: contents.get((file.kind, file.name)), at)
     for index, route in enumerate(http.routes[:ROUTES_MAX]):
         place = at["routes"][index]
         if (name := route_name(route, index)) in names:
@@ -173,21 +185,63 @@ def _check_targets(whole: Any, route: Route, at: At) -> None:
             at.below(key).refuse(f"names {name!r}, which is not a service of the app with a network")
         elif not port and not other.http.port:
             at.below(key).refuse(f"needs a port: set x-fairway.http.port of {name}")
-        elif (route.grpc_web or route.HasField("transcode")) and "auth" not in key and not other.http.http2:
-            at.below(key).refuse(f"translates to gRPC: set x-fairway.http.protocol of {name} to grpc")
+        elif "auth" not in key:
+            way = getattr(route, str(key[0]))[key[1]] if key else route
+            if problem := _protocol_problem(route, way, name, other.http):
+                at.below(key).refuse(problem)
+
+
+def _protocol_problem(route: Route, way: Any, name: str, http: Http) -> str:
+    if (route.grpc_web or route.HasField("transcode")) and not speaks(http, way).http2:
+        return f"translates to gRPC: set x-fairway.http.protocol of {name} to grpc"
+    if http.HasField("mesh") and way.port in (0, http.port):
+        if route.HasField("tcp"):
+            return f"is a TCP route to port {http.port} of {name}, which only HTTP through the mesh reaches"
+        if speaks(http, way) != speaks(http):
+            return f"reaches port {http.port} of {name} through the mesh, by the protocol that {name} itself names"
+    return ""
+
+
+def _ports_of(app: control.AppSpec, route: Route, own: str) -> set[tuple[str, int]]:
+    """(service, port) of the tasks that get what it passes on."""
+    targets = ((name, port) for key, name, port in targets_of(route, own) if "auth" not in key and name in app.services)
+    return {(name, port or app.services[name].http.port) for name, port in targets}
+
+
+def _check_no_way_around(app: control.AppSpec, at: At) -> None:
+    """Through a TCP route, a client could send the headers in which the proxy says who has logged in."""
+    routes = [
+        (name, index, route)
+        for name in sorted(app.services)
+        for index, route in enumerate(app.services[name].http.routes[:ROUTES_MAX])
+    ]
+    guarded = {port for name, _, route in routes if _has_auth(route) for port in _ports_of(app, route, name)}
+    for name, index, route in routes:
+        for other, port in sorted(guarded & _ports_of(app, route, name)) if route.HasField("tcp") else ():
+            at[name]["x-fairway"]["http"]["routes"][index]["tcp"].refuse(
+                f"would let clients past the auth of another route to port {port} of {other}"
+            )
+
+
+def _has_auth(route: Route) -> bool:
+    return route.HasField("basic_auth") or route.HasField("jwt_auth") or route.HasField("external_auth")
 
 
 def check_routes_together(app: control.AppSpec, at: At) -> None:
     """No route hides another, a host name has one certificate, and the proxy's ports are not published."""
     matches: dict[tuple[object, ...], str] = {}
     sources: dict[str, tuple[str, ...]] = {}
+    uses: dict[str, bool] = {}
+    _check_no_way_around(app, at)
     for name in sorted(app.services):
         for index, route in enumerate(app.services[name].http.routes[:ROUTES_MAX]):
             place, own = at[name]["x-fairway"]["http"]["routes"][index], f"{name}/{route_name(route, index)}"
             for host in hosts_of(route):
                 if (other := matches.setdefault((host, *match_of(route)), own)) != own:
                     place.refuse(f"takes the same requests for {host} as route {other}")
-                if route.HasField("tls") and sources.setdefault(host, tls_source(route)) != tls_source(route):
+                if problem := https_conflict(uses, route, host):
+                    place.refuse(problem)
+                elif route.HasField("tls") and sources.setdefault(host, tls_source(route)) != tls_source(route):
                     place["tls"].refuse(f"differs from that of another route for {host}")
     for name in sorted(app.services) if matches else ():
         for index, port in enumerate(app.services[name].ports):

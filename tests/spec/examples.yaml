@@ -316,6 +316,11 @@ services:
           - {exact_path: /old, redirect: {scheme: https, port: 8443, path: /new, status: 301}}
           - {path_pattern: "/v[0-9]", respond: {status: 410, text: gone}}
           - {respond: {status: 503, page: site}}
+          - {hosts: c.example.com, port: 8443, protocol: https, backend_tls: {server_name: inner, ca: outside}}
+          - hosts: d.example.com
+            backends: [{service: routed, port: 8443, protocol: h2, backend_tls: {verify: false}}]
+            mirrors: [{service: routed, port: 8443, protocol: h2, backend_tls: {verify: false}}]
+          - {hosts: e.example.com, port: 1883, tls: cluster, tcp: {tls: terminate, alpn: mqtt, proxy_protocol: v2}}
 
   report:
     image: shop-report

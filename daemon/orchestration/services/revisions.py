@@ -21,6 +21,7 @@ from daemon.state.services import as_tasks_see, network_of, volume_of
 from daemon.state.tasks import named_volumes
 from daemon.state.volumes import spec_of_slot
 from proto import objects_pb2 as objects
+from proto.http_pb2 import Http
 from raft.store import Store
 
 REVISIONS_MAX = 10  # of a service, besides the present one
@@ -168,12 +169,16 @@ def plan_revert(
 
 def _keep_routes(present: objects.ServiceSpec, earlier: objects.ServiceSpec) -> None:
     """No open route or expired certificate comes back. Only port and protocol belong to the earlier tasks."""
-    port, http2 = earlier.http.port, earlier.http.http2
+    was = Http()
+    was.CopyFrom(earlier.http)
     earlier.ClearField("http")
     if present.HasField("http"):
         earlier.http.CopyFrom(present.http)
-        if port and present.http.port:
-            earlier.http.port, earlier.http.http2 = port, http2
+        if was.port and present.http.port:
+            earlier.http.port, earlier.http.http2 = was.port, was.http2
+            earlier.http.ClearField("backend_tls")
+            if was.HasField("backend_tls"):
+                earlier.http.backend_tls.CopyFrom(was.backend_tls)
 
 
 def _missing_parts(store: Store, service: objects.Service) -> list[str]:

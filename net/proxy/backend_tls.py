@@ -1,0 +1,27 @@
+"""TLS from the proxy to a service that is not in the mesh. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import certifi
+
+from net.proxy.parts import Parts
+from net.proxy.syntax import Json, extension, some
+from proto.http_pb2 import BackendTls
+from proto.objects_pb2 import Frontend
+from spec.http.files import authorities_in
+
+
+def transport_to(parts: Parts, target: Frontend, tls: BackendTls, alpn: Sequence[str]) -> Json:
+    """Raises Lacking."""
+    name = tls.server_name or target.service
+    # Envoy's default for a client ends at TLS 1.2.
+    context = some(alpn_protocols=list(alpn), tls_params={"tls_maximum_protocol_version": "TLSv1_3"})
+    if not tls.unverified:
+        own = [{"inline_string": authorities_in(each)} for each in parts.files(tls.ca)]
+        context["validation_context"] = {
+            "trusted_ca": own[0] if own else {"filename": certifi.where()},
+            "match_typed_subject_alt_names": [{"san_type": "DNS", "matcher": {"exact": name}}],
+        }
+    return extension("transport_sockets.tls.v3.UpstreamTlsContext", sni=name, common_tls_context=context)

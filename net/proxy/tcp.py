@@ -1,0 +1,123 @@
+"""TCP routes: connections to the HTTPS port that go to a service by their server name. Pure.
+
+Envoy drains a chain that changes. So a chain names its clusters after the host name, and all that can change with
+the service, or with the route's place in the file, is in those clusters.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable, Collection, Mapping, Sequence
+
+from net.proxy import syntax
+from net.proxy.backend_tls import transport_to
+from net.proxy.clusters import tcp_cluster
+from net.proxy.listeners import tls_for
+from net.proxy.model import mesh_port
+from net.proxy.parts import Lacking, Parts
+from net.proxy.syntax import Json, answer, extension, header_is, seconds, some
+from net.proxy.table import Entry, tcp_of, tls_of
+from proto.http_pb2 import RouteTls
+from spec.http.backends import passes_through, tcp_tls
+from spec.http.matching import names_covering
+
+CONNECT_ATTEMPTS_MAX = 3
+# A browser reuses a connection for every name of its certificate. This makes it open another (RFC 9110, 15.5.20).
+MISDIRECTED = {
+    "match": {"prefix": "/", "headers": [header_is("x-forwarded-proto", ["https"])]},
+    **answer(421, "this host name needs a connection of its own\n"),
+}
+Table = Mapping[str, Sequence[Entry]]
+Certify = Callable[[str, RouteTls], Json]  # the TLS context of a host name; raises Lacking
+_ROUTE = "fairway.route"  # metadata of a cluster
+_LINE = {
+    "time": "%START_TIME%",
+    "route": f"%CLUSTER_METADATA({_ROUTE}:name)%",
+    "client": syntax.CLIENT_ADDRESS,
+    "host": "%REQUESTED_SERVER_NAME%",
+    "bytes": "%BYTES_SENT%",
+    "duration_ms": "%DURATION%",
+    "task": "%UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
+    "reason": "%RESPONSE_FLAGS_LONG%",
+}
+_ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={"json_format": _LINE})
+
+
+def tcp_chains(parts: Parts, table: Table, served: Collection[str], certify: Certify) -> list[Json]:
+    """`served`: the names that have a chain for HTTPS."""
+    routed = {host: entry for host, entries in table.items() if (entry := tcp_of(entries)) is not None}
+    chains = []
+    for host, entry in routed.items():
+        try:
+            chains.append(_chain(parts, host, entry, certify))
+        except Lacking:
+            chains.append(_closing(host))
+    return chains + [_closing(name) for name in _withheld(parts, table, routed, served)] if routed else []
+
+
+def _withheld(parts: Parts, table: Table, routed: Mapping[str, Entry], served: Collection[str]) -> list[str]:
+    """Names that the wildcard of a TCP route must not take. Its service could even get certificates for them."""
+    owners = {name: {owner} for domain, owner in parts.desired.domains.items() for name in (domain, f"*.{domain}")}
+    owners |= {host: {(each.service.tenant, each.service.app) for each in entries} for host, entries in table.items()}
+    found = []
+    for name in sorted(owners.keys() - routed.keys() - set(served)):
+        above = next((routed[each].service for each in names_covering(name) if each in routed), None)
+        if above is not None and (
+            owners[name] - {(above.tenant, above.app), (above.tenant, "")} or tls_of(table.get(name, ())) is not None
+        ):
+            found.append(name)
+    return found
+
+
+def _closing(name: str) -> Json:
+    return {"filter_chain_match": {"server_names": [name]}}
+
+
+def _chain(parts: Parts, host: str, entry: Entry, certify: Certify) -> Json:
+    route = entry.route
+    chain = _closing(host)
+    if not passes_through(route):
+        chain = tls_for(host, certify(host, route.tls) | some(alpn_protocols=list(route.tcp.alpn)))
+    # Not a filter: that would decide at the client's first byte, after a service that speaks first has been heard.
+    chain["filter_chain_match"] |= some(source_prefix_ranges=_ranges(route.allow_from))
+    proxy = extension(
+        "filters.network.tcp_proxy.v3.TcpProxy",
+        stat_prefix="tcp",
+        weighted_clusters={"clusters": _clusters(parts, entry)},
+        idle_timeout=seconds(route.idle_timeout_ms),
+        max_connect_attempts=CONNECT_ATTEMPTS_MAX,
+        hash_policy=[{"source_ip": {}}],
+        access_log=[_ACCESS_LOG] if route.access_log else [],
+    )
+    return chain | {"filters": [proxy]}
+
+
+def _ranges(allowed: Sequence[str]) -> list[Json]:
+    """Envoy refuses the whole listener where one is there twice."""
+    return [syntax.cidr(each) for each in sorted({str(ipaddress.ip_network(each)) for each in allowed})]
+
+
+def _clusters(parts: Parts, entry: Entry) -> list[Json]:
+    route, weighted = entry.route, []
+    ways = [(parts.sibling(entry.service, each.service), each, each.weight) for each in route.backends if each.weight]
+    for number, (target, way, weight) in enumerate(ways or [(entry.service, route, 1)]):
+        port = way.port or target.http.port
+        if port in (0, mesh_port(target)):
+            raise Lacking  # after a rollback
+        tls = tcp_tls(target.http, route, way)
+        transport = extension("transport_sockets.raw_buffer.v3.RawBuffer")
+        if tls is not None:
+            transport = transport_to(parts, target, tls, route.tcp.alpn)
+        if route.tcp.proxy_protocol:
+            transport = extension(
+                "transport_sockets.proxy_protocol.v3.ProxyProtocolUpstreamTransport",
+                config={"version": f"V{route.tcp.proxy_protocol}"},
+                transport_socket=transport,
+            )
+        name = f"tcp>{min(route.hosts)}/{number}"
+        parts.clusters[name] = tcp_cluster(parts, name, target, port) | {
+            "transport_socket": transport,
+            "metadata": {"filter_metadata": {_ROUTE: {"name": entry.name}}},
+        }
+        weighted.append({"name": name, "weight": weight})
+    return weighted

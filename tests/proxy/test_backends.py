@@ -1,0 +1,66 @@
+"""Each port behind a route has its own protocol, with or without TLS."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.ingress.authorities import own_pem
+from tests.proxy.echo import Echo
+from tests.proxy.servers import METHOD, grpc_server, with_tls
+from tests.net.world import wait_until
+
+pytestmark = pytest.mark.root
+TLS_PORT = 8443
+
+
+def test_a_grpc_service_has_a_second_port_with_http_1(lone):
+    second = {"hosts": "dashboard.test", "port": 8000}
+    lone.serve(second, second | {"path": "/own", "protocol": "http"}, port=9000, protocol="grpc")
+    assert lone.get("http://dashboard.test/own")["version"] == "HTTP/1.1"
+    assert lone.get("http://dashboard.test/").status == 502  # the protocol of the service, as before
+
+
+@pytest.mark.parametrize(
+    "keys", [{"protocol": "grpc"}, *({"protocol": each, "backend_tls": {"ca": "ca"}} for each in ("h2", "grpc"))]
+)
+def test_an_http_service_has_a_second_port_with_grpc(lone, keys):
+    with grpc_server(lone, 9000, "web" if "backend_tls" in keys else ""):
+        lone.serve({"port": 9000, "grpc_web": True, **keys}, configs={"ca": lone.ca.read_text()})
+        reply = lone.get(METHOD, "POST", {"content-type": "application/grpc-web"}, b"\0\0\0\0\2hi")
+    assert reply.body.startswith(b"\0\0\0\0\2hi") and b"grpc-status:0" in reply.body
+
+
+def test_the_certificate_of_a_backend_is_verified_unless_the_route_says_otherwise(lone):
+    cases = {
+        "named": ({"ca": "ca", "server_name": "a.inner.test"}, 200),
+        "unverified": ({"verify": False}, 200),
+        "bundle": ({"ca": "bundle", "server_name": "b.inner.test"}, 200),
+        "other-name": ({"ca": "ca"}, 503),
+        "too-deep": ({"ca": "ca", "server_name": "a.b.inner.test"}, 503),
+        "other-ca": ({"ca": "other", "server_name": "a.inner.test"}, 503),
+        "public": ({"server_name": "a.inner.test"}, 503),
+    }
+    routes = [{"path": f"/{name}", "protocol": "https", "backend_tls": tls} for name, (tls, _) in cases.items()]
+    ca, other, seen = lone.ca.read_text(), own_pem("a.inner.test"), []
+    bundle = f"# ours\n{other}{ca}".replace("\n", "\r\n").encode("utf-8-sig")
+    with lone.backend(with_tls(lone, Echo, "*.inner.test", seen), TLS_PORT):
+        lone.serve(*routes, port=TLS_PORT, configs={"ca": ca, "other": other, "bundle": bundle})
+        assert {name: lone.get(f"/{name}").status for name in cases} == {name: to for name, (_, to) in cases.items()}
+        assert seen[:3] == ["a.inner.test", "web", "b.inner.test"]
+        assert lone.get("/named")["headers"]["host"] == "site.test"
+
+
+def test_backends_and_mirrors_have_their_own_protocol_or_that_of_their_service(lone):
+    seen = []
+    own = {"service": "plain", "port": TLS_PORT, "protocol": "https"}
+    routes = [
+        {"path": "/inherited", "backends": ["secure"]},
+        {"path": "/off", "backends": [{"service": "secure", "port": 8000, "protocol": "http"}]},
+        {"path": "/own", "backends": [own | {"backend_tls": {"verify": False}}]},
+        {"path": "/copied", "mirrors": [own | {"backend_tls": {"verify": False, "server_name": "copy.test"}}]},
+    ]
+    secure = {"port": TLS_PORT, "protocol": "https", "backend_tls": {"ca": "ca"}}
+    with lone.backend(with_tls(lone, Echo, "secure", seen), TLS_PORT):
+        lone.deploy({"plain": {"port": 8000, "routes": routes}, "secure": secure}, configs={"ca": lone.ca.read_text()})
+        assert [lone.get(each["path"])["address"][1] for each in routes] == [TLS_PORT, 8000, TLS_PORT, 8000]
+        wait_until(lambda: seen == ["secure", "plain", "copy.test"], "the copy arrives")
