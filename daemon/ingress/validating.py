@@ -18,6 +18,7 @@ from daemon.context import VoterContext
 from daemon.deploying.checks import check_app
 from daemon.errors import Kind, Refused
 from daemon.identity.file_sealing import content_of
+from daemon.ingress.accepted_routes import AcceptedRoutes, digests_of
 from daemon.orchestration.services.secrets import newest_of
 from daemon.state.tenants import isolated_tenant
 from net.proxy.model import DesiredProxy, ProxySettings
@@ -38,6 +39,7 @@ AT_ONCE_MAX = 2
 TENANT_BYTES_MAX = 8 << 20  # of the routes of an isolated tenant, with their pages and other files
 Contents = Mapping[tuple[int, str], bytes]  # by kind and name
 _room = trio.CapacityLimiter(AT_ONCE_MAX)
+_accepted = AcceptedRoutes()
 _turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by isolated tenant
 
 
@@ -136,6 +138,9 @@ def first_problem(services: list[objects.Frontend], contents: Mapping[str, bytes
         for index, route in enumerate(service.http.routes):
             routes.append((service, Route(name=route_name(route, index))))
             routes[-1][1].MergeFrom(route)
+        service.http.ClearField("routes")
+    digests = digests_of(routes, services, contents, settings)
+    routes = [each for each, digest in zip(routes, digests, strict=True) if digest not in _accepted]
 
     def problem(chosen: list[tuple[objects.Frontend, Route]]) -> str:
         findings = Findings()
@@ -150,7 +155,8 @@ def first_problem(services: list[objects.Frontend], contents: Mapping[str, bytes
         )
         return str(findings.problems[0]) if findings.problems else refusal(desired, settings)
 
-    if not (found := problem(routes)):
+    if not routes or not (found := problem(routes)):
+        _accepted.add(digests)
         return ""
     while len(routes) > 1:
         half = routes[: len(routes) // 2]

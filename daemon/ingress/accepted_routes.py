@@ -1,0 +1,60 @@
+"""Remembers which routes have passed validation, so that a deploy pays only for those that it changes."""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from collections import OrderedDict
+from collections.abc import Iterable, Mapping, Sequence
+
+from net.proxy.model import ProxySettings, full_name
+from proto.http_pb2 import Http, Route
+from proto.objects_pb2 import Frontend
+from spec.http.files import proxy_files
+
+ROUTES_MAX = 50_000  # about 8 MB; the one that was not deployed for longest is forgotten
+
+
+class AcceptedRoutes:
+    """Holds only digests. Safe for several threads."""
+
+    def __init__(self) -> None:
+        self._digests: OrderedDict[bytes, None] = OrderedDict()
+        self._lock = threading.Lock()
+
+    def __contains__(self, digest: bytes) -> bool:
+        return digest in self._digests
+
+    def add(self, digests: Iterable[bytes]) -> None:
+        with self._lock:
+            for each in digests:
+                self._digests[each] = None
+                self._digests.move_to_end(each)
+            while len(self._digests) > ROUTES_MAX:
+                self._digests.popitem(last=False)
+
+
+def digests_of(
+    routes: Sequence[tuple[Frontend, Route]],
+    services: Sequence[Frontend],
+    contents: Mapping[str, bytes],
+    settings: ProxySettings,
+) -> list[bytes]:
+    """Of all that decides whether a route is valid: itself, its files, and its app's `services` without their routes."""
+    files = {name: _digest(content) for name, content in contents.items()}
+
+    def with_files(http: Http) -> bytes:
+        used = (files.get(each.file_id, b"") for each in proxy_files(http))
+        return _digest(http.SerializeToString(deterministic=True), *used)
+
+    around = _digest(repr(settings).encode(), *(full_name(e).encode() + with_files(e.http) for e in services))
+    found = []
+    for service, route in routes:
+        alone = Http(routes=[route])
+        alone.routes[0].ClearField("name")  # by default its position, which changes with other routes
+        found.append(_digest(around, service.service.encode(), with_files(alone)))
+    return found
+
+
+def _digest(*parts: bytes) -> bytes:
+    return hashlib.sha256(b"".join(len(each).to_bytes(8) + each for each in parts)).digest()
