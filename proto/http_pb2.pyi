@@ -163,6 +163,21 @@ Global___Http: _TypeAlias = Http  # noqa: Y015
 class Route(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    class _PassPath:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _PassPathEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Route._PassPath.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        PASS_PATH_DEFAULT: Route._PassPath.ValueType  # 0
+        PASS_PATH_AS_SENT: Route._PassPath.ValueType  # 1
+        PASS_PATH_NORMALIZED: Route._PassPath.ValueType  # 2
+
+    class PassPath(_PassPath, metaclass=_PassPathEnumTypeWrapper): ...
+    PASS_PATH_DEFAULT: Route.PassPath.ValueType  # 0
+    PASS_PATH_AS_SENT: Route.PassPath.ValueType  # 1
+    PASS_PATH_NORMALIZED: Route.PassPath.ValueType  # 2
+
     @_typing.final
     class HeadersEntry(_message.Message):
         DESCRIPTOR: _descriptor.Descriptor
@@ -238,6 +253,8 @@ class Route(_message.Message):
     ADAPTIVE_CONCURRENCY_FIELD_NUMBER: _builtins.int
     GRPC_WEB_FIELD_NUMBER: _builtins.int
     TRANSCODE_FIELD_NUMBER: _builtins.int
+    PASS_PATH_FIELD_NUMBER: _builtins.int
+    UNDERSCORE_HEADERS_FIELD_NUMBER: _builtins.int
     PROTOCOL_FIELD_NUMBER: _builtins.int
     BACKEND_TLS_FIELD_NUMBER: _builtins.int
     TCP_FIELD_NUMBER: _builtins.int
@@ -259,6 +276,9 @@ class Route(_message.Message):
     """below this rate of success, requests are shed"""
     adaptive_concurrency: _builtins.bool
     grpc_web: _builtins.bool
+    pass_path: Global___Route.PassPath.ValueType
+    """40 and 41 need feature level 7"""
+    underscore_headers: _builtins.bool
     protocol: Global___PortProtocol.ValueType
     @_builtins.property
     def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -352,13 +372,15 @@ class Route(_message.Message):
         adaptive_concurrency: _builtins.bool = ...,
         grpc_web: _builtins.bool = ...,
         transcode: Global___Transcoding | None = ...,
+        pass_path: Global___Route.PassPath.ValueType = ...,
+        underscore_headers: _builtins.bool = ...,
         protocol: Global___PortProtocol.ValueType = ...,
         backend_tls: Global___BackendTls | None = ...,
         tcp: Global___TcpRoute | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backend_tls", b"backend_tls", "basic_auth", b"basic_auth", "cors", b"cors", "external_auth", b"external_auth", "jwt_auth", b"jwt_auth", "rate_limit", b"rate_limit", "redirect", b"redirect", "request_headers", b"request_headers", "respond", b"respond", "response_headers", b"response_headers", "retries", b"retries", "rewrite", b"rewrite", "tcp", b"tcp", "tls", b"tls", "transcode", b"transcode"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_log", b"access_log", "adaptive_concurrency", b"adaptive_concurrency", "allow_from", b"allow_from", "allow_http", b"allow_http", "backend_tls", b"backend_tls", "backends", b"backends", "basic_auth", b"basic_auth", "body_bytes_max", b"body_bytes_max", "compress", b"compress", "cors", b"cors", "error_pages", b"error_pages", "exact_path", b"exact_path", "external_auth", b"external_auth", "grpc_web", b"grpc_web", "headers", b"headers", "hosts", b"hosts", "idle_timeout_ms", b"idle_timeout_ms", "jwt_auth", b"jwt_auth", "methods", b"methods", "mirrors", b"mirrors", "name", b"name", "path", b"path", "path_pattern", b"path_pattern", "port", b"port", "protocol", b"protocol", "query", b"query", "rate_limit", b"rate_limit", "redirect", b"redirect", "request_headers", b"request_headers", "respond", b"respond", "response_headers", b"response_headers", "retries", b"retries", "rewrite", b"rewrite", "success_millionths_min", b"success_millionths_min", "tcp", b"tcp", "timeout_ms", b"timeout_ms", "tls", b"tls", "transcode", b"transcode"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_log", b"access_log", "adaptive_concurrency", b"adaptive_concurrency", "allow_from", b"allow_from", "allow_http", b"allow_http", "backend_tls", b"backend_tls", "backends", b"backends", "basic_auth", b"basic_auth", "body_bytes_max", b"body_bytes_max", "compress", b"compress", "cors", b"cors", "error_pages", b"error_pages", "exact_path", b"exact_path", "external_auth", b"external_auth", "grpc_web", b"grpc_web", "headers", b"headers", "hosts", b"hosts", "idle_timeout_ms", b"idle_timeout_ms", "jwt_auth", b"jwt_auth", "methods", b"methods", "mirrors", b"mirrors", "name", b"name", "pass_path", b"pass_path", "path", b"path", "path_pattern", b"path_pattern", "port", b"port", "protocol", b"protocol", "query", b"query", "rate_limit", b"rate_limit", "redirect", b"redirect", "request_headers", b"request_headers", "respond", b"respond", "response_headers", b"response_headers", "retries", b"retries", "rewrite", b"rewrite", "success_millionths_min", b"success_millionths_min", "tcp", b"tcp", "timeout_ms", b"timeout_ms", "tls", b"tls", "transcode", b"transcode", "underscore_headers", b"underscore_headers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import re
 import time
 from collections.abc import Sequence
 from urllib.parse import parse_qsl, urlsplit
@@ -16,7 +15,8 @@ from cli.feature_level import ACCESS_LEVEL, require_level
 from cli.printing import output
 from proto import http_pb2 as http
 from proto.route_ca_pb2 import GetRouteCaRequest, RotateRouteCaRequest, RouteCa, RouteCaReply
-from spec.http.matching import AMBIGUOUS_PATH, Request, mismatch, names_covering, refuses_ambiguous_paths
+from spec.http.matching import Request, mismatch, names_covering
+from spec.http.paths import decided_as
 from spec.http.routes import match_text
 from spec.words import duration_text
 
@@ -41,13 +41,14 @@ def test(options: argparse.Namespace) -> int:
         raise CommandFailed(f"test {options.url}", str(error), EXIT_USAGE) from error
     headers = {name.strip().lower(): value.strip() for name, value in (each.split(":", 1) for each in options.header)}
     query = dict(reversed(parse_qsl(url.query, keep_blank_values=True)))
-    request = Request(options.method.upper(), url.path, headers | {"x-forwarded-proto": url.scheme}, query)
     host = url.hostname.removesuffix(".")
     listed, names = _routes(options, host), names_covering(host)
     every = listed.routes
     views = next(filter(None, ([view for view in every if view.host == name] for name in names)), [])
     tcp = _tcp_route(every, views, names, url.scheme)
     views = [view for view in views if not view.route.HasField("tcp")]
+    path = decided_as([view.route for view in views], url.path or "/")
+    request = Request(options.method.upper(), path or "", headers | {"x-forwarded-proto": url.scheme}, query)
     skipped: list[dict[str, str]] = []
     taken, outcome = None, f"404: no route of {views[0].host} matches" if views else "404: no route has this host name"
     if listed.served_by_others:
@@ -57,8 +58,8 @@ def test(options: argparse.Namespace) -> int:
         outcome = f"TCP to {_action(tcp)}" if url.scheme == "https" else "redirect 308 to HTTPS"
     elif url.scheme == "https" and not any(view.tls and view.host in names for view in every):
         views, outcome = [], "no connection: no route has tls for this host name"
-    elif refuses_ambiguous_paths([view.route for view in views]) and re.fullmatch(AMBIGUOUS_PATH, url.path):
-        views, outcome = [], "400: the path contains ; or an encoded slash"
+    elif path is None:
+        views, outcome = [], "400: servers could read this path in several ways"
     for view in views:
         if not (why := mismatch(view.route, request)):
             to_https = view.tls and url.scheme == "http" and not view.route.allow_http

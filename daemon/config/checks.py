@@ -17,6 +17,7 @@ CHECK = "check"  # key of the check in a dataclass field's metadata
 
 # A sockaddr_un holds 108 bytes, the last one is the end mark (unix(7)).
 SOCKET_PATH_BYTES_MAX = 107
+RANGES_MAX = 1_000
 POOLS_MAX = 256
 
 
@@ -75,6 +76,17 @@ def _dns_upstreams(addresses: tuple[str, ...]) -> str | None:
     return next((error for error in map(unicast_address_error, addresses) if error is not None), None)
 
 
+def _address_ranges(ranges: tuple[str, ...]) -> str | None:
+    if len(ranges) > RANGES_MAX:
+        return f"{len(ranges)} ranges are given; the limit is {RANGES_MAX}"
+    for each in ranges:
+        try:
+            ipaddress.ip_network(each)
+        except ValueError:
+            return f"{each!r} is not an address or a range such as 192.0.2.0/24"
+    return None
+
+
 def _device_names(names: tuple[str, ...]) -> str | None:
     wrong = next((name for name in names if not is_kind(name) and split_name(name) is None), None)
     return (
@@ -116,6 +128,7 @@ absolute_path_or_empty = _as_metadata(lambda text: _absolute(text) if text else 
 absolute_paths = _as_metadata(_all_absolute)
 socket_path = _as_metadata(_socket)
 dns_upstreams = _as_metadata(_dns_upstreams)
+address_ranges = _as_metadata(_address_ranges)
 device_names = _as_metadata(_device_names)
 runtimes = _as_metadata(_runtimes)
 pools = _as_metadata(_pools)

@@ -116,7 +116,22 @@ class ProxyConfig:
     trusted_hops: int = _setting(
         0, check.between(0, 10), "HTTP proxies in front whose `X-Forwarded-For` and `X-Forwarded-Proto` count"
     )
-    header_bytes_max: int = _setting(60 << 10, check.between(4 << 10, 1 << 20), "size of all headers of a request")
+    trusted_proxies: tuple[str, ...] = _setting(
+        (),
+        check.address_ranges,
+        "address ranges of [proxies in front](ingress.md#behind-a-load-balancer), such as a CDN",
+    )
+    header_bytes_max: int = _setting(
+        60 << 10, check.between(4 << 10, 1 << 20), "size of all headers of a request to a route"
+    )
+    mesh_header_bytes_max: int = _setting(1 << 20, check.between(4 << 10, 8 << 20), "the same for a call in the mesh")
+    http2_window_bytes: int = _setting(
+        6 << 20, check.between(64 << 10, 1 << 30), "how much of an HTTP/2 upload to a route may be in transit"
+    )
+    header_timeout_s: int = _setting(
+        30, check.between(1, 86_400), "time for the headers of a request to a route, and for a TLS handshake"
+    )
+    keep_alive_s: int = _setting(620, check.between(1, 86_400), "how long a client's connection stays open unused")
     threads: int = _setting(0, check.between(0, 256), "worker threads; 0: one for each core, at most 8")
     user_id: int = _setting(
         1_900_019_711, check.between(1, 2_147_483_647), "UID and GID of the proxy. Nothing else may use them"

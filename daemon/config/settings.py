@@ -60,7 +60,12 @@ def proxy_settings(config: Config) -> ProxySettings:
         addresses=every if proxy.listen_address == "::" else (proxy.listen_address,),
         proxy_protocol=proxy.proxy_protocol,
         trusted_hops=proxy.trusted_hops,
+        trusted_proxies=proxy.trusted_proxies,
         header_bytes_max=proxy.header_bytes_max,
+        mesh_header_bytes_max=proxy.mesh_header_bytes_max,
+        http2_window_bytes=proxy.http2_window_bytes,
+        header_timeout_s=proxy.header_timeout_s,
+        keep_alive_s=proxy.keep_alive_s,
     )
 
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from net.model import COUNTER_PORT, MESH_IN_PORT
 from net.proxy.backend_tls import transport_to
+from net.proxy.messages import RESPONSE_LIMITS, TO_SERVERS
 from net.proxy.model import INGRESS, full_name, mesh_port, spiffe_id
 from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import Json, extension, seconds, socket_address, some, typed
@@ -125,11 +126,12 @@ def counters(parts: Parts) -> str:
 
 
 def _plain(name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -> Json:
-    http2 = http.http2 if http2 is None else http2
+    protocol = "http2_protocol_options" if (http.http2 if http2 is None else http2) else "http_protocol_options"
     options = typed(
         _OPTIONS,
-        explicit_http_config={"http2_protocol_options" if http2 else "http_protocol_options": {}},
+        explicit_http_config={protocol: TO_SERVERS[protocol]},
         common_http_protocol_options=some(
+            **RESPONSE_LIMITS,
             idle_timeout=seconds(idle_ms or http.connection_idle_ms or IDLE_MS),
             max_requests_per_connection=http.connection_requests_max,
         ),

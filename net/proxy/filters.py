@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from net.proxy import syntax
 from net.proxy.auth import authentication
 from net.proxy.clusters import CANARY, counters
+from net.proxy.forwarded import KEEP_UNDERSCORES, drop_lookalikes
 from net.proxy.parts import Parts
 from net.proxy.syntax import Json, extension, http_filter, seconds, share, some, typed, with_headers
 from net.proxy.table import Entry
@@ -40,7 +41,11 @@ def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], *last: J
     route = entry.route
     parts.files(*files_of_route(route))
     filters = [*_on_responses(parts, route), *_guards(parts, entry), *_on_requests(parts, entry, targets), *last]
-    return per_route(filters, **({"envoy.filters.http.cors": _cors(route.cors)} if route.HasField("cors") else {}))
+    configs = {"envoy.filters.http.cors": _cors(route.cors)} if route.HasField("cors") else {}
+    if route.underscore_headers:
+        filters.insert(0, drop_lookalikes(route, parts.vouched.removed_on(entry.service, route)))
+        configs |= KEEP_UNDERSCORES
+    return per_route(filters, **configs)
 
 
 def choosing_tasks(header: str, key: str) -> Json:

@@ -5,16 +5,16 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping, Sequence
 
-from net.proxy import routes
+from net.proxy import forwarded, routes
 from net.proxy.clusters import KEEPALIVE
-from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
+from net.proxy.listeners import TLS_INSPECTOR, ingress_chain, listener, tls_for
 from net.proxy.model import INGRESS, SecretName
 from net.proxy.parts import Lacking, Parts
-from net.proxy.syntax import CLIENT_ADDRESS, Json, answer, extension, header, header_is
+from net.proxy.paths import doubted_paths, normalizer
+from net.proxy.syntax import Json, answer, extension, header, header_is, some
 from net.proxy.table import Entry, certified_as, tcp_of, tls_of, withheld_names
 from net.proxy.tcp import MISDIRECTED, tcp_chains
 from proto import http_pb2 as http
-from spec.http.matching import refuses_ambiguous_paths
 from spec.http.service import HTTP_PORT, HTTPS_PORT
 
 ACME_PATH, ACME_PROTOCOL = "/.well-known/acme-challenge/", "acme-tls/1"
@@ -29,15 +29,12 @@ def ingress_routes(parts: Parts, table: Table) -> Json:
     hosts = [_virtual_host(parts, names, table[names[0]], secure) for (secure, _), names in alike.items()]
     if withheld := withheld_names(table, parts.desired.domains):
         hosts.append({"domains": withheld, "routes": []})
-    told = [header("x-forwarded-for", CLIENT_ADDRESS), header("x-real-ip", CLIENT_ADDRESS)]
-    told.append(header("x-forwarded-host", "%REQ(:authority)%"))
     return routes.route_configuration(
         INGRESS,
         hosts,
         ignore_port_in_host_matching=True,
         ignore_path_parameters_in_path_matching=True,
-        internal_only_headers=["forwarded"],
-        request_headers_to_add=told,
+        request_headers_to_add=forwarded.TOLD,
     )
 
 
@@ -51,8 +48,7 @@ def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], 
         listed.append(MISDIRECTED)
         if not (entries := entries[1:]):
             listed.append({"name": tcp.name, "match": routes.EVERY_PATH, **_TO_HTTPS})
-    if refuses_ambiguous_paths([each.route for each in entries]):
-        listed.append(routes.REFUSE_AMBIGUOUS)
+    listed += doubted_paths(parts, [each.route for each in entries])
     for entry in entries:
         if secure and not entry.route.allow_http:
             plain = routes.match(entry.route, header_is("x-forwarded-proto", ["http"]))
@@ -66,22 +62,27 @@ def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], 
 
 def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
     settings = parts.settings
-    edge: Json = {"use_remote_address": True, "skip_xff_append": True, "xff_num_trusted_hops": settings.trusted_hops}
-    chain, quic_chain = http_chain(parts, INGRESS, **edge), http_chain(parts, INGRESS, codec_type="HTTP3", **edge)
+    peers = forwarded.peers(settings)
+    plain = [ingress_chain(parts, **options) | some(filter_chain_match=match) for match, options in peers]
+    over_quic = [
+        ingress_chain(parts, codec_type="HTTP3", **options) | some(filter_chain_match=match) for match, options in peers
+    ]
     secure, quic = [], []
     for host, entries in table.items():
         if (tls := tls_of(entries)) is not None:
             with contextlib.suppress(Lacking):
                 context = parts.certificate(host, *_certificate(parts, host, tls))
-                secure.append(chain | tls_for(host, context | {"alpn_protocols": ["h2", "http/1.1"]}))
-                quic.append(quic_chain | _quic_for(host, context))
+                ending = tls_for(host, context | {"alpn_protocols": ["h2", "http/1.1"]})
+                ending["transport_socket_connect_timeout"] = f"{settings.header_timeout_s}s"
+                secure += [_joined(each, ending) for each in plain]
+                quic += [_joined(each, _quic_for(host, context)) for each in over_quic]
     served = {name for each in secure for name in each["filter_chain_match"]["server_names"]}
     secure += tcp_chains(
         parts, table, served, lambda host, tls: parts.certificate(host, *_certificate(parts, host, tls))
     )
     secure += [_challenge(parts, host, pem) for host, pem in sorted(parts.desired.challenges.items())]
     first = [extension("filters.listener.proxy_protocol.v3.ProxyProtocol")] if settings.proxy_protocol else []
-    made = [listener("http", settings.addresses, HTTP_PORT, [chain], listener_filters=first)]
+    made = [listener("http", settings.addresses, HTTP_PORT, plain, listener_filters=first), normalizer(parts)]
     if secure:
         made.append(listener("https", settings.addresses, HTTPS_PORT, secure, listener_filters=[*first, TLS_INSPECTOR]))
         made[-1]["tcp_keepalive"] = KEEPALIVE
@@ -90,6 +91,10 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
             listener("quic", settings.addresses, HTTPS_PORT, quic, "UDP", udp_listener_config={"quic_options": {}})
         )
     return made
+
+
+def _joined(chain: Json, ending: Json) -> Json:
+    return chain | ending | {"filter_chain_match": chain.get("filter_chain_match", {}) | ending["filter_chain_match"]}
 
 
 def _certificate(parts: Parts, host: str, tls: http.RouteTls) -> list[bytes]:

@@ -6,14 +6,16 @@ Envoy closes the connections of a chain that changes. It leaves them alone when 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
-from net.proxy import syntax
+from net.proxy import messages, syntax
 from net.proxy.filters import CHAIN
+from net.proxy.forwarded import DROP_UNDERSCORES
 from net.proxy.model import INGRESS
 from net.proxy.parts import Parts
 from net.proxy.syntax import Json, extension, http_filter, socket_address, typed
 
-SILENCE_MAX, HEADERS_TIME_MAX, HANDSHAKE_TIME_MAX, IDLE_TIME_MAX = "3600s", "30s", "15s", "620s"
+SILENCE_MAX, HANDSHAKE_TIME_MAX, NEVER = "3600s", "15s", "0s"
 BUFFER_BYTES_MAX = 256 << 10  # of a connection; larger requests are streamed, and not retried
 TLS_INSPECTOR = extension("filters.listener.tls_inspector.v3.TlsInspector")
 _LINE = {
@@ -67,35 +69,38 @@ def listener(
     )
 
 
-def http_chain(parts: Parts, table: str, first: Sequence[Json] = (), **more: object) -> Json:
-    """Serves the routes in the file `table`. `first`: filters for all of them."""
+def http_chain(
+    parts: Parts, table: str, first: Sequence[Json] = (), early: Sequence[Json] = (), **more: object
+) -> Json:
+    """Serves the routes in the file `table`, with no timeout of its own. `first`: filters for all of them. `early`:
+    changes of headers before one is chosen."""
     router = http_filter("router.v3.Router", respect_expected_rq_timeout=True)
-    manager = extension(
-        "filters.network.http_connection_manager.v3.HttpConnectionManager",
-        stat_prefix=table,
-        rds={"route_config_name": table, "config_source": parts.source(table)},
-        http_filters=[*first, http_filter(CHAIN) | {"disabled": True}, router],
-        upgrade_configs=[{"upgrade_type": "websocket"}],
-        normalize_path=True,
-        merge_slashes=True,
+    fields = {
+        "stat_prefix": table,
+        "rds": {"route_config_name": table, "config_source": parts.source(table)},
+        **messages.with_upgrades([*first, http_filter(CHAIN) | {"disabled": True}, router], early),
+        **messages.from_clients(parts.settings.mesh_header_bytes_max, BUFFER_BYTES_MAX * 4, NEVER),
+        "stream_idle_timeout": NEVER,
+        "delayed_close_timeout": NEVER,  # it would drop the end of an answer that the client is slow to read
+        "access_log": [_ACCESS_LOG],
+    }
+    return {"filters": [extension("filters.network.http_connection_manager.v3.HttpConnectionManager", **fields | more)]}
+
+
+def ingress_chain(parts: Parts, **more: Any) -> Json:
+    """With the limits for clients from outside."""
+    settings = parts.settings
+    return http_chain(
+        parts,
+        INGRESS,
+        [DROP_UNDERSCORES],
+        **messages.from_clients(settings.header_bytes_max, settings.http2_window_bytes, f"{settings.keep_alive_s}s"),
         strip_trailing_host_dot=True,
-        generate_request_id=False,
-        server_header_transformation="PASS_THROUGH",
-        max_request_headers_kb=parts.settings.header_bytes_max >> 10,
         stream_idle_timeout=SILENCE_MAX,
-        request_headers_timeout=HEADERS_TIME_MAX,
-        # CGI and WSGI read X_User as X-User, which a route may vouch for.
-        common_http_protocol_options={"idle_timeout": IDLE_TIME_MAX, "headers_with_underscores_action": "DROP_HEADER"},
-        http_protocol_options={"accept_http_10": True},
-        http2_protocol_options={
-            "max_concurrent_streams": 256,
-            "initial_stream_window_size": BUFFER_BYTES_MAX,
-            "initial_connection_window_size": 4 * BUFFER_BYTES_MAX,
-        },
-        access_log=[_ACCESS_LOG, _OWN_ANSWERS] if table == INGRESS else [_ACCESS_LOG],
+        request_headers_timeout=f"{settings.header_timeout_s}s",
+        access_log=[_ACCESS_LOG, _OWN_ANSWERS],
         **more,
     )
-    return {"filters": [manager]}
 
 
 def tls_for(server_name: str, context: Json, **more: object) -> Json:

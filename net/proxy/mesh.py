@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from net.model import MESH_IN_PORT, MESH_OUT_PORT
 from net.proxy import routes, syntax
-from net.proxy.clusters import ADDRESS, addressed_task, local_task
+from net.proxy.clusters import ADDRESS, KEEPALIVE, addressed_task, local_task
 from net.proxy.filters import allowing, choosing_tasks, filters_of, per_route
 from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
 from net.proxy.model import INGRESS, mesh_port, spiffe_id
@@ -21,16 +21,18 @@ from net.proxy.syntax import Json, answer, extension, header_is, with_headers
 from net.proxy.table import MESH_LABEL, Entry
 from proto.http_pb2 import MeshRule
 from proto.objects_pb2 import Frontend
-from spec.http.matching import AMBIGUOUS_PATH
+from spec.http.paths import LEAVING
 from spec.http.service import targets_of
 
 OUT, IN = "mesh-out", "mesh-in"
 _ORIGINAL = extension("filters.listener.original_dst.v3.OriginalDst")
+_PROBED: Json = {"tcp_keepalive": KEEPALIVE}  # no timeout ends the connections of a peer that is gone
 _DENIED = {"match": routes.EVERY_PATH, **answer(403, "no network or policy allows this call\n")}
 _NOTED = {
     syntax.SOURCE: "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%",
     syntax.TARGET: "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%",
     syntax.DEADLINE: f"%REQ({syntax.EXPECTED_TIMEOUT})%",  # Envoy removes its own headers from what comes in
+    syntax.SCHEME: "%REQ(x-forwarded-proto)%",  # and adds this one
 }
 
 
@@ -45,7 +47,7 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
     if not local:
         return [], []
     addresses = parts.both_families(parts.desired.tunnel_address)
-    listeners = [listener(OUT, addresses, MESH_OUT_PORT, [_chain(parts, OUT)], listener_filters=[_ORIGINAL])]
+    listeners = [listener(OUT, addresses, MESH_OUT_PORT, [_chain(parts, OUT)], listener_filters=[_ORIGINAL], **_PROBED)]
     outgoing = [host for target in members if mesh_port(target) for host in _outgoing(parts, local, target)]
     tables = [_table(OUT, outgoing)]
     chain = _chain(parts, IN, forward_client_cert_details="SANITIZE_SET", set_current_client_cert_details={"uri": True})
@@ -57,15 +59,18 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
             chains.append(chain | tls_for(target.service_id, context, require_client_certificate=True))
             incoming.append(_incoming(parts, members, target))
     if chains:
-        listeners.append(listener(IN, addresses[:1], MESH_IN_PORT, chains, listener_filters=[_ORIGINAL, TLS_INSPECTOR]))
+        listeners.append(
+            listener(IN, addresses[:1], MESH_IN_PORT, chains, listener_filters=[_ORIGINAL, TLS_INSPECTOR], **_PROBED)
+        )
         tables.append(_table(IN, incoming))
     return listeners, tables
 
 
 def _chain(parts: Parts, table: str, **more: object) -> Json:
-    note = extension("http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=syntax.replaced(_NOTED))
-    deadline = with_headers({syntax.EXPECTED_TIMEOUT: f"%REQ({syntax.DEADLINE})%"})
-    return http_chain(parts, table, [deadline], early_header_mutation_extensions=[note], **more)
+    restore = with_headers(
+        {syntax.EXPECTED_TIMEOUT: f"%REQ({syntax.DEADLINE})%", "x-forwarded-proto": f"%REQ({syntax.SCHEME})%"}
+    )
+    return http_chain(parts, table, [restore], syntax.replaced(_NOTED), **more)
 
 
 def _table(name: str, hosts: Sequence[Json]) -> Json:
@@ -136,11 +141,11 @@ def _policy(parts: Parts, rule: MeshRule, callers: Sequence[Frontend | None]) ->
     demands: list[Json] = [{"any": True}]
     if rule.methods:
         demands.append({"header": header_is(":method", rule.methods)})
-    if rule.paths:
+    if rule.paths and "/" not in rule.paths:
         below = [{"url_path": {"path": syntax.pattern(f"{re.escape(each.rstrip('/'))}(/.*)?")}} for each in rule.paths]
         demands += [
             {"or_rules": {"rules": below}},
-            {"not_rule": {"url_path": {"path": syntax.pattern(AMBIGUOUS_PATH)}}},
+            {"not_rule": {"header": {"name": ":path", "string_match": syntax.pattern(LEAVING)}}},
         ]
     names = [spiffe_id(parts.desired.cluster_id, each) for each in callers]
     return {

@@ -39,7 +39,12 @@ class ProxySettings:
     addresses: tuple[str, ...] = ("0.0.0.0",)  # noqa: S104 - ingress is public
     proxy_protocol: bool = False
     trusted_hops: int = 0
+    trusted_proxies: tuple[str, ...] = ()
     header_bytes_max: int = 60 << 10
+    mesh_header_bytes_max: int = 1 << 20
+    http2_window_bytes: int = 6 << 20
+    header_timeout_s: int = 30
+    keep_alive_s: int = 620
 
 
 @dataclass(frozen=True)

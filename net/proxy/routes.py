@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from net.proxy import syntax
+from net.proxy import messages, syntax
 from net.proxy.clusters import cluster_of
 from net.proxy.filters import HTML, filters_of
 from net.proxy.model import INGRESS, full_name
@@ -15,15 +15,10 @@ from net.proxy.table import Entry
 from proto import http_pb2 as http
 from proto.objects_pb2 import Frontend
 from spec.http.files import PAGE_BYTES_MAX, text_in
-from spec.http.matching import AMBIGUOUS_PATH
 from spec.http.service import HASHING
 
 EVERY_PATH = {"prefix": "/"}
 NOT_READY = answer(503, "this route is not ready yet\n")
-REFUSE_AMBIGUOUS = {
-    "match": {**EVERY_PATH, "headers": [{"name": ":path", "string_match": syntax.pattern(AMBIGUOUS_PATH)}]},
-    **answer(400, "the path contains ; or an encoded slash\n"),
-}
 _NOT_SENT = "connect-failure,refused-stream,reset-before-request"
 _IDEMPOTENT = ("GET", "HEAD", "OPTIONS", "PUT", "DELETE")
 _REDIRECTS = {
@@ -42,7 +37,7 @@ def route_configuration(name: str, hosts: Sequence[Json], **more: object) -> Jso
         virtual_hosts=[
             {"name": "all", **each} for each in hosts
         ],  # one name, so that a route has one set of statistics
-        request_headers_to_remove=syntax.OWN_HEADERS,
+        request_headers_to_remove=[*syntax.OWN_HEADERS, "x-envoy-external-address"],
         response_headers_to_remove=["x-envoy-upstream-service-time"],
         most_specific_header_mutations_wins=True,
         max_direct_response_body_size_bytes=PAGE_BYTES_MAX,
@@ -59,7 +54,7 @@ def match(route: http.Route, *also: Json) -> Json:
         path = syntax.pattern(route.path_pattern)
     elif prefix := route.path.rstrip("/"):
         path = {"path_separated_prefix": prefix}
-    headers = [*also, *(header_is(name, [value]) for name, value in sorted(route.headers.items()))]
+    headers = [*also, *(header_is(messages.matched_as(name), [value]) for name, value in sorted(route.headers.items()))]
     if route.methods:
         headers.append(header_is(":method", route.methods))
     query = [header_is(name, [value]) for name, value in sorted(route.query.items())]

@@ -10,8 +10,8 @@ from typing import Any
 Json = dict[str, Any]
 CLIENT_ADDRESS = "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"
 # Headers that the proxy sets for its own use. They replace what a client sent, and reach no task.
-SOURCE, TARGET, DEADLINE, NOW, LIMIT, LIMIT_KEY = OWN_HEADERS = tuple(
-    f"x-fairway-{name}" for name in ("source", "target", "deadline", "now", "limit", "limit-key")
+SOURCE, TARGET, DEADLINE, NOW, LIMIT, LIMIT_KEY, UPGRADE, SCHEME = OWN_HEADERS = tuple(
+    f"x-fairway-{name}" for name in ("source", "target", "deadline", "now", "limit", "limit-key", "upgrade", "scheme")
 )
 EXPECTED_TIMEOUT = "x-envoy-expected-rq-timeout-ms"
 ANSWERED = "answered"  # prefix of the counters of what the ingress answers itself

@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-import posixpath
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
-from urllib.parse import unquote
 
 from proto.http_pb2 import Route
 from spec.http.service import ANY_HOST
-
-# Servers disagree on what these mean, so they could lead past a route that guards a path.
-AMBIGUOUS_PATH = r"(?i)[^?]*(%2f|%5c|;).*"
 
 
 @dataclass(frozen=True)
 class Request:
     method: str
-    path: str
+    path: str  # as paths.decided_as gives it
     headers: Mapping[str, str]  # names in lower case
     query: Mapping[str, str]
 
@@ -34,28 +29,9 @@ def is_within(host: str, domain: str) -> bool:
     return f".{host}".endswith(f".{domain}")
 
 
-def refuses_ambiguous_paths(routes: Sequence[Route]) -> bool:
-    """Of all routes of a host name: whether one of several keeps requests from its path."""
-    return len(routes) > 1 and any(
-        each.allow_from
-        or each.basic_auth.name
-        or each.jwt_auth.keys.name
-        or each.external_auth.service
-        or each.respond.status >= 400
-        for each in routes
-    )
-
-
-def normal_path(path: str) -> str:
-    """RFC 3986, section 6.2.2, and without repeated slashes."""
-    path = re.sub(r"(?i)%(?:2[de]|3[0-9]|[46][1-9a-f]|[57][0-9a]|5f|7e)", lambda found: unquote(found[0]), path)
-    clean = posixpath.normpath(f"/{path.lstrip('/')}")
-    return f"{clean.rstrip('/')}/" if path.endswith(("/", "/.", "/..")) else clean
-
-
 def mismatch(route: Route, request: Request) -> str:
     """Why the request does not take the route; empty where it does."""
-    path = normal_path(request.path).partition(";")[0]
+    path = request.path.partition(";")[0]
     if route.exact_path and path != route.exact_path:
         return f"the path is not {route.exact_path}"
     if route.path_pattern and not re.fullmatch(route.path_pattern, path):

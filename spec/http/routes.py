@@ -7,6 +7,7 @@ import re
 import warnings
 from typing import Any
 
+from proto.http_pb2 import Route
 from spec import words
 from spec.http.auth import AUTH
 from spec.http.backends import OF_BACKEND, OF_ROUTE, TCP, check_tcp
@@ -165,6 +166,7 @@ _TRANSCODE = Checked(
     Field("services", "services", Texts(count_max=64), "Full names of gRPC services"),
     needs=("descriptors", "services"),
 )
+_PASS_PATH = Choice({"as-sent": Route.PASS_PATH_AS_SENT, "normalized": Route.PASS_PATH_NORMALIZED})
 # These apply to calls in the mesh too.
 CALLS = (
     Field("timeout", "timeout_ms", TIME, "From the end of the request to the end of the response; default: none"),
@@ -184,7 +186,7 @@ CALLS = (
 MATCHING = ("hosts", "host", "path", "exact_path", "path_pattern", "methods", "headers", "query")
 OF_FORWARDING = (
     *("port", "backends", "mirrors", "rewrite", "request_headers", "timeout", "idle_timeout", "retries"),
-    *("protocol", "backend_tls", "grpc_web", "transcode"),
+    *("protocol", "backend_tls", "grpc_web", "transcode", "pass_path", "underscore_headers"),
 )
 
 
@@ -270,6 +272,8 @@ ROUTE: Checked = Checked(
     Field("rewrite", "rewrite", Part(Checked(*_URL, apart=(("path", "prefix"),))), "Change the URL for the service"),
     Field("request_headers", "request_headers", _CHANGES, "`set`, `add` and `remove` headers"),
     Field("response_headers", "response_headers", _CHANGES, "The same for responses"),
+    Field("pass_path", "pass_path", _PASS_PATH, "`as-sent` or `normalized`; see [Paths](#paths)"),
+    Field("underscore_headers", "underscore_headers", Flag(), "Pass on request headers with `_` in their names"),
     *CALLS,
     Field("allow_from", "allow_from", Texts(Text(rule=read_by(ipaddress.ip_network))), "Other addresses get 403"),
     *AUTH,

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.ingress.authorities import own_pem
+from tests.net.world import wait_until
 from tests.proxy.echo import Echo
 from tests.proxy.servers import METHOD, grpc_server, with_tls
-from tests.net.world import wait_until
 
 pytestmark = pytest.mark.root
 TLS_PORT = 8443

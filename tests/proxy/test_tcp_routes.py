@@ -12,10 +12,10 @@ import pytest
 
 from net.proxy.process import ACCESS_LOG
 from proto.objects_pb2 import Endpoint
+from tests.net.world import wait_until
 from tests.proxy.echo import Echo
 from tests.proxy.lone import PROXY
 from tests.proxy.servers import Lines, with_tls
-from tests.net.world import wait_until
 
 pytestmark = pytest.mark.root
 PLAIN, SECURE = 9001, 9002

@@ -1,0 +1,62 @@
+"""Who the client of a route is, and the headers that say so. Only proxies that the host trusts may set them. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from ipaddress import ip_network
+
+from net.proxy import syntax
+from net.proxy.model import ProxySettings
+from net.proxy.syntax import CLIENT_ADDRESS, Json, extension, header, http_filter, typed
+from proto.http_pb2 import Route
+
+TOLD = [
+    header("x-forwarded-for", CLIENT_ADDRESS),
+    header("x-real-ip", CLIENT_ADDRESS),
+    header("x-forwarded-host", "%REQ(:authority)%", "ADD_IF_ABSENT"),
+]
+
+
+def _removing(name: Json) -> Json:
+    return {"remove_on_match": {"key_matcher": name}}
+
+
+def _filter_removing(name: Json) -> Json:
+    return http_filter("header_mutation.v3.HeaderMutation", mutations={"request_mutations": [_removing(name)]})
+
+
+# CGI and WSGI read X_User as X-User, which a route may vouch for.
+DROP_UNDERSCORES = _filter_removing({"contains": "_"}) | {"name": "underscores"}
+KEEP_UNDERSCORES = {DROP_UNDERSCORES["name"]: typed("config.route.v3.FilterConfig", disabled=True)}
+
+
+def drop_lookalikes(route: Route, vouched: Iterable[str]) -> Json:
+    """A filter in place of DROP_UNDERSCORES. It removes what a server could take for a header that the proxy sets,
+    removes or counts by. A name may end in *."""
+    names = {"x-forwarded-*", "x-real-ip", *vouched, route.rate_limit.by.partition(":")[2]}
+    for changes in (route.request_headers, *(each.request_headers for each in route.backends)):
+        names.update(changes.set, changes.remove)
+    found = []
+    for name in sorted({each.lower() for each in names if "_" not in each}):
+        words = [re.escape(each).replace(r"\*", ".*") for each in name.split("-")]
+        found += [f"{'-'.join(words[:cut])}_{'[-_]'.join(words[cut:])}" for cut in range(1, len(words))]
+        found += [f"{'-'.join(words)}_.*"] if name.endswith("*") else []
+    return _filter_removing(syntax.pattern("|".join(found)))
+
+
+def peers(settings: ProxySettings) -> list[tuple[Json, Json]]:
+    """For each kind of peer: what its filter chain matches, and options of `ingress_chain`."""
+    unmarked = [{"remove": syntax.SOURCE}]
+    direct: Json = {"use_remote_address": True, "skip_xff_append": True}
+    stranger = direct | {"early": [*unmarked, {"remove": "forwarded"}, _removing({"prefix": "x-forwarded-"})]}
+    counted = direct | {"xff_num_trusted_hops": settings.trusted_hops, "early": unmarked}
+    if not settings.trusted_proxies:
+        own = [*unmarked, {"remove": "forwarded"}, {"remove": "x-forwarded-host"}]
+        return [({}, counted | {"early": own} if settings.trusted_hops else stranger)]
+    ranges = [syntax.cidr(each) for each in dict.fromkeys(str(ip_network(each)) for each in settings.trusted_proxies)]
+    by_range = extension(
+        "http.original_ip_detection.xff.v3.XffConfig", xff_trusted_cidrs={"cidrs": ranges}, skip_xff_append=True
+    )
+    trusted = counted if settings.trusted_hops else {"original_ip_detection_extensions": [by_range], "early": unmarked}
+    return [({}, stranger), ({"source_prefix_ranges": ranges}, trusted)]

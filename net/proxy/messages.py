@@ -1,0 +1,76 @@
+"""How Envoy reads and writes HTTP, so that a message leaves as it came. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from net.proxy import syntax
+from net.proxy.syntax import Json, extension, header, http_filter, share, with_headers
+
+NO_HOST = "no-host.fairway"  # of a request in HTTP/1.0 that names none; no route can have this name
+FIELD_BYTES_MIN = 4  # so the size of headers limits their number
+RESPONSE_HEADER_BYTES_MAX = 1 << 20
+STREAMS_MAX = 256  # of a client's connection; it waits, or opens another
+RESPONSE_LIMITS = {
+    "max_response_headers_kb": RESPONSE_HEADER_BYTES_MAX >> 10,
+    "max_headers_count": RESPONSE_HEADER_BYTES_MAX // FIELD_BYTES_MIN,
+}
+_CASE = extension("http.header_formatters.preserve_case.v3.PreserveCaseFormatterConfig", forward_reason_phrase=True)
+_HTTP1 = {"header_key_format": {"stateful_formatter": _CASE}, "enable_trailers": True}
+TO_SERVERS: Json = {"http_protocol_options": _HTTP1, "http2_protocol_options": {}}
+# After these, further requests would pass unseen. Clients only offer them, and go on without.
+_MORE_HTTP = [{"prefix": each, "ignore_case": True} for each in ("TLS/", "HTTP/", "h2")]
+# Envoy upgrades only to protocols that it has a name for, so all have this one until their filters are chosen.
+_ANY_PROTOCOL = "any"
+NOTE_UPGRADE = [
+    *syntax.replaced({syntax.UPGRADE: "%REQ(upgrade)%"}),
+    {"append": header("upgrade", _ANY_PROTOCOL, "OVERWRITE_IF_EXISTS")},
+]
+# Envoy holds back all that follows the headers until the server has switched, so one that waits for a body would hang.
+_NO_BODY = http_filter(
+    "fault.v3.HTTPFault",
+    abort={"http_status": 400, "percentage": share(0)},
+    headers=[{"name": "content-length", "range_match": {"start": 1, "end": str(1 << 62)}}],
+)
+
+
+def from_clients(header_bytes_max: int, window_bytes: int, idle_timeout: str) -> Json:
+    """Fields of a connection manager."""
+    return {
+        "generate_request_id": False,
+        "server_header_transformation": "PASS_THROUGH",
+        "proxy_100_continue": True,
+        "max_request_headers_kb": header_bytes_max >> 10,
+        "common_http_protocol_options": {
+            "idle_timeout": idle_timeout,
+            "max_headers_count": header_bytes_max // FIELD_BYTES_MIN,
+        },
+        "http_protocol_options": {
+            **_HTTP1,
+            "accept_http_10": True,
+            "default_host_for_http_10": NO_HOST,
+            "allow_custom_methods": True,
+            "ignore_http_11_upgrade": _MORE_HTTP,
+        },
+        "http2_protocol_options": {
+            "max_concurrent_streams": STREAMS_MAX,
+            "initial_stream_window_size": window_bytes,
+            "initial_connection_window_size": window_bytes * 4 // 3,  # one stalled upload does not stop the others
+        },
+    }
+
+
+def with_upgrades(filters: Sequence[Json], early: Sequence[Json]) -> Json:
+    """Fields of a connection manager. `early`: changes of headers before a route is chosen."""
+    restore = with_headers({"upgrade": f"%REQ({syntax.UPGRADE})%"}) | {"name": "upgrade"}
+    note = extension("http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=[*early, *NOTE_UPGRADE])
+    return {
+        "early_header_mutation_extensions": [note],
+        "http_filters": filters,
+        "upgrade_configs": [{"upgrade_type": _ANY_PROTOCOL, "filters": [restore, _NO_BODY, *filters]}],
+    }
+
+
+def matched_as(name: str) -> str:
+    """The name that a header has while a route is chosen."""
+    return syntax.UPGRADE if name.lower() == "upgrade" else name

@@ -1,0 +1,75 @@
+"""Paths that spec/http/paths.py doubts take a second pass through the same routes, normalized. Pure.
+
+Envoy normalizes either all paths of a listener or none, so the second pass has a listener of its own. It is a Unix
+socket that only the proxy can open, and SOURCE tells it the client's address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from net.proxy import messages, syntax
+from net.proxy.forwarded import KEEP_UNDERSCORES
+from net.proxy.listeners import BUFFER_BYTES_MAX, ingress_chain
+from net.proxy.parts import Parts
+from net.proxy.syntax import Json, answer, extension, header, typed
+from proto.http_pb2 import Route
+from spec.http.paths import Spelling, normalized, refused
+
+NORMALIZER, SOCKET = "normalizer", "sockets/paths"
+REFUSAL = "servers could read this path in several ways\n"
+REQUESTS_MAX = 100_000
+_OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
+
+
+def doubted_paths(parts: Parts, routes: Sequence[Route]) -> list[Json]:
+    """To be tried before these routes of a host name."""
+    again = [
+        {
+            "match": _match(each, second_pass=False),
+            "route": {"cluster": _cluster(parts), "timeout": "0s", "idle_timeout": "0s"},
+            "request_headers_to_add": [header(syntax.SOURCE, syntax.CLIENT_ADDRESS)],
+            "typed_per_filter_config": KEEP_UNDERSCORES,  # the route decides on them
+        }
+        for each in normalized(routes)
+    ]
+    return again + [{"match": _match(each, second_pass=True), **answer(400, REFUSAL)} for each in refused(routes)]
+
+
+def normalizer(parts: Parts) -> Json:
+    client = extension("http.original_ip_detection.custom_header.v3.CustomHeaderConfig", header_name=syntax.SOURCE)
+    chain = ingress_chain(parts, normalize_path=True, merge_slashes=True, original_ip_detection_extensions=[client])
+    return typed(
+        "config.listener.v3.Listener",
+        name=NORMALIZER,
+        address={"pipe": {"path": str(parts.settings.folder / SOCKET), "mode": 0o600}},
+        filter_chains=[chain],
+        per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
+    )
+
+
+def _match(spelling: Spelling, second_pass: bool) -> Json:
+    headers = [{"name": syntax.SOURCE, "present_match": second_pass}]
+    headers += [{"name": ":path", "string_match": syntax.pattern(each)} for each in spelling.like]
+    if spelling.unlike:
+        headers.append({"name": ":path", "string_match": syntax.pattern(spelling.unlike), "invert_match": True})
+    return {"prefix": "/", "headers": headers}
+
+
+def _cluster(parts: Parts) -> str:
+    endpoint = {"endpoint": {"address": {"pipe": {"path": str(parts.settings.folder / SOCKET)}}}}
+    options = typed(
+        _OPTIONS,
+        use_downstream_protocol_config=messages.TO_SERVERS,
+        common_http_protocol_options=messages.RESPONSE_LIMITS | {"idle_timeout": "1s"},
+    )
+    limits = dict.fromkeys(("max_connections", "max_pending_requests", "max_requests"), REQUESTS_MAX)
+    parts.clusters[NORMALIZER] = typed(
+        "config.cluster.v3.Cluster",
+        name=NORMALIZER,
+        load_assignment={"cluster_name": NORMALIZER, "endpoints": [{"lb_endpoints": [endpoint]}]},
+        circuit_breakers={"thresholds": [limits]},
+        per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
+        typed_extension_protocol_options={f"envoy.{_OPTIONS}": options},
+    )
+    return NORMALIZER
