@@ -255,6 +255,7 @@ class Route(_message.Message):
     TRANSCODE_FIELD_NUMBER: _builtins.int
     PASS_PATH_FIELD_NUMBER: _builtins.int
     UNDERSCORE_HEADERS_FIELD_NUMBER: _builtins.int
+    REDIRECTS_FIELD_NUMBER: _builtins.int
     PROTOCOL_FIELD_NUMBER: _builtins.int
     BACKEND_TLS_FIELD_NUMBER: _builtins.int
     TCP_FIELD_NUMBER: _builtins.int
@@ -329,6 +330,10 @@ class Route(_message.Message):
     @_builtins.property
     def transcode(self) -> Global___Transcoding: ...
     @_builtins.property
+    def redirects(self) -> _containers.RepeatedCompositeFieldContainer[Global___UrlPattern]:
+        """the first that changes the URL answers"""
+
+    @_builtins.property
     def backend_tls(self) -> Global___BackendTls: ...
     @_builtins.property
     def tcp(self) -> Global___TcpRoute:
@@ -374,13 +379,14 @@ class Route(_message.Message):
         transcode: Global___Transcoding | None = ...,
         pass_path: Global___Route.PassPath.ValueType = ...,
         underscore_headers: _builtins.bool = ...,
+        redirects: _abc.Iterable[Global___UrlPattern] | None = ...,
         protocol: Global___PortProtocol.ValueType = ...,
         backend_tls: Global___BackendTls | None = ...,
         tcp: Global___TcpRoute | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backend_tls", b"backend_tls", "basic_auth", b"basic_auth", "cors", b"cors", "external_auth", b"external_auth", "jwt_auth", b"jwt_auth", "rate_limit", b"rate_limit", "redirect", b"redirect", "request_headers", b"request_headers", "respond", b"respond", "response_headers", b"response_headers", "retries", b"retries", "rewrite", b"rewrite", "tcp", b"tcp", "tls", b"tls", "transcode", b"transcode"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_log", b"access_log", "adaptive_concurrency", b"adaptive_concurrency", "allow_from", b"allow_from", "allow_http", b"allow_http", "backend_tls", b"backend_tls", "backends", b"backends", "basic_auth", b"basic_auth", "body_bytes_max", b"body_bytes_max", "compress", b"compress", "cors", b"cors", "error_pages", b"error_pages", "exact_path", b"exact_path", "external_auth", b"external_auth", "grpc_web", b"grpc_web", "headers", b"headers", "hosts", b"hosts", "idle_timeout_ms", b"idle_timeout_ms", "jwt_auth", b"jwt_auth", "methods", b"methods", "mirrors", b"mirrors", "name", b"name", "pass_path", b"pass_path", "path", b"path", "path_pattern", b"path_pattern", "port", b"port", "protocol", b"protocol", "query", b"query", "rate_limit", b"rate_limit", "redirect", b"redirect", "request_headers", b"request_headers", "respond", b"respond", "response_headers", b"response_headers", "retries", b"retries", "rewrite", b"rewrite", "success_millionths_min", b"success_millionths_min", "tcp", b"tcp", "timeout_ms", b"timeout_ms", "tls", b"tls", "transcode", b"transcode", "underscore_headers", b"underscore_headers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_log", b"access_log", "adaptive_concurrency", b"adaptive_concurrency", "allow_from", b"allow_from", "allow_http", b"allow_http", "backend_tls", b"backend_tls", "backends", b"backends", "basic_auth", b"basic_auth", "body_bytes_max", b"body_bytes_max", "compress", b"compress", "cors", b"cors", "error_pages", b"error_pages", "exact_path", b"exact_path", "external_auth", b"external_auth", "grpc_web", b"grpc_web", "headers", b"headers", "hosts", b"hosts", "idle_timeout_ms", b"idle_timeout_ms", "jwt_auth", b"jwt_auth", "methods", b"methods", "mirrors", b"mirrors", "name", b"name", "pass_path", b"pass_path", "path", b"path", "path_pattern", b"path_pattern", "port", b"port", "protocol", b"protocol", "query", b"query", "rate_limit", b"rate_limit", "redirect", b"redirect", "redirects", b"redirects", "request_headers", b"request_headers", "respond", b"respond", "response_headers", b"response_headers", "retries", b"retries", "rewrite", b"rewrite", "success_millionths_min", b"success_millionths_min", "tcp", b"tcp", "timeout_ms", b"timeout_ms", "tls", b"tls", "transcode", b"transcode", "underscore_headers", b"underscore_headers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -566,6 +572,8 @@ class UrlChange(_message.Message):
     PATH_FIELD_NUMBER: _builtins.int
     PREFIX_FIELD_NUMBER: _builtins.int
     STATUS_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    REPLACEMENT_FIELD_NUMBER: _builtins.int
     scheme: _builtins.str
     host: _builtins.str
     port: _builtins.int
@@ -574,6 +582,9 @@ class UrlChange(_message.Message):
     prefix: _builtins.str
     """replaces the route's `path`"""
     status: _builtins.int
+    pattern: _builtins.str
+    """of a rewrite: RE2, searched in the path"""
+    replacement: _builtins.str
     def __init__(
         self,
         *,
@@ -583,14 +594,41 @@ class UrlChange(_message.Message):
         path: _builtins.str = ...,
         prefix: _builtins.str = ...,
         status: _builtins.int = ...,
+        pattern: _builtins.str = ...,
+        replacement: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["host", b"host", "path", b"path", "port", b"port", "prefix", b"prefix", "scheme", b"scheme", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["host", b"host", "path", b"path", "pattern", b"pattern", "port", b"port", "prefix", b"prefix", "replacement", b"replacement", "scheme", b"scheme", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___UrlChange: _TypeAlias = UrlChange  # noqa: Y015
+
+@_typing.final
+class UrlPattern(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATTERN_FIELD_NUMBER: _builtins.int
+    REPLACEMENT_FIELD_NUMBER: _builtins.int
+    PERMANENT_FIELD_NUMBER: _builtins.int
+    pattern: _builtins.str
+    replacement: _builtins.str
+    permanent: _builtins.bool
+    def __init__(
+        self,
+        *,
+        pattern: _builtins.str = ...,
+        replacement: _builtins.str = ...,
+        permanent: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pattern", b"pattern", "permanent", b"permanent", "replacement", b"replacement"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UrlPattern: _TypeAlias = UrlPattern  # noqa: Y015
 
 @_typing.final
 class FixedResponse(_message.Message):

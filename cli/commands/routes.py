@@ -17,6 +17,7 @@ from proto import http_pb2 as http
 from proto.route_ca_pb2 import GetRouteCaRequest, RotateRouteCaRequest, RouteCa, RouteCaReply
 from spec.http.matching import Request, mismatch, names_covering
 from spec.http.paths import decided_as
+from spec.http.patterns import redirect_of
 from spec.http.routes import match_text
 from spec.words import duration_text
 
@@ -64,6 +65,9 @@ def test(options: argparse.Namespace) -> int:
         if not (why := mismatch(view.route, request)):
             to_https = view.tls and url.scheme == "http" and not view.route.allow_http
             taken, outcome = view, "redirect 308 to HTTPS" if to_https else _action(view)
+            asked = f"{url.scheme}://{url.netloc}{url.path or '/'}{'?' if url.query else ''}{url.query}"
+            if not to_https and (rule := redirect_of(view.route, asked)):
+                outcome = f"redirect to {rule.replacement}, since the URL matches {rule.pattern}"
             break
         skipped.append({"route": view.name, "reason": why})
     if options.output == "json":

@@ -11,6 +11,7 @@ from net.proxy.auth import authentication
 from net.proxy.clusters import CANARY, counters
 from net.proxy.forwarded import KEEP_UNDERSCORES, drop_lookalikes
 from net.proxy.parts import Parts
+from net.proxy.patterns import redirecting, rewriting
 from net.proxy.syntax import Json, extension, http_filter, seconds, share, some, typed, with_headers
 from net.proxy.table import Entry
 from proto import http_pb2 as http
@@ -41,6 +42,7 @@ def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], *last: J
     route = entry.route
     parts.files(*files_of_route(route))
     filters = [*_on_responses(parts, route), *_guards(parts, entry), *_on_requests(parts, entry, targets), *last]
+    filters += rewriting(route.rewrite)
     configs = {"envoy.filters.http.cors": _cors(route.cors)} if route.HasField("cors") else {}
     if route.underscore_headers:
         filters.insert(0, drop_lookalikes(route, parts.vouched.removed_on(entry.service, route)))
@@ -121,6 +123,7 @@ def _guards(parts: Parts, entry: Entry) -> Iterator[Json]:
         yield http_filter("cors.v3.Cors")
     if route.HasField("rate_limit"):
         yield from _rate_limits(parts, entry)
+    yield from redirecting(route.redirects)  # first, so that nobody is asked for a password over plain HTTP
     yield from authentication(parts, entry)
     if route.body_bytes_max:
         yield http_filter("body_size_limit.v3.BodySizeLimit", max_request_bytes=route.body_bytes_max)

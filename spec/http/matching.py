@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from proto.http_pb2 import Route
+from spec.http.patterns import compiled
 from spec.http.service import ANY_HOST
 
 
@@ -34,7 +35,7 @@ def mismatch(route: Route, request: Request) -> str:
     path = request.path.partition(";")[0]
     if route.exact_path and path != route.exact_path:
         return f"the path is not {route.exact_path}"
-    if route.path_pattern and not re.fullmatch(route.path_pattern, path):
+    if route.path_pattern and not compiled(route.path_pattern).fullmatch(path):
         return f"the path does not match {route.path_pattern}"
     if not f"{path}/".startswith(f"{route.path.rstrip('/')}/"):
         return f"the path is not below {route.path}"

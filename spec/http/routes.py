@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import ipaddress
-import re
-import warnings
 from typing import Any
 
 from proto.http_pb2 import Route
@@ -26,15 +24,14 @@ from spec.http.fields import (
     HostName,
     not_empty,
 )
+from spec.http.patterns import PATH_PATTERN, PATTERN, REDIRECTS, REPLACEMENT, check_replacement
 from spec.kinds import Choice, Duration, Flag, Integer, Pairs, Scaled, Size, Text, Texts, one_of, read_by, text_of
 from spec.problems import At
 from spec.rollout import MILLION, share_millionths
 from spec.table import Field, Part, Parts, Table
 
 CLUSTER_ISSUER, LETS_ENCRYPT = "cluster", "letsencrypt"
-PATTERN_CHARACTERS_MAX = 512
 DAY_MS = 86_400_000
-_NOT_IN_RE2 = re.compile(r"(?<!\\)(?:\(\?<?[=!]|\(\?P=|\\[1-9])")
 
 
 class _Method(Text):
@@ -45,17 +42,6 @@ class _Method(Text):
 def _host_problem(name: str) -> str:
     """Hosts know each other by certificates for these names."""
     return "names below .fairway are reserved" if name.rpartition(".")[2] == "fairway" else not_empty(name)
-
-
-def _pattern_problem(pattern: str) -> str:
-    if _NOT_IN_RE2.search(pattern):
-        return "uses lookaround or a backreference, which RE2 does not have"
-    try:
-        with warnings.catch_warnings(action="ignore"):
-            re.compile(pattern)
-    except (re.error, OverflowError, RecursionError) as error:
-        return f"is not a regular expression: {error}"
-    return ""
 
 
 SHARE = Scaled(share_millionths, words.share_text, MILLION, low=1)
@@ -88,6 +74,11 @@ def _check_cors(cors: Any, at: At) -> None:
         at["credentials"].refuse("would let every site act for your users; list the origins instead of *")
 
 
+def _check_rewrite(change: Any, at: At) -> None:
+    if check_replacement(change, at) and "#" in change.replacement:
+        at["replacement"].refuse("contains #, which no request has; write %23")
+
+
 def _check_rate(limit: Any, at: At) -> None:
     if 0 < limit.burst < limit.requests:
         at["burst"].refuse("must be at least as large as requests")
@@ -114,6 +105,13 @@ _REDIRECT = Checked(
     Field("port", "port", PORT, "New port"),
     Field("status", "status", Choice({str(each): each for each in (301, 302, 303, 307, 308)}), "Default: 302"),
     apart=(("path", "prefix"),),
+)
+_REWRITE = Checked(
+    *_URL,
+    Field("pattern", "pattern", PATTERN, "[Regular expression](route-patterns.md) that is searched in the path"),
+    Field("replacement", "replacement", REPLACEMENT, "Replaces each match; may end in a query"),
+    apart=(("path", "prefix", "pattern"),),
+    rule=_check_rewrite,
 )
 _RESPOND = Checked(
     Field("status", "status", Integer(200, 599), "Status code"),
@@ -236,7 +234,7 @@ ROUTE: Checked = Checked(
     Field(
         "path_pattern",
         "path_pattern",
-        Text(rule=_pattern_problem, characters_max=PATTERN_CHARACTERS_MAX),
+        PATH_PATTERN,
         "Regular expression (RE2) for the whole path",
         needs_value=True,
     ),
@@ -268,8 +266,9 @@ ROUTE: Checked = Checked(
     ),
     Field("mirrors", "mirrors", Parts(_MIRROR, count_max=16, short="service"), "Send copies; answers are dropped"),
     Field("redirect", "redirect", Part(_REDIRECT), "Answer with a redirect"),
+    REDIRECTS,
     Field("respond", "respond", Part(_RESPOND, short="status"), "Answer without asking the service"),
-    Field("rewrite", "rewrite", Part(Checked(*_URL, apart=(("path", "prefix"),))), "Change the URL for the service"),
+    Field("rewrite", "rewrite", Part(_REWRITE), "Change the URL for the service"),
     Field("request_headers", "request_headers", _CHANGES, "`set`, `add` and `remove` headers"),
     Field("response_headers", "response_headers", _CHANGES, "The same for responses"),
     Field("pass_path", "pass_path", _PASS_PATH, "`as-sent` or `normalized`; see [Paths](#paths)"),

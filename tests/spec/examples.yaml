@@ -315,6 +315,9 @@ services:
           - {host: b.example.com, port: 8002, tls: {certificate: outside, key: outside}, auth: {basic: outside}}
           - {exact_path: /old, redirect: {scheme: https, port: 8443, path: /new, status: 301}}
           - {path_pattern: "/v[0-9]", respond: {status: 410, text: gone}}
+          - path: /posts
+            redirects: [{pattern: "^/posts/0+(.*)", replacement: /posts/$$1, permanent: true}]
+            rewrite: {pattern: "^/posts/(.*)", replacement: "/?p=$$1"}
           - {respond: {status: 503, page: site}}
           - {hosts: c.example.com, port: 8443, protocol: https, backend_tls: {server_name: inner, ca: outside}}
           - hosts: d.example.com

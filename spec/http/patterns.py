@@ -1,0 +1,176 @@
+"""Regular expressions of routes (RE2), and what replaces their matches in redirects and rewrites. Pure."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Any
+
+from proto.http_pb2 import Route, UrlPattern
+from spec.http.fields import Checked
+from spec.kinds import Flag, Text
+from spec.problems import At
+from spec.table import Field, Parts
+
+PATTERN_CHARACTERS_MAX = 512
+MATCH_INSTRUCTIONS_MAX = 32_768  # of a pattern that only matches
+REPLACE_INSTRUCTIONS_MAX = 1_000  # finding groups costs up to this much for each byte
+REDIRECTS_MAX, GROUP_NUMBER_MAX = 16, 9
+_NOT_IN_RE2 = re.compile(r"(?<!\\)(?:\(\?<?[=!]|\(\?P=|\\[1-9])")
+_REFERENCE = re.compile(r"\$(\$|\w+|\{\w+\})")
+_ABSOLUTE = re.compile(r"(?i)(?:https?\0?:|\0:)?//")  # NUL stands for a group
+_DOMAIN = r"[\w-]+(?:\.[\w-]+)+"
+
+
+def compiled(pattern: str) -> Any:
+    """Raises ValueError."""
+    import re2  # an idle daemon does not need it
+
+    options = re2.Options()
+    options.log_errors = False
+    try:
+        return re2.compile(pattern, options)
+    except re2.error as error:
+        if _NOT_IN_RE2.search(pattern):
+            raise ValueError("uses lookaround or a backreference, which RE2 does not have") from None
+        raise ValueError(f"is not a regular expression: {error.args[0].decode(errors='replace')}") from None
+    finally:
+        re2.purge()  # its cache would keep 128 programs for ever
+
+
+def _pattern(instructions_max: int) -> Text:
+    def problem(pattern: str) -> str:
+        try:
+            size = compiled(pattern).programsize
+        except ValueError as error:
+            return str(error)
+        too_large = f"takes {size} instructions in RE2; the limit is {instructions_max}. Use smaller counts in {{}}"
+        return too_large if size > instructions_max else ""
+
+    return Text(rule=problem, characters_max=PATTERN_CHARACTERS_MAX)
+
+
+def pieces(pattern: str, replacement: str) -> list[str | int]:
+    """Text, and the numbers of groups. Raises ValueError."""
+    regex = compiled(pattern)
+    found: list[str | int] = []
+    for index, part in enumerate(_REFERENCE.split(replacement)):
+        if index % 2 == 0 or part == "$":
+            found.append(part)
+            continue
+        name = part.strip("{}")
+        number = int(name) if name.isdecimal() else regex.groupindex.get(name)
+        if number is None or number > regex.groups:
+            hint = f"; write ${{{name[0]}}}{name[1:]}" if number is None and name[0].isdigit() else ""
+            raise ValueError(f"names the group {name}, which the pattern does not have{hint}")
+        if number > GROUP_NUMBER_MAX:
+            raise ValueError(f"names group {number}; the limit is {GROUP_NUMBER_MAX}. Write other groups as (?:...)")
+        found.append(number)
+    return found
+
+
+def sees_path_only(pattern: str) -> bool:
+    """Of a redirect: whether it is matched against path and query, and not against the whole URL."""
+    return bool(re.match(r"(?:\(\?[a-zA-Z]+\))?\^(?:\((?:\?:|\?P?<\w+>)?)*\\?/", pattern))
+
+
+@dataclass(frozen=True)
+class Destinations:
+    """The host names that a redirect may lead to, besides that of the request. The proxy checks each answer."""
+
+    absolute: bool  # the replacement begins with a scheme or //
+    name: str  # this one
+    domain: str  # this one and all below it
+    before: str  # and those that have labels of the request's host name between these two
+    after: str
+    group: int | None  # the first in the host name
+
+
+def destinations(rule: UrlPattern) -> Destinations:
+    parts = pieces(rule.pattern, rule.replacement)
+    text = "".join(each.lower() if isinstance(each, str) else "\0" for each in parts)
+    start = _ABSOLUTE.match(text)
+    rest = text[start.end() :] if start else text
+    first, *others = re.split(r"[/?#]|:[\d\0]*(?:[/?#]|$)", rest)[0].split("\0")
+    skipped = start[0].count("\0") if start else 0
+    group = [each for each in parts if isinstance(each, int)][skipped] if others else None
+    last = next((each for each in reversed(others) if each), "")
+    if not last and (first[-1:].isalnum() or first.endswith("]")):  # only a port or a path may follow
+        return Destinations(bool(start), first, "", "/", "/", group)
+    domain = re.fullmatch(rf"(?:-[\w-]*\.|\.)?({_DOMAIN})", last)
+    return Destinations(bool(start), "", domain[1] if domain else "", first, last, group)
+
+
+def _is_in_path(pattern: str, group: int) -> bool:
+    """Whether the group begins behind the slash that ends the host name."""
+    slashes = 2 if sees_path_only(pattern) else 0
+    for token in re.findall(r"\\.|\[\^?\]?(?:\\.|[^\]])*\]|\(\?(?!P?<)|.", pattern):
+        slashes += token in ("/", r"\/")
+        group -= token == "("
+        if not group:
+            return slashes > 2 or sees_path_only(pattern)
+    return False
+
+
+def redirect_of(route: Route, url: str) -> UrlPattern | None:
+    """The first of its `redirects` that changes the URL."""
+    for rule in route.redirects:
+        subject = "/" + url.split("/", 3)[3] if sees_path_only(rule.pattern) else url
+        parts = pieces(rule.pattern, rule.replacement)
+        template = "".join(each if isinstance(each, str) else rf"\g<{each}>" for each in parts)
+        if compiled(rule.pattern).sub(template, subject) not in (subject, url):
+            return rule
+    return None
+
+
+def check_replacement(change: Any, at: At) -> bool:
+    """Of a redirect or a rewrite: whether it has a valid one."""
+    if change.replacement and not change.pattern:
+        at["replacement"].refuse("needs pattern")
+    try:
+        compiled(change.pattern)
+    except ValueError:
+        return False  # the check of that key says so
+    try:
+        return bool(change.pattern and pieces(change.pattern, change.replacement))
+    except ValueError as error:
+        at["replacement"].refuse(str(error))
+        return False
+
+
+def _check_redirect(rule: UrlPattern, at: At) -> None:
+    if not check_replacement(rule, at):
+        return
+    to = destinations(rule)
+    if to.absolute and to.group and not to.name and not to.domain and _is_in_path(rule.pattern, to.group):
+        at["replacement"].refuse(
+            "takes its host name from the path, so a link to your site could lead anywhere; "
+            "end the name with a domain, like https://${1}.example.com/"
+        )
+
+
+def _replacement_problem(text: str) -> str:
+    if "\\" in text:
+        return "contains a backslash; write a group as $1, which is $$1 in a Compose file"
+    return (
+        "" if re.fullmatch("[!-~]*", text) else "contains a space or a character that is not ASCII; percent-encode it"
+    )
+
+
+PATH_PATTERN = _pattern(MATCH_INSTRUCTIONS_MAX)
+PATTERN, REPLACEMENT = _pattern(REPLACE_INSTRUCTIONS_MAX), Text(rule=_replacement_problem, characters_max=1024)
+REDIRECTS = Field(
+    "redirects",
+    "redirects",
+    Parts(
+        Checked(
+            Field("pattern", "pattern", PATTERN, "Searched in the URL; with `^/`, in path and query"),
+            Field("replacement", "replacement", REPLACEMENT, "Replaces each match; `$1` or `${name}` is a group"),
+            Field("permanent", "permanent", Flag(), "301 or 308 instead of 302 or 307"),
+            needs=("pattern",),
+            rule=_check_redirect,
+        ),
+        count_max=REDIRECTS_MAX,
+    ),
+    "[Redirect by regular expressions](route-patterns.md); other requests go on",
+)
