@@ -8,27 +8,29 @@ from collections.abc import Iterator, Sequence
 
 from net.proxy import syntax
 from net.proxy.auth import authentication
+from net.proxy.bodies import body_limit, error_pages
 from net.proxy.clusters import CANARY, counters
 from net.proxy.forwarded import KEEP_UNDERSCORES, drop_lookalikes
+from net.proxy.lingering import lingering
 from net.proxy.parts import Parts
 from net.proxy.patterns import redirecting, rewriting
 from net.proxy.syntax import Json, extension, http_filter, seconds, share, some, typed, with_headers
 from net.proxy.table import Entry
 from proto import http_pb2 as http
 from proto.objects_pb2 import Frontend
+from spec.http.backends import speaks
 from spec.http.faults import ends_unix_ms
-from spec.http.files import files_of_route, text_in
+from spec.http.files import files_of_route
 
 COUNT_MS_MAX = 500  # after that, a request passes a cluster-wide limit uncounted
 CLIENTS_COUNTED_MAX = 10_000  # of one rate limit; the one that was quiet longest is forgotten
-HTML = "text/html; charset=utf-8"
 CHAIN = "filter_chain.v3.FilterChainConfig"
 
 
 def per_route(filters: Sequence[Json], **configs: Json) -> Json:
     """What a route has to say to get them. `configs`: of filters that read theirs from the route, by name."""
     if not filters:
-        return {}
+        return some(typed_per_filter_config=configs)
     named = [
         each if each["name"] in configs else each | {"name": f"{each['name']}.{number}"}
         for number, each in enumerate(filters)
@@ -41,12 +43,21 @@ def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], *last: J
     """In the order in which a request passes them. Raises Lacking."""
     route = entry.route
     parts.files(*files_of_route(route))
-    filters = [*_on_responses(parts, route), *_guards(parts, entry), *_on_requests(parts, entry, targets), *last]
+    filters = [
+        *lingering(parts, route),
+        *_on_responses(parts, route),
+        *_guards(parts, entry),
+        *_on_requests(parts, entry, targets),
+        *last,
+    ]
     filters += rewriting(route.rewrite)
     configs = {"envoy.filters.http.cors": _cors(route.cors)} if route.HasField("cors") else {}
     if route.underscore_headers:
         filters.insert(0, drop_lookalikes(route, parts.vouched.removed_on(entry.service, route)))
         configs |= KEEP_UNDERSCORES
+    if route.body_bytes_max:
+        ways = zip(targets, route.backends or [route], strict=True)
+        configs |= body_limit(route.body_bytes_max, all(speaks(each.http, way).http2 for each, way in ways))
     return per_route(filters, **configs)
 
 
@@ -94,24 +105,10 @@ def _on_responses(parts: Parts, route: http.Route) -> Iterator[Json]:
             yield http_filter(
                 "compressor.v3.Compressor",
                 compressor_library=extension(f"compression.{library}"),
-                response_direction_config={"uncompressible_response_codes": [206]},
+                response_direction_config={"uncompressible_response_codes": [206], "weaken_etag_on_compress": True},
             )
     if route.error_pages:
-        pages = [_error_page(parts, each) for each in route.error_pages]
-        yield http_filter(
-            "custom_response.v3.CustomResponse", custom_response_matcher={"matcher_list": {"matchers": pages}}
-        )
-
-
-def _error_page(parts: Parts, page: http.ErrorPage) -> Json:
-    status = {"name": "status", "typed_config": typed("type.matcher.v3.HttpResponseStatusCodeMatchInput")}
-    any_of = {"safe_regex": {"google_re2": {}, "regex": "|".join(map(str, page.statuses))}}
-    action = extension(
-        "http.custom_response.local_response_policy.v3.LocalResponsePolicy",
-        body={"inline_string": text_in(*parts.files(page.page))},
-        response_headers_to_add=[syntax.header("content-type", HTML)],
-    )
-    return {"predicate": {"single_predicate": {"input": status, "value_match": any_of}}, "on_match": {"action": action}}
+        yield error_pages(parts, route)
 
 
 def _guards(parts: Parts, entry: Entry) -> Iterator[Json]:
@@ -125,8 +122,6 @@ def _guards(parts: Parts, entry: Entry) -> Iterator[Json]:
         yield from _rate_limits(parts, entry)
     yield from redirecting(route.redirects)  # first, so that nobody is asked for a password over plain HTTP
     yield from authentication(parts, entry)
-    if route.body_bytes_max:
-        yield http_filter("body_size_limit.v3.BodySizeLimit", max_request_bytes=route.body_bytes_max)
 
 
 def _rate_limits(parts: Parts, entry: Entry) -> Iterator[Json]:

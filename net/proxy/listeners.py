@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from net.proxy import messages, syntax
+from net.proxy.bodies import LIMITER
 from net.proxy.filters import CHAIN
 from net.proxy.forwarded import DROP_UNDERSCORES
 from net.proxy.model import INGRESS
@@ -78,7 +79,7 @@ def http_chain(
     fields = {
         "stat_prefix": table,
         "rds": {"route_config_name": table, "config_source": parts.source(table)},
-        **messages.with_upgrades([*first, http_filter(CHAIN) | {"disabled": True}, router], early),
+        **messages.with_upgrades([*first, http_filter(CHAIN) | {"disabled": True}, LIMITER, router], early),
         **messages.from_clients(parts.settings.mesh_header_bytes_max, BUFFER_BYTES_MAX * 4, NEVER),
         "stream_idle_timeout": NEVER,
         "delayed_close_timeout": NEVER,  # it would drop the end of an answer that the client is slow to read

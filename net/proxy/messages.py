@@ -21,10 +21,11 @@ TO_SERVERS: Json = {"http_protocol_options": _HTTP1, "http2_protocol_options": {
 # After these, further requests would pass unseen. Clients only offer them, and go on without.
 _MORE_HTTP = [{"prefix": each, "ignore_case": True} for each in ("TLS/", "HTTP/", "h2")]
 # Envoy upgrades only to protocols that it has a name for, so all have this one until their filters are chosen.
+# With a chunked body, which would be lost, the name is one that it refuses.
 _ANY_PROTOCOL = "any"
 NOTE_UPGRADE = [
     *syntax.replaced({syntax.UPGRADE: "%REQ(upgrade)%"}),
-    {"append": header("upgrade", _ANY_PROTOCOL, "OVERWRITE_IF_EXISTS")},
+    {"append": header("upgrade", f"{_ANY_PROTOCOL}%REQ(transfer-encoding)%", "OVERWRITE_IF_EXISTS")},
 ]
 # Envoy holds back all that follows the headers until the server has switched, so one that waits for a body would hang.
 _NO_BODY = http_filter(

@@ -42,7 +42,7 @@ def normalizer(parts: Parts) -> Json:
     return typed(
         "config.listener.v3.Listener",
         name=NORMALIZER,
-        address={"pipe": {"path": str(parts.settings.folder / SOCKET), "mode": 0o600}},
+        address=syntax.pipe(parts.settings.folder / SOCKET),
         filter_chains=[chain],
         per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
     )
@@ -57,17 +57,15 @@ def _match(spelling: Spelling, second_pass: bool) -> Json:
 
 
 def _cluster(parts: Parts) -> str:
-    endpoint = {"endpoint": {"address": {"pipe": {"path": str(parts.settings.folder / SOCKET)}}}}
     options = typed(
         _OPTIONS,
         use_downstream_protocol_config=messages.TO_SERVERS,
         common_http_protocol_options=messages.RESPONSE_LIMITS | {"idle_timeout": "1s"},
     )
     limits = dict.fromkeys(("max_connections", "max_pending_requests", "max_requests"), REQUESTS_MAX)
-    parts.clusters[NORMALIZER] = typed(
-        "config.cluster.v3.Cluster",
-        name=NORMALIZER,
-        load_assignment={"cluster_name": NORMALIZER, "endpoints": [{"lb_endpoints": [endpoint]}]},
+    parts.clusters[NORMALIZER] = syntax.own_cluster(
+        NORMALIZER,
+        parts.settings.folder / SOCKET,
         circuit_breakers={"thresholds": [limits]},
         per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
         typed_extension_protocol_options={f"envoy.{_OPTIONS}": options},

@@ -9,6 +9,7 @@ from net.proxy import routes, syntax
 from net.proxy.clusters import COUNTERS
 from net.proxy.filters import per_route, rate_limit
 from net.proxy.ingress import Table, ingress_listeners, ingress_routes
+from net.proxy.lingering import pause_listeners
 from net.proxy.listeners import http_chain, listener
 from net.proxy.mesh import calls_of, plan_mesh
 from net.proxy.model import DesiredProxy, ProxySettings
@@ -44,6 +45,7 @@ def plan(desired: DesiredProxy, settings: ProxySettings) -> Configuration:
     if desired.tunnel_address in desired.counters and (counted := _counted(desired, table)):
         listeners.append(listener(COUNTERS, [desired.tunnel_address], COUNTER_PORT, [http_chain(parts, COUNTERS)]))
         tables.append(routes.route_configuration(COUNTERS, counted, vhost_header=syntax.LIMIT))
+    listeners += pause_listeners(parts)
     return Configuration(listeners, tables, parts.clusters, parts.keys)
 
 

@@ -168,6 +168,8 @@ class Envoy:
             "parent-shutdown-time-s": DRAIN_S + 10,
             "file-flush-interval-msec": 1000,
             "log-level": "warn",
+            # misc warns of allow_custom_methods for each host name; http logs the queries of bodies that are too large.
+            "component-log-level": "misc:error,http:critical",
         }
         command = [
             *unprivileged(settings),

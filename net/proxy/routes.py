@@ -6,8 +6,9 @@ import re
 from collections.abc import Sequence
 
 from net.proxy import messages, syntax
+from net.proxy.bodies import HTML
 from net.proxy.clusters import cluster_of
-from net.proxy.filters import HTML, filters_of
+from net.proxy.filters import filters_of
 from net.proxy.model import INGRESS, full_name
 from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import Json, answer, extension, header, header_is, seconds, some, typed

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any
 
 Json = dict[str, Any]
@@ -91,3 +92,22 @@ def asking(cluster: str, timeout_ms: int, headers: dict[str, str]) -> Json:
         "server_uri": {"uri": cluster, "cluster": cluster, "timeout": seconds(timeout_ms)},
         "authorization_request": {"headers_to_add": [{"key": name, "value": value} for name, value in headers.items()]},
     }
+
+
+def script(name: str, source: str, context: Json | None = None) -> Json:
+    """A filter in Lua. All with one name share an interpreter; what differs between routes is in `context`."""
+    code = {"default_source_code": {"inline_string": source}, **some(filter_context=context)}
+    return http_filter("lua.v3.Lua", **code, shared_vm_id=name, clear_route_cache=False)
+
+
+def pipe(path: Path) -> Json:
+    """The address of a Unix socket that only the proxy can open."""
+    return {"pipe": {"path": str(path), "mode": 0o600}}
+
+
+def own_cluster(name: str, path: Path, **more: Any) -> Json:
+    """Leads to a listener of the proxy itself."""
+    endpoints = [{"lb_endpoints": [{"endpoint": {"address": pipe(path)}}]}]
+    return typed(
+        "config.cluster.v3.Cluster", name=name, load_assignment={"cluster_name": name, "endpoints": endpoints}, **more
+    )

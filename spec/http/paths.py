@@ -59,7 +59,7 @@ def normal_path(path: str) -> str:
 def normalized(routes: Sequence[Route]) -> list[Spelling]:
     """Of all routes of a host name."""
     found = [*_jumps(routes), *_misspellings(routes)]
-    open_site = _takes_every_path(routes) and not any(_guards(each) or _limits(each) for each in routes)
+    open_site = _takes_every_path(routes) and not any(map(_may_refuse, routes))
     for route in routes:
         near = f"{_loosely(_stem(route))}.*"
         if route.pass_path == Route.PASS_PATH_NORMALIZED or (route.external_auth.service and not route.pass_path):
@@ -93,8 +93,8 @@ def _guards(route: Route) -> bool:
     return bool(route.allow_from) or route.respond.status >= 400 or any(map(route.HasField, logins))  # type: ignore[arg-type]
 
 
-def _limits(route: Route) -> bool:
-    return route.HasField("rate_limit") or bool(route.body_bytes_max)
+def _may_refuse(route: Route) -> bool:
+    return _guards(route) or route.HasField("rate_limit") or bool(route.body_bytes_max)
 
 
 def _has_path(route: Route) -> bool:

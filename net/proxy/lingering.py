@@ -1,0 +1,57 @@
+"""Lets a client finish its upload before a refusal closes its HTTP/1 connection. Pure.
+
+Closing resets the connection, and a client that reads only after it has written would never see the status. Envoy
+discards the body while an answer is held back. Lua has no timer, so it asks a listener that takes its time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from net.proxy import syntax
+from net.proxy.parts import Parts
+from net.proxy.syntax import Json, extension, http_filter, seconds, share, typed
+from proto.http_pb2 import Route
+
+PAUSE, SOCKET = "pause", "sockets/pause"
+PAUSE_MS = 500
+SMALL_BYTES_MAX = 16 << 10  # such a body has been written before the answer arrives
+_REFUSING = ("basic_auth", "jwt_auth", "external_auth", "rate_limit")  # a client that is told so can try again
+_SCRIPT = f"""
+function envoy_on_request(handle)
+  local headers, info = handle:headers(), handle:streamInfo()
+  local small = (tonumber(headers:get("content-length") or "") or math.huge) <= {SMALL_BYTES_MAX}
+  if small or headers:get("expect") or headers:get("upgrade") or not info:protocol():find("/1") then return end
+  info:dynamicMetadata():set("fairway.upload", "open", true)
+  for _ in handle:bodyChunks() do end
+  handle:streamInfo():dynamicMetadata():set("fairway.upload", "open", false)
+end
+
+function envoy_on_response(handle)
+  if tonumber(handle:headers():get(":status")) < 300 then return end
+  if (handle:streamInfo():dynamicMetadata():get("fairway.upload") or {{}}).open then
+    handle:httpCall("{PAUSE}", {{[":method"] = "GET", [":path"] = "/", [":authority"] = "pause"}}, "", {2 * PAUSE_MS})
+  end
+end
+"""
+
+
+def lingering(parts: Parts, route: Route) -> Iterator[Json]:
+    """The first filter of a route that needs it."""
+    if route.body_bytes_max or any(field.name in _REFUSING for field, _ in route.ListFields()):
+        parts.clusters[PAUSE] = syntax.own_cluster(PAUSE, parts.settings.folder / SOCKET)
+        yield syntax.script(PAUSE, _SCRIPT)
+
+
+def pause_listeners(parts: Parts) -> list[Json]:
+    """After all routes are planned."""
+    wait = http_filter("fault.v3.HTTPFault", delay={"fixed_delay": seconds(PAUSE_MS), "percentage": share(0)})
+    manager = extension(
+        "filters.network.http_connection_manager.v3.HttpConnectionManager",
+        stat_prefix=PAUSE,
+        route_config={},
+        http_filters=[wait, http_filter("router.v3.Router")],
+    )
+    address = syntax.pipe(parts.settings.folder / SOCKET)
+    made = typed("config.listener.v3.Listener", name=PAUSE, address=address, filter_chains=[{"filters": [manager]}])
+    return [made] if PAUSE in parts.clusters else []
