@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Sequence
 
-from net.model import COUNTER_PORT, MESH_IN_PORT
+from net.model import MESH_IN_PORT
 from net.proxy.backend_tls import transport_to
 from net.proxy.messages import RESPONSE_LIMITS, TO_SERVERS
 from net.proxy.model import INGRESS, full_name, mesh_port, spiffe_id
@@ -24,7 +24,6 @@ EJECT_MS = 10_000
 REQUESTS_MAX = 10_000
 RETRIES_ALWAYS = 32  # at once, whatever the budget
 CANARY, ADDRESS = "canary", "address"  # metadata of endpoints, and of requests that choose
-COUNTERS = "counters"
 TCP_BUFFER_BYTES_MAX = 256 << 10
 # Finds a peer that is gone, and keeps a silent connection in the tables of NAT gateways. In seconds.
 KEEPALIVE = {"keepalive_time": 60, "keepalive_interval": 15, "keepalive_probes": 8}
@@ -112,17 +111,10 @@ def local_task(parts: Parts, target: Frontend) -> str:
     return name
 
 
-def counters(parts: Parts) -> str:
-    """All hosts ask the first that answers."""
-    hosts = [
-        {"priority": rank, "lb_endpoints": [{"endpoint": {"address": socket_address(address, COUNTER_PORT)}}]}
-        for rank, address in enumerate(parts.desired.counters)
-    ]
-    parts.clusters[COUNTERS] = _plain(COUNTERS, Http(http2=True, connection_idle_ms=MESH_IDLE_MS)) | {
-        "load_assignment": {"cluster_name": COUNTERS, "endpoints": hosts},
-        "outlier_detection": {"consecutive_5xx": 5, "max_ejection_percent": 100, "base_ejection_time": "10s"},
-    }
-    return COUNTERS
+def own_http2(name: str, endpoints: Sequence[Json]) -> Json:
+    """To listeners of proxies."""
+    made = _plain(name, Http(http2=True, connection_idle_ms=MESH_IDLE_MS))
+    return made | {"load_assignment": {"cluster_name": name, "endpoints": endpoints}}
 
 
 def _plain(name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -> Json:

@@ -9,8 +9,9 @@ from collections.abc import Iterator, Sequence
 from net.proxy import syntax
 from net.proxy.auth import authentication
 from net.proxy.bodies import body_limit, error_pages
-from net.proxy.clusters import CANARY, counters
+from net.proxy.clusters import CANARY
 from net.proxy.forwarded import KEEP_UNDERSCORES, drop_lookalikes
+from net.proxy.limits import limiting
 from net.proxy.lingering import lingering
 from net.proxy.parts import Parts
 from net.proxy.patterns import redirecting, rewriting
@@ -22,8 +23,6 @@ from spec.http.backends import speaks
 from spec.http.faults import ends_unix_ms
 from spec.http.files import files_of_route
 
-COUNT_MS_MAX = 500  # after that, a request passes a cluster-wide limit uncounted
-CLIENTS_COUNTED_MAX = 10_000  # of one rate limit; the one that was quiet longest is forgotten
 CHAIN = "filter_chain.v3.FilterChainConfig"
 
 
@@ -72,29 +71,6 @@ def allowing(policies: Sequence[Json]) -> Json:
     return http_filter("rbac.v3.RBAC", rules={"policies": {str(number): each for number, each in enumerate(policies)}})
 
 
-def rate_limit(limit: http.RateLimit) -> Json:
-    """Counts on this host, by the header LIMIT_KEY."""
-    bucket = {
-        "max_tokens": limit.burst or limit.requests,
-        "tokens_per_fill": limit.requests,
-        "fill_interval": seconds(limit.per_ms or 1000),
-    }
-    each = {
-        "rate_limits": [{"actions": [{"request_headers": {"header_name": syntax.LIMIT_KEY, "descriptor_key": "by"}}]}],
-        "descriptors": [{"entries": [{"key": "by"}], "token_bucket": bucket}],
-        "max_dynamic_descriptors": CLIENTS_COUNTED_MAX,
-        "always_consume_default_token_bucket": False,
-    }
-    return http_filter(
-        "local_ratelimit.v3.LocalRateLimit",
-        stat_prefix="limit",
-        token_bucket=bucket,
-        filter_enabled={"default_value": share(0)},
-        filter_enforced={"default_value": share(0)},
-        **(each if limit.by else {}),
-    )
-
-
 def _on_responses(parts: Parts, route: http.Route) -> Iterator[Json]:
     if route.access_log:
         yield http_filter(
@@ -119,22 +95,9 @@ def _guards(parts: Parts, entry: Entry) -> Iterator[Json]:
     if route.HasField("cors"):  # browsers ask without credentials
         yield http_filter("cors.v3.Cors")
     if route.HasField("rate_limit"):
-        yield from _rate_limits(parts, entry)
+        yield limiting(parts, entry)
     yield from redirecting(route.redirects)  # first, so that nobody is asked for a password over plain HTTP
     yield from authentication(parts, entry)
-
-
-def _rate_limits(parts: Parts, entry: Entry) -> Iterator[Json]:
-    limit = entry.route.rate_limit
-    name = limit.by.partition(":")[2]
-    key = f"%REQ({name}):1024%" if name else syntax.CLIENT_ADDRESS
-    if limit.cluster_wide:
-        asked = syntax.asking(counters(parts), COUNT_MS_MAX, {syntax.LIMIT: entry.name, syntax.LIMIT_KEY: key})
-        yield http_filter("ext_authz.v3.ExtAuthz", http_service=asked | {"path_override": "/"}, failure_mode_allow=True)
-        return
-    if limit.by:
-        yield with_headers({syntax.LIMIT_KEY: key})
-    yield rate_limit(limit)
 
 
 def _cors(cors: http.Cors) -> Json:

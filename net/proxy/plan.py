@@ -6,9 +6,8 @@ from dataclasses import dataclass
 
 from net.model import COUNTER_PORT
 from net.proxy import routes, syntax
-from net.proxy.clusters import COUNTERS
-from net.proxy.filters import per_route, rate_limit
-from net.proxy.ingress import Table, ingress_listeners, ingress_routes
+from net.proxy.ingress import ingress_listeners, ingress_routes
+from net.proxy.limits import CAN_COUNT, COUNTERS, INTERNAL_LISTENERS, counted_for_all, limit_listeners
 from net.proxy.lingering import pause_listeners
 from net.proxy.listeners import http_chain, listener
 from net.proxy.mesh import calls_of, plan_mesh
@@ -23,7 +22,7 @@ CONNECTIONS_MAX = 100_000
 HANG_TIME_MAX = "120s"  # of a thread; then Envoy ends, and the daemon starts it again
 LATENCY_BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 3_600_000)
 # RE2 takes linear time; the default of 100 refuses a list of a dozen addresses.
-RUNTIME = {"layers": [{"name": "fixed", "static_layer": {"re2.max_program_size.error_level": 32_768}}]}
+RUNTIME = {"layers": [{"name": "fixed", "static_layer": {"re2.max_program_size.error_level": 32_768, CAN_COUNT: 100}}]}
 
 
 @dataclass(frozen=True)
@@ -42,20 +41,13 @@ def plan(desired: DesiredProxy, settings: ProxySettings) -> Configuration:
     if table and desired.serves_ingress:
         listeners += ingress_listeners(parts, table)
         tables.append(ingress_routes(parts, table))
-    if desired.tunnel_address in desired.counters and (counted := _counted(desired, table)):
+    entries = [*(each for listed in table.values() for each in listed), *map(calls_of, desired.services)]
+    limited = [each for each in entries if each.route.HasField("rate_limit")]
+    if desired.tunnel_address in desired.counters and (counted := counted_for_all(parts, limited)):
         listeners.append(listener(COUNTERS, [desired.tunnel_address], COUNTER_PORT, [http_chain(parts, COUNTERS)]))
         tables.append(routes.route_configuration(COUNTERS, counted, vhost_header=syntax.LIMIT))
     listeners += pause_listeners(parts)
-    return Configuration(listeners, tables, parts.clusters, parts.keys)
-
-
-def _counted(desired: DesiredProxy, table: Table) -> list[Json]:
-    """For a cluster-wide limit, every proxy asks one that counts for all. That needs no daemon."""
-    entries = [*(each for listed in table.values() for each in listed), *map(calls_of, desired.services)]
-    limits = {each.name: each.route.rate_limit for each in entries if each.route.rate_limit.cluster_wide}
-    passes = {"match": routes.EVERY_PATH, **syntax.answer(200)}
-    hosts = [{"domains": [name], "routes": [passes | per_route([rate_limit(limit)])]} for name, limit in limits.items()]
-    return hosts and [*hosts, {"domains": ["*"], "routes": [passes]}]  # another host may hear of a limit first
+    return Configuration(limit_listeners(parts, limited) + listeners, tables, parts.clusters, parts.keys)
 
 
 def bootstrap(settings: ProxySettings) -> Json:
@@ -73,6 +65,7 @@ def bootstrap(settings: ProxySettings) -> Json:
             "ignore_global_conn_limit": True,
         },
         "dynamic_resources": {"cds_config": parts.source(CLUSTERS), "lds_config": parts.source(LISTENERS)},
+        "bootstrap_extensions": [INTERNAL_LISTENERS],
         "layered_runtime": RUNTIME,
         "watchdogs": {name: {"kill_timeout": HANG_TIME_MAX} for name in ("main_thread_watchdog", "worker_watchdog")},
         "overload_manager": {"resource_monitors": [connections]},

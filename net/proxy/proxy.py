@@ -42,6 +42,7 @@ class Proxy:
         if self._put_clusters(before | wanted.clusters) and self.envoy.runs():
             with contextlib.suppress(NetworkError):  # it is asked again below
                 self._not_taken([CLUSTERS])
+        self._add_internal_listeners(wanted.listeners)
         for table in wanted.tables:
             self._put(table["name"], [table])
         self._put(LISTENERS, wanted.listeners)
@@ -53,6 +54,17 @@ class Proxy:
             (self._settings.folder / f"{name}.json").unlink(missing_ok=True)
             del self._files[name]
             self._written_s.pop(name, None)
+
+    def _add_internal_listeners(self, wanted: list[Json]) -> None:
+        """No route may ask one that is not there."""
+        before = self._files.get(LISTENERS, {}).get("resources", [])
+        known = {each["name"] for each in before}
+        new = [each for each in wanted if "internal_listener" in each and each["name"] not in known]
+        if new and self.envoy.runs():
+            with contextlib.suppress(NetworkError):  # it is asked again
+                self.envoy.ensure()  # one that 0.5 started cannot have them
+                self._put(LISTENERS, new + before)
+                self._not_taken([LISTENERS])
 
     def _explain(self, refused: list[str]) -> str:
         if LISTENERS not in refused:

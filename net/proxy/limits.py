@@ -1,0 +1,147 @@
+"""Rate limits, and the hosts that count for the whole cluster. Pure.
+
+Envoy makes the filters of all routes anew when one route changes, and a filter holds its own counts. So each limit is
+counted by a listener of its own inside the proxy, which routes ask. Envoy leaves it alone while it stays the same.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+
+from net.model import COUNTER_PORT
+from net.proxy import syntax
+from net.proxy.clusters import own_http2
+from net.proxy.parts import Parts
+from net.proxy.syntax import Json, extension, header, http_filter, seconds, share, socket_address, some, typed
+from net.proxy.table import Entry
+from proto.http_pb2 import RateLimit
+from spec.http.routes import match_of
+
+COUNTERS = "counters"
+COUNT_MS_MAX = 500  # after that, a request passes a cluster-wide limit uncounted
+OWN_COUNT_MS_MAX = 30_000  # of this host's proxy; after that, a request is refused
+CLIENTS_COUNTED_MAX = 10_000  # of one rate limit; the one that was quiet longest is forgotten
+HEADER_KIB_MAX = 8192  # Envoy's own; the request has passed the limit of its listener
+INTERNAL_LISTENERS = extension("bootstrap.internal_listener.v3.InternalListener")
+# Set where those are. A proxy of 0.5 reads the same files while it drains after an upgrade, and must not ask.
+CAN_COUNT = "fairway.can_count"
+_EVERY_PATH = {"prefix": "/"}
+_PASSES = {"match": _EVERY_PATH, **syntax.answer(200)}
+# Requests that give up before there is a connection tell Envoy nothing about a host, so it has to ask.
+_HEALTH_CHECK = {
+    "http_health_check": {
+        "path": "/",
+        "codec_client_type": "HTTP2",
+        "request_headers_to_add": [header(syntax.LIMIT, "none")],
+    },
+    "timeout": seconds(COUNT_MS_MAX),
+    "interval": "1s",
+    "interval_jitter_percent": 10,
+    "no_traffic_healthy_interval": "2s",
+    "no_traffic_interval": "0.25s",  # the first limit reaches the counters at about the same time
+    "unhealthy_edge_interval": "0.1s",
+    "unhealthy_threshold": 2,
+    "healthy_threshold": 1,
+}
+
+
+def limiting(parts: Parts, entry: Entry) -> Json:
+    """The filter of a route that has a limit."""
+    limit = entry.route.rate_limit
+    name = limit.by.partition(":")[2]
+    told = {syntax.LIMIT_KEY: f"%REQ({name}):1024%" if name else syntax.CLIENT_ADDRESS}
+    if limit.cluster_wide:
+        asked = syntax.asking(_counters(parts), COUNT_MS_MAX, {syntax.LIMIT: entry.name, **told})
+    else:
+        asked = syntax.asking(_own_counter(parts, entry), OWN_COUNT_MS_MAX, told)
+    return http_filter(
+        "ext_authz.v3.ExtAuthz",
+        http_service=asked | {"path_override": "/"},
+        failure_mode_allow=limit.cluster_wide,
+        status_on_error={"code": "ServiceUnavailable"},
+        **some(filter_enabled=not limit.cluster_wide and {"runtime_key": CAN_COUNT, "default_value": {"numerator": 0}}),
+    )
+
+
+def counted_for_all(parts: Parts, entries: Iterable[Entry]) -> list[Json]:
+    """Virtual hosts, on a host that counts for the cluster. That needs no daemon."""
+    hosts = [
+        {"domains": [name], "routes": [{"match": _EVERY_PATH, "route": {"cluster": _own_counter(parts, entry)}}]}
+        for name, entry in {each.name: each for each in entries if each.route.rate_limit.cluster_wide}.items()
+    ]
+    return hosts and [*hosts, {"domains": ["*"], "routes": [_PASSES]}]  # another host may hear of a limit first
+
+
+def limit_listeners(parts: Parts, entries: Iterable[Entry]) -> list[Json]:
+    """For the limits that this host counts. They must be there before a route asks them."""
+    limits = {_name_of(each): each.route.rate_limit for each in entries}
+    return [_listener(name, limit) for name, limit in limits.items() if name in parts.clusters]
+
+
+def _name_of(entry: Entry) -> str:
+    """Not by the route's number, which changes with the routes before it."""
+    route = entry.route
+    match = [sorted(each) if isinstance(each, frozenset) else each for each in match_of(route)]
+    place = entry.label if not entry.label.isdigit() else (sorted(route.hosts), match)
+    identity = (entry.service.service_id, place, route.rate_limit.SerializeToString(deterministic=True))
+    return f"limit-{hashlib.sha256(repr(identity).encode()).hexdigest()[:24]}"
+
+
+def _own_counter(parts: Parts, entry: Entry) -> str:
+    name = _name_of(entry)
+    inside = {"endpoint": {"address": {"envoy_internal_address": {"server_listener_name": name}}}}
+    parts.clusters[name] = own_http2(name, [{"lb_endpoints": [inside]}])
+    return name
+
+
+def _counters(parts: Parts) -> str:
+    """All hosts ask the first that answers."""
+    hosts = [
+        {"priority": rank, "lb_endpoints": [{"endpoint": {"address": socket_address(address, COUNTER_PORT)}}]}
+        for rank, address in enumerate(parts.desired.counters)
+    ]
+    parts.clusters[COUNTERS] = own_http2(COUNTERS, hosts) | {
+        "health_checks": [_HEALTH_CHECK],
+        "close_connections_on_host_health_failure": True,
+        "common_lb_config": {"healthy_panic_threshold": {"value": 0}},  # without a counter, nobody waits for one
+    }
+    return COUNTERS
+
+
+def _listener(name: str, limit: RateLimit) -> Json:
+    manager = extension(
+        "filters.network.http_connection_manager.v3.HttpConnectionManager",
+        stat_prefix="limit",
+        codec_type="HTTP2",
+        route_config={"virtual_hosts": [{"name": "limit", "domains": ["*"], "routes": [_PASSES]}]},
+        http_filters=[_bucket(limit), http_filter("router.v3.Router", dynamic_stats=False)],
+        generate_request_id=False,
+        server_header_transformation="PASS_THROUGH",
+        max_request_headers_kb=HEADER_KIB_MAX,
+    )
+    chains = [{"filters": [manager]}]
+    return typed("config.listener.v3.Listener", name=name, internal_listener={}, filter_chains=chains)
+
+
+def _bucket(limit: RateLimit) -> Json:
+    """Counts by the header LIMIT_KEY."""
+    bucket = {
+        "max_tokens": limit.burst or limit.requests,
+        "tokens_per_fill": limit.requests,
+        "fill_interval": seconds(limit.per_ms or 1000),
+    }
+    each = {
+        "rate_limits": [{"actions": [{"request_headers": {"header_name": syntax.LIMIT_KEY, "descriptor_key": "by"}}]}],
+        "descriptors": [{"entries": [{"key": "by"}], "token_bucket": bucket}],
+        "max_dynamic_descriptors": CLIENTS_COUNTED_MAX,
+        "always_consume_default_token_bucket": False,
+    }
+    return http_filter(
+        "local_ratelimit.v3.LocalRateLimit",
+        stat_prefix="limit",
+        token_bucket=bucket,
+        filter_enabled={"default_value": share(0)},
+        filter_enforced={"default_value": share(0)},
+        **(each if limit.by else {}),
+    )
