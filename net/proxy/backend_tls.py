@@ -12,12 +12,22 @@ from proto.http_pb2 import BackendTls
 from proto.objects_pb2 import Frontend
 from spec.http.files import authorities_in
 
+# By default, Envoy as a client has no TLS 1.3, P-384, P-521 or Ed25519.
+_PARAMETERS = {
+    "tls_maximum_protocol_version": "TLSv1_3",
+    "ecdh_curves": ["X25519", "P-256", "P-384", "P-521"],
+    "signature_algorithms": [
+        "ed25519",
+        *(f"ecdsa_secp{curve}r1_sha{bits}" for curve, bits in ((256, 256), (384, 384), (521, 512))),
+        *(f"rsa_{padding}_sha{bits}" for padding in ("pss_rsae", "pkcs1") for bits in (256, 384, 512)),
+    ],
+}
+
 
 def transport_to(parts: Parts, target: Frontend, tls: BackendTls, alpn: Sequence[str]) -> Json:
     """Raises Lacking."""
     name = tls.server_name or target.service
-    # Envoy's default for a client ends at TLS 1.2.
-    context = some(alpn_protocols=list(alpn), tls_params={"tls_maximum_protocol_version": "TLSv1_3"})
+    context = some(alpn_protocols=list(alpn), tls_params=_PARAMETERS)
     if not tls.unverified:
         own = [{"inline_string": authorities_in(each)} for each in parts.files(tls.ca)]
         context["validation_context"] = {

@@ -27,15 +27,15 @@ class Lines(socketserver.StreamRequestHandler):
             self.wfile.write(b"bye\n")
 
 
-def with_tls(lone, handler, name: str, seen: list | None = None, proxied: bool = False):
-    """`seen` gets the server name of each handshake; with `proxied`, the line of the PROXY protocol before it."""
+def with_tls(lone, handler, name: str, seen: list | None = None, proxied: bool = False, pem: bytes = b""):
+    """Its certificate is for `name`, or `pem`. `seen` gets the server name of each handshake; with `proxied`, the line of the PROXY protocol before it."""
     seen = [] if seen is None else seen
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.set_alpn_protocols(["http/1.1", "lines"])
     context.sni_callback = lambda _socket, asked, _context: seen.append(asked)
     with tempfile.NamedTemporaryFile(buffering=0) as file:
-        file.write(b"".join(server_certificate(lone.authority, name, clock.unix_ms())))
+        file.write(pem or b"".join(server_certificate(lone.authority, name, clock.unix_ms())))
         context.load_cert_chain(file.name)
 
     def serve(connection, client, server):

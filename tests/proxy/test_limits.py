@@ -75,7 +75,8 @@ def test_unusual_requests_are_counted_too(lone, scope):
         ("GET", {"Key": "2", "Connection": "upgrade", "Upgrade": "websocket"}),
         ("GET", {"Key": "3", "Host": "site.test:1"}),
         ("HEAD", {"Key": "4"}),
-        ("PROPFIND", {"Key": "5"}),
+        ("M-SEARCH", {"Key": "5"}),
+        ("purge_all", {"Key": "6"}),
     ]
     assert [passed(lone, "/odd", 2, method=method, headers=headers) for method, headers in cases] == [1] * len(cases)
 

@@ -144,3 +144,36 @@ def test_an_idle_connection_is_closed_on_request_and_logged(lone):
     wait_until(lambda: "site/web/idle" in lone.log(ACCESS_LOG), "it is logged")
     line = next(json.loads(each) for each in lone.log(ACCESS_LOG).splitlines() if "site/web/idle" in each)
     assert (line["client"], line["host"], line["task"]) == ("192.0.2.7", "db.site.test", lone.address("web"))
+
+
+def client_hello(protocols) -> bytes:
+    context, sent = ssl.create_default_context(), ssl.MemoryBIO()
+    context.set_alpn_protocols(protocols)
+    with pytest.raises(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), sent, server_hostname="db.site.test").do_handshake()
+    return sent.read()
+
+
+def in_records(hello: bytes, size: int) -> list[bytes]:
+    pieces = [hello[at : at + size] for at in range(5, len(hello), size)]
+    return [hello[:3] + len(each).to_bytes(2) + each for each in pieces]
+
+
+@pytest.mark.parametrize("protocols", [["acme-tls/1"], [f"{number:0200}" for number in range(60)]], ids=["acme", "12k"])
+def test_a_hello_passes_through_as_it_was_sent_also_in_pieces(lone, protocols):
+    lone.serve(THROUGH | {"port": PLAIN}, {"tls": "cluster"})
+    records = in_records(client_hello(protocols), 100)
+    with lone.dial(PROXY, 443) as connection, connection.makefile("rb") as stream:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        for record in records:
+            connection.sendall(record)
+        assert stream.readline()
+        connection.shutdown(socket.SHUT_WR)
+        assert stream.read() == b"".join(records) + b"bye\n"
+
+
+def test_the_proxy_selects_no_protocol_that_the_route_does_not_name(lone):
+    lone.serve(ENDED, {"tls": "cluster"})
+    for offered in ("h2", "postgresql"):
+        with lone.connect("mq.site.test", alpn=offered) as connection:
+            assert connection.recv(100) and connection.selected_alpn_protocol() is None
