@@ -45,7 +45,8 @@ def plan(desired: DesiredProxy, settings: ProxySettings) -> Configuration:
     limited = [each for each in entries if each.route.HasField("rate_limit")]
     if desired.tunnel_address in desired.counters and (counted := counted_for_all(parts, limited)):
         listeners.append(listener(COUNTERS, [desired.tunnel_address], COUNTER_PORT, [http_chain(parts, COUNTERS)]))
-        tables.append(routes.route_configuration(COUNTERS, counted, vhost_header=syntax.LIMIT))
+        counting = routes.route_configuration(COUNTERS, counted, vhost_header=syntax.LIMIT)
+        tables.append(counting | {"request_headers_to_remove": []})  # a limit reads its key from one of them
     listeners += pause_listeners(parts)
     return Configuration(limit_listeners(parts, limited) + listeners, tables, parts.clusters, parts.keys)
 

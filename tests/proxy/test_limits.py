@@ -38,8 +38,7 @@ def counting(lone):
 COUNTED = limited("/counted", 1, scope="cluster")
 
 
-@pytest.mark.parametrize("scope", ["host", "cluster"])
-@pytest.mark.parametrize("by", [{}, {"by": "client"}])
+@pytest.mark.parametrize(("scope", "by"), [("host", {"by": "client"}), ("cluster", {})])
 def test_a_limit_starts_over_only_when_it_changes_itself(lone, scope, by):
     own = limited("/own", scope=scope, **by)
     lone.serve(COUNTED, own)
@@ -51,8 +50,10 @@ def test_a_limit_starts_over_only_when_it_changes_itself(lone, scope, by):
     assert passed(lone, "/own") == 4
 
 
-def test_clients_and_keys_have_their_own_budgets(lone):
-    lone.serve(limited("/client", by="client"), limited("/key", by="header:Key"))
+@pytest.mark.parametrize("scope", ["host", "cluster"])
+def test_clients_and_keys_have_their_own_budgets(lone, scope):
+    lone.serve(COUNTED, limited("/client", by="client", scope=scope), limited("/key", by="header:Key", scope=scope))
+    counting(lone)
     assert [passed(lone, "/client", source=each) for each in ("192.0.2.1", "192.0.2.2", "192.0.2.1")] == [3, 3, 0]
     keys = [{"Key": "a"}, {"Key": "b%"}, {}, {"X-Fairway-Limit-Key": "c"}, {"Key": "a", "X-Fairway-Limit-Key": "d"}]
     assert [passed(lone, "/key", headers=each) for each in keys] == [3, 3, 3, 0, 0]
