@@ -11,13 +11,14 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from net.proxy import syntax
 from net.proxy.backend_tls import transport_to
-from net.proxy.clusters import tcp_cluster
+from net.proxy.clusters import Way, tcp_cluster
 from net.proxy.listeners import tls_for
 from net.proxy.model import mesh_port
 from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import Json, answer, extension, header_is, seconds, some
 from net.proxy.table import Entry, tcp_of, tls_of
 from proto.http_pb2 import RouteTls
+from proto.objects_pb2 import Frontend
 from spec.http.backends import passes_through, tcp_tls
 from spec.http.matching import names_covering
 
@@ -99,7 +100,9 @@ def _ranges(allowed: Sequence[str]) -> list[Json]:
 
 def _clusters(parts: Parts, entry: Entry) -> list[Json]:
     route, weighted = entry.route, []
-    ways = [(parts.sibling(entry.service, each.service), each, each.weight) for each in route.backends if each.weight]
+    ways: list[tuple[Frontend, Way, int]] = [
+        (parts.sibling(entry.service, each.service), each, each.weight) for each in route.backends if each.weight
+    ]
     for number, (target, way, weight) in enumerate(ways or [(entry.service, route, 1)]):
         port = way.port or target.http.port
         if port in (0, mesh_port(target)):

@@ -28,7 +28,8 @@ class Lines(socketserver.StreamRequestHandler):
 
 
 def with_tls(lone, handler, name: str, seen: list | None = None, proxied: bool = False, pem: bytes = b""):
-    """Its certificate is for `name`, or `pem`. `seen` gets the server name of each handshake; with `proxied`, the line of the PROXY protocol before it."""
+    """Its certificate is for `name`, or `pem`. `seen` gets the server name of each handshake;
+    with `proxied`, the line of the PROXY protocol before it."""
     seen = [] if seen is None else seen
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
