@@ -129,6 +129,18 @@ def serve_grpc():
     server.wait_for_termination()
 
 
+def serve_tls(pem):
+    import ssl
+    import threading
+
+    server, context = Server(("::", 8443), Handler), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pem)
+    server.socket = context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+
+
 if __name__ == "__main__":
+    if "TLS_PEM" in os.environ:
+        serve_tls(os.environ["TLS_PEM"])
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     serve_grpc() if os.environ["NAME"] == "rpc" else Server(("::", 8000), Handler).serve_forever()
