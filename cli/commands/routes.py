@@ -57,7 +57,7 @@ def test(options: argparse.Namespace) -> int:
     elif tcp is not None:
         views, taken = [], tcp
         outcome = f"TCP to {_action(tcp)}" if url.scheme == "https" else "redirect 308 to HTTPS"
-    elif url.scheme == "https" and not any(view.tls and view.host in names for view in every):
+    elif url.scheme == "https" and not any(_has_https(view) and view.host in names for view in every):
         views, outcome = [], "no connection: no route has tls for this host name"
     elif path is None:
         views, outcome = [], "400: servers could read this path in several ways"
@@ -85,7 +85,17 @@ def _tcp_route(
         first = own[0] if len(own) == 1 else None
     else:
         first = next((view for name in names for view in every if view.host == name and view.tls), None)
+        if first is not None and any(view.host != first.host and _app_of(view) != _app_of(first) for view in own):
+            return None  # a wildcard takes no name of another app
     return first if first is not None and first.route.HasField("tcp") else None
+
+
+def _has_https(view: http.RouteView) -> bool:
+    return bool(view.tls) and not view.route.HasField("tcp")
+
+
+def _app_of(view: http.RouteView) -> str:
+    return view.name.rsplit("/", 2)[0]
 
 
 def _print_test(taken: http.RouteView | None, outcome: str, skipped: Sequence[dict[str, str]]) -> None:

@@ -27,6 +27,7 @@ INTERNAL_LISTENERS = extension("bootstrap.internal_listener.v3.InternalListener"
 # Set where those are. A proxy of 0.5 reads the same files while it drains after an upgrade, and must not ask.
 CAN_COUNT = "fairway.can_count"
 _EVERY_PATH = {"prefix": "/"}
+_OF_A_REFUSAL = {"allowed_client_headers": {"patterns": [{"exact": "content-type"}]}}
 _PASSES = {"match": _EVERY_PATH, **syntax.answer(200)}
 # Requests that give up before there is a connection tell Envoy nothing about a host, so it has to ask.
 _HEALTH_CHECK = {
@@ -57,7 +58,7 @@ def limiting(parts: Parts, entry: Entry) -> Json:
         asked = syntax.asking(_own_counter(parts, entry), OWN_COUNT_MS_MAX, told)
     return http_filter(
         "ext_authz.v3.ExtAuthz",
-        http_service=asked | {"path_override": "/"},
+        http_service=asked | {"path_override": "/", "authorization_response": _OF_A_REFUSAL},
         failure_mode_allow=limit.cluster_wide,
         status_on_error={"code": "ServiceUnavailable"},
         **some(filter_enabled=not limit.cluster_wide and {"runtime_key": CAN_COUNT, "default_value": {"numerator": 0}}),

@@ -62,7 +62,8 @@ def _withheld(parts: Parts, table: Table, routed: Mapping[str, Entry], served: C
     owners |= {host: {(each.service.tenant, each.service.app) for each in entries} for host, entries in table.items()}
     found = []
     for name in sorted(owners.keys() - routed.keys() - set(served)):
-        above = next((routed[each].service for each in names_covering(name) if each in routed), None)
+        nearest = next((each for each in names_covering(name) if each in routed or each in served), "")
+        above = routed[nearest].service if nearest in routed else None
         if above is not None and (
             owners[name] - {(above.tenant, above.app), (above.tenant, "")} or tls_of(table.get(name, ())) is not None
         ):

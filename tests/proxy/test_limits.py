@@ -59,6 +59,12 @@ def test_clients_and_keys_have_their_own_budgets(lone, scope):
     assert [passed(lone, "/key", headers=each) for each in keys] == [3, 3, 3, 0, 0]
 
 
+def test_a_refusal_says_nothing_of_the_proxy(lone):
+    lone.serve(limited("/once", 1))
+    assert passed(lone, "/once", 1) == 1
+    assert {name.lower() for name in lone.get("/once").headers} <= {"content-length", "content-type", "date"}
+
+
 def test_a_limited_request_arrives_whole(lone):
     lone.serve({"rate_limit": 100})
     reply = lone.get("/a?b", "PROPFIND", {"Authorization": "x" * 50_000}, b"y" * 500_000)

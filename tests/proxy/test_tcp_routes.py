@@ -177,3 +177,15 @@ def test_the_proxy_selects_no_protocol_that_the_route_does_not_name(lone):
     for offered in ("h2", "postgresql"):
         with lone.connect("mq.site.test", alpn=offered) as connection:
             assert connection.recv(100) and connection.selected_alpn_protocol() is None
+
+
+def test_a_nearer_wildcard_with_https_keeps_its_names(lone):
+    desired = lone.desired(
+        {
+            "db": {"routes": [THROUGH | {"hosts": "*.test"}]},
+            "web": {"port": 8000, "routes": [{"hosts": "*.site.test", "tls": "cluster"}, "www.site.test"]},
+        }
+    )
+    desired.services[0].app = "other"
+    lone.apply(desired)
+    assert lone.get("https://www.site.test/").status == 200
