@@ -105,6 +105,7 @@ KEYS = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", KEYS)
 def test_a_self_signed_certificate_of_any_usual_kind_is_its_own_ca(lone, kind):
     own = certificate("web", KEYS[kind]())

@@ -71,6 +71,7 @@ def test_a_limited_request_arrives_whole(lone):
     assert (reply["method"], reply["path"], reply["body_bytes"]) == ("PROPFIND", "/a?b", 500_000)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("scope", ["host", "cluster"])
 def test_unusual_requests_are_counted_too(lone, scope):
     lone.serve(COUNTED, limited("/odd", 1, by="header:Key", scope=scope))

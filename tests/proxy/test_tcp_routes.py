@@ -88,6 +88,7 @@ def test_other_addresses_hear_nothing_and_do_not_fall_to_a_wildcard(lone):
         assert not greeting(lone, name, "198.51.100.9")
 
 
+@pytest.mark.release  # it restarts Envoy
 def test_the_address_of_a_client_behind_a_balancer_is_checked_and_passed_on(lone):
     seen, trust = [], ssl.create_default_context(cafile=lone.ca)
     told = {"port": 9003, "tcp": {"tls": "passthrough", "proxy_protocol": "v1"}, "allow_from": "192.0.2.0/24"}
