@@ -1063,6 +1063,11 @@ class ControlStub:
                 request_serializer=proto_dot_route__ca__pb2.RotateRouteCaRequest.SerializeToString,
                 response_deserializer=proto_dot_route__ca__pb2.RouteCaReply.FromString,
                 _registered_method=True)
+        self.RetryCertificate = channel.unary_unary(
+                '/fairway.v1.Control/RetryCertificate',
+                request_serializer=proto_dot_http__pb2.RetryCertificateRequest.SerializeToString,
+                response_deserializer=proto_dot_http__pb2.RetryCertificateReply.FromString,
+                _registered_method=True)
         self.SetWebPage = channel.unary_unary(
                 '/fairway.v1.Control/SetWebPage',
                 request_serializer=proto_dot_web__page__pb2.SetWebPageRequest.SerializeToString,
@@ -1775,6 +1780,12 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RetryCertificate(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SetWebPage(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -2407,6 +2418,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RotateRouteCa,
                     request_deserializer=proto_dot_route__ca__pb2.RotateRouteCaRequest.FromString,
                     response_serializer=proto_dot_route__ca__pb2.RouteCaReply.SerializeToString,
+            ),
+            'RetryCertificate': grpc.unary_unary_rpc_method_handler(
+                    servicer.RetryCertificate,
+                    request_deserializer=proto_dot_http__pb2.RetryCertificateRequest.FromString,
+                    response_serializer=proto_dot_http__pb2.RetryCertificateReply.SerializeToString,
             ),
             'SetWebPage': grpc.unary_unary_rpc_method_handler(
                     servicer.SetWebPage,
@@ -4935,6 +4951,33 @@ class Control:
             '/fairway.v1.Control/RotateRouteCa',
             proto_dot_route__ca__pb2.RotateRouteCaRequest.SerializeToString,
             proto_dot_route__ca__pb2.RouteCaReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RetryCertificate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RetryCertificate',
+            proto_dot_http__pb2.RetryCertificateRequest.SerializeToString,
+            proto_dot_http__pb2.RetryCertificateReply.FromString,
             options,
             channel_credentials,
             insecure,

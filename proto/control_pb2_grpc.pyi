@@ -480,6 +480,7 @@ class ControlStub:
     """HTTP routes, and the requests that all proxies have handled."""
     GetRouteCa: _grpc.UnaryUnaryMultiCallable[_route_ca_pb2.GetRouteCaRequest, _route_ca_pb2.RouteCaReply]
     RotateRouteCa: _grpc.UnaryUnaryMultiCallable[_route_ca_pb2.RotateRouteCaRequest, _route_ca_pb2.RouteCaReply]
+    RetryCertificate: _grpc.UnaryUnaryMultiCallable[_http_pb2.RetryCertificateRequest, _http_pb2.RetryCertificateReply]
     SetWebPage: _grpc.UnaryUnaryMultiCallable[_web_page_pb2.SetWebPageRequest, _web_page_pb2.SetWebPageReply]
     ReadTraffic: _grpc.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]
     CreateFile: _grpc.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]
@@ -642,6 +643,7 @@ class ControlAsyncStub(ControlStub):
     """HTTP routes, and the requests that all proxies have handled."""
     GetRouteCa: _aio.UnaryUnaryMultiCallable[_route_ca_pb2.GetRouteCaRequest, _route_ca_pb2.RouteCaReply]  # type: ignore[assignment]
     RotateRouteCa: _aio.UnaryUnaryMultiCallable[_route_ca_pb2.RotateRouteCaRequest, _route_ca_pb2.RouteCaReply]  # type: ignore[assignment]
+    RetryCertificate: _aio.UnaryUnaryMultiCallable[_http_pb2.RetryCertificateRequest, _http_pb2.RetryCertificateReply]  # type: ignore[assignment]
     SetWebPage: _aio.UnaryUnaryMultiCallable[_web_page_pb2.SetWebPageRequest, _web_page_pb2.SetWebPageReply]  # type: ignore[assignment]
     ReadTraffic: _aio.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]  # type: ignore[assignment]
     CreateFile: _aio.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]  # type: ignore[assignment]
@@ -1329,6 +1331,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _route_ca_pb2.RotateRouteCaRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_route_ca_pb2.RouteCaReply, _abc.Awaitable[_route_ca_pb2.RouteCaReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RetryCertificate(
+        self,
+        request: _http_pb2.RetryCertificateRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_http_pb2.RetryCertificateReply, _abc.Awaitable[_http_pb2.RetryCertificateReply]]: ...
 
     @_abc_1.abstractmethod
     def SetWebPage(

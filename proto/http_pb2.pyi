@@ -1057,6 +1057,8 @@ class Issuer(_message.Message):
     CA_PEM_FIELD_NUMBER: _builtins.int
     PROFILE_FIELD_NUMBER: _builtins.int
     SEALED_ACCOUNT_KEY_FIELD_NUMBER: _builtins.int
+    EAB_KEY_ID_FIELD_NUMBER: _builtins.int
+    SEALED_EAB_KEY_FIELD_NUMBER: _builtins.int
     directory: _builtins.str
     """URL"""
     email: _builtins.str
@@ -1067,6 +1069,10 @@ class Issuer(_message.Message):
     """signs the server's own certificate; empty: the public authorities"""
     profile: _builtins.str
     sealed_account_key: _builtins.bytes
+    eab_key_id: _builtins.str
+    """external account binding (RFC 8555, 7.3.4)"""
+    sealed_eab_key: _builtins.bytes
+    """in base64url"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     def __init__(
@@ -1080,10 +1086,12 @@ class Issuer(_message.Message):
         ca_pem: _builtins.str = ...,
         profile: _builtins.str = ...,
         sealed_account_key: _builtins.bytes = ...,
+        eab_key_id: _builtins.str = ...,
+        sealed_eab_key: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "challenge", b"challenge", "directory", b"directory", "dns_hook", b"dns_hook", "email", b"email", "meta", b"meta", "profile", b"profile", "sealed_account_key", b"sealed_account_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "challenge", b"challenge", "directory", b"directory", "dns_hook", b"dns_hook", "eab_key_id", b"eab_key_id", "email", b"email", "meta", b"meta", "profile", b"profile", "sealed_account_key", b"sealed_account_key", "sealed_eab_key", b"sealed_eab_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1109,6 +1117,9 @@ class Certificate(_message.Message):
     KEY_AUTHORIZATION_FIELD_NUMBER: _builtins.int
     KEY_EPOCH_FIELD_NUMBER: _builtins.int
     ROUTE_CA_ID_FIELD_NUMBER: _builtins.int
+    LIMITED_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
+    LIMITED_BY_FIELD_NUMBER: _builtins.int
+    OWN_FIELD_NUMBER: _builtins.int
     issuer: _builtins.str
     """that is asked now; empty: no route needs it"""
     issued_by: _builtins.str
@@ -1131,9 +1142,17 @@ class Certificate(_message.Message):
     """the cluster's `route_key_epoch` when its key was made; an older one is replaced"""
     route_ca_id: _builtins.str
     """of the CA for routes that signed it; empty: another did"""
+    limited_until_unix_ms: _builtins.int
+    """the issuer's Retry-After"""
+    limited_by: _builtins.str
+    """the URL of its directory"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: the host name; tenant: whose routes use it, or did last"""
+
+    @_builtins.property
+    def own(self) -> Global___OwnCertificate:
+        """the routes bring theirs in secrets; `issuer` is then empty"""
 
     def __init__(
         self,
@@ -1152,14 +1171,91 @@ class Certificate(_message.Message):
         key_authorization: _builtins.str = ...,
         key_epoch: _builtins.int = ...,
         route_ca_id: _builtins.str = ...,
+        limited_until_unix_ms: _builtins.int = ...,
+        limited_by: _builtins.str = ...,
+        own: Global___OwnCertificate | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "own", b"own"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chain_pem", b"chain_pem", "challenge", b"challenge", "failures", b"failures", "issued_by", b"issued_by", "issuer", b"issuer", "key_authorization", b"key_authorization", "key_epoch", b"key_epoch", "meta", b"meta", "not_after_unix_ms", b"not_after_unix_ms", "not_before_unix_ms", b"not_before_unix_ms", "problem", b"problem", "renew_unix_ms", b"renew_unix_ms", "route_ca_id", b"route_ca_id", "sealed_key", b"sealed_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chain_pem", b"chain_pem", "challenge", b"challenge", "failures", b"failures", "issued_by", b"issued_by", "issuer", b"issuer", "key_authorization", b"key_authorization", "key_epoch", b"key_epoch", "limited_by", b"limited_by", "limited_until_unix_ms", b"limited_until_unix_ms", "meta", b"meta", "not_after_unix_ms", b"not_after_unix_ms", "not_before_unix_ms", b"not_before_unix_ms", "own", b"own", "problem", b"problem", "renew_unix_ms", b"renew_unix_ms", "route_ca_id", b"route_ca_id", "sealed_key", b"sealed_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Certificate: _TypeAlias = Certificate  # noqa: Y015
+
+@_typing.final
+class OwnCertificate(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SECRET_FIELD_NUMBER: _builtins.int
+    FILE_IDS_FIELD_NUMBER: _builtins.int
+    NOT_BEFORE_UNIX_MS_FIELD_NUMBER: _builtins.int
+    NOT_AFTER_UNIX_MS_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    secret: _builtins.str
+    not_before_unix_ms: _builtins.int
+    not_after_unix_ms: _builtins.int
+    """0: the files cannot be read"""
+    problem: _builtins.str
+    """it is not valid, or expires soon"""
+    @_builtins.property
+    def file_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """that the dates are from"""
+
+    def __init__(
+        self,
+        *,
+        secret: _builtins.str = ...,
+        file_ids: _abc.Iterable[_builtins.str] | None = ...,
+        not_before_unix_ms: _builtins.int = ...,
+        not_after_unix_ms: _builtins.int = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["file_ids", b"file_ids", "not_after_unix_ms", b"not_after_unix_ms", "not_before_unix_ms", b"not_before_unix_ms", "problem", b"problem", "secret", b"secret"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OwnCertificate: _TypeAlias = OwnCertificate  # noqa: Y015
+
+@_typing.final
+class RetryCertificateRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HOST_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    host: _builtins.str
+    force: _builtins.bool
+    """also before the time that the issuer has named"""
+    def __init__(
+        self,
+        *,
+        host: _builtins.str = ...,
+        force: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "host", b"host"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RetryCertificateRequest: _TypeAlias = RetryCertificateRequest  # noqa: Y015
+
+@_typing.final
+class RetryCertificateReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RetryCertificateReply: _TypeAlias = RetryCertificateReply  # noqa: Y015
 
 @_typing.final
 class Fault(_message.Message):
@@ -1358,6 +1454,7 @@ class RouteView(_message.Message):
     ROUTE_FIELD_NUMBER: _builtins.int
     TLS_FIELD_NUMBER: _builtins.int
     EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
+    LIMITED_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     BACKENDS_FIELD_NUMBER: _builtins.int
     TENANT_FIELD_NUMBER: _builtins.int
@@ -1367,7 +1464,9 @@ class RouteView(_message.Message):
     tls: _builtins.str
     """the issuer, "secret" or "passthrough"; empty: none"""
     expires_unix_ms: _builtins.int
-    """of an issued certificate"""
+    """of its certificate"""
+    limited_until_unix_ms: _builtins.int
+    """the issuer takes no order for it before"""
     problem: _builtins.str
     tenant: _builtins.str
     @_builtins.property
@@ -1382,13 +1481,14 @@ class RouteView(_message.Message):
         route: Global___Route | None = ...,
         tls: _builtins.str = ...,
         expires_unix_ms: _builtins.int = ...,
+        limited_until_unix_ms: _builtins.int = ...,
         problem: _builtins.str = ...,
         backends: _abc.Iterable[Global___BackendView] | None = ...,
         tenant: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["route", b"route"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backends", b"backends", "expires_unix_ms", b"expires_unix_ms", "host", b"host", "name", b"name", "problem", b"problem", "route", b"route", "tenant", b"tenant", "tls", b"tls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backends", b"backends", "expires_unix_ms", b"expires_unix_ms", "host", b"host", "limited_until_unix_ms", b"limited_until_unix_ms", "name", b"name", "problem", b"problem", "route", b"route", "tenant", b"tenant", "tls", b"tls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

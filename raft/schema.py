@@ -225,7 +225,7 @@ KINDS: tuple[Kind, ...] = (
         Owner.SHARED,
         unique={"name": _name},
         level=COMPOSE_LEVEL,
-        secret=("sealed_account_key",),
+        secret=("sealed_account_key", "sealed_eab_key"),
         told=(CREATED, REMOVED),
     ),
     Kind(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import time
 from collections.abc import Sequence
 
 _UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
@@ -35,6 +36,10 @@ def duration_text(milliseconds: int) -> str:
         return f"{milliseconds // 60_000} min"
     hours = milliseconds // 3_600_000
     return f"{hours} h" if hours < 48 or hours % 24 else f"{hours // 24} days"
+
+
+def utc_text(unix_ms: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(unix_ms // 1000))
 
 
 def share_text(millionths: int) -> str:

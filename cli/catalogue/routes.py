@@ -37,6 +37,17 @@ ROUTES: tuple[Command, ...] = (
         ),
     ),
     Command(
+        "route retry",
+        "cli.commands.routes:retry",
+        "Repeat the failed order of a certificate now.",
+        ("fairway route retry example.com",),
+        (
+            option("hostname", metavar="HOSTNAME"),
+            flag("--force", help="also before the time that the issuer has named"),
+            OUTPUT,
+        ),
+    ),
+    Command(
         "route ca",
         "cli.commands.routes:ca",
         "Print the certificates that clients must trust for routes with tls: cluster.",

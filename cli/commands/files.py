@@ -28,6 +28,8 @@ def rotate_secret(options: argparse.Namespace) -> int:
         keep_services=options.keep_services,
     )
     reply = connect(options).ask(asked).CreateFile(request)
+    for warning in reply.warnings:
+        output.warn(warning)
     if options.output == "json":
         output.print_json(output.plain(reply))
         return EXIT_OK

@@ -1,4 +1,4 @@
-"""`route ls`, `test`, `logs`, `ca` and `rotate-ca`, and `stats --http`."""
+"""`route ls`, `test`, `logs`, `retry`, `ca` and `rotate-ca`, and `stats --http`."""
 
 from __future__ import annotations
 
@@ -113,6 +113,15 @@ def logs(options: argparse.Namespace) -> int:
     for line in _traffic(options, http.ReadTrafficRequest(prefix=options.prefix, log_lines=options.tail)).log:
         print(json.dumps(json.loads(line)))
     return EXIT_OK
+
+
+def retry(options: argparse.Namespace) -> int:
+    cluster, asked = connect(options), f"order the certificate for {options.hostname}"
+    reply = cluster.ask(asked).RetryCertificate(
+        http.RetryCertificateRequest(host=options.hostname, force=options.force)
+    )
+    text = f"Ordering a certificate for {options.hostname}; `fairway route ls` shows the result."
+    return output.print_result(options, reply, text)
 
 
 def ca(options: argparse.Namespace) -> int:

@@ -79,10 +79,10 @@ groups:
       - alert: FairwayRouteCertificateExpiring
         expr: |
           last_over_time(fairway_cluster_certificate_expiry_timestamp_seconds[1m]) - time() < 14 * 86400
-          and last_over_time(fairway_cluster_certificate_failures[1m]) > 0
+          unless last_over_time(fairway_cluster_certificate_failures[1m]) == 0
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "The certificate for {{ $labels.name }} expires within two weeks and cannot be renewed."}
+        annotations: {summary: "The certificate for {{ $labels.name }} expires within two weeks and is not being renewed."}
   - name: fairway-data
     rules:
       - alert: FairwayVolumeFilling

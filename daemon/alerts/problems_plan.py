@@ -12,6 +12,7 @@ from typing import Any
 
 from daemon.alerts.problems import Key, Problem
 from daemon.doctor import cluster_findings_plan as doctor
+from daemon.doctor.certificate_findings_plan import certificate_expiry
 from daemon.doctor.maintenance_findings_plan import stuck_maintenance
 from daemon.doctor.route_ca_findings_plan import route_ca_expiry
 from daemon.doctor.service_findings_plan import ServiceHealth, Trouble, start_period_ms
@@ -104,8 +105,8 @@ def problems_of(subject: Any, around: Surroundings) -> list[Problem]:
             found = _of_volume(subject, around)
         case objects.Cluster():
             found = _of_cluster(subject, around)
-        case Certificate() if subject.issuer:
-            found = _found(names.CERTIFICATE_EXPIRING, subject, doctor.certificate_expiry(subject, around.now_unix_ms))
+        case Certificate() if subject.issuer or subject.own.problem:
+            found = _found(names.CERTIFICATE_EXPIRING, subject, certificate_expiry(subject, around.now_unix_ms))
         case Maintenance():
             found = _of_maintenance(subject, around)
         case _:

@@ -49,9 +49,13 @@ def plan_update_node(
         raise Refused(problem)
     if after != before:
         builder.update(after)
-    if serves_ingress(before) and not serves_ingress(after) and len(store.table(Certificate)):
+    if serves_ingress(before) and not serves_ingress(after) and _issues_route_keys(store):
         builder.update(_with_new_route_keys(cluster_of(store)))
     return after, builder
+
+
+def _issues_route_keys(store: Store) -> bool:
+    return any(each.chain_pem or not each.HasField("own") for each in store.table(Certificate))
 
 
 def _with_new_route_keys(cluster: objects.Cluster) -> objects.Cluster:
@@ -109,7 +113,7 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
             known.node_ids.remove(node.meta.id)
             builder.update(known)
     had_keys, cluster = node.voter or serves_ingress(node), without_permissions_on(cluster_of(store), node.meta.id)
-    if had_keys and len(store.table(Certificate)):
+    if had_keys and _issues_route_keys(store):
         cluster = _with_new_route_keys(cluster)
     if cluster != cluster_of(store):
         builder.update(cluster)

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from itertools import islice
 from statistics import median
 
+from daemon.doctor.certificate_findings_plan import certificate_findings
 from daemon.doctor.finding_words import error, note, several, warning
-from daemon.doctor.host_findings_plan import CERTIFICATE_LEFT_MS_WARN
 from daemon.doctor.maintenance_findings_plan import stuck_maintenance
 from daemon.doctor.service_findings_plan import ServiceHealth
 from daemon.host.conditions import BARRING, CPU, FAILING_ROUTES, PROXY, REBOOT_NEEDED, SECURITY_UPDATES
@@ -32,7 +32,6 @@ from spec.words import in_tenant, names_text
 _SENT_TO = {Webhook.TYPE_JSON: "events", Webhook.TYPE_HEARTBEAT: "heartbeats"}
 CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000
 CA_LEFT_MS_WARN = 90 * 86_400_000
-LIFETIME_LEFT_MIN = 0.05  # of a certificate; it is renewed long before
 SERVICES_MAX = 20
 DOWN_ADVICE = "look at its power, its network and `systemctl status fairwayd`; if it is lost: `fairway node rm --force`"
 VOTERS_ADVICE = "bring the voters back that are down, or add a host of role voter"
@@ -96,7 +95,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *islice(_published(facts), SERVICES_MAX),
         *_encryption(facts),
         *_webhooks(facts),
-        *_certificates(facts),
+        *certificate_findings(facts.certificates, facts.now_unix_ms),
         *_volumes(facts),
         *filter(None, (stuck_maintenance(run, facts.now_unix_ms) for run in facts.maintenances)),
     ]
@@ -116,30 +115,6 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
 def in_order(findings: Iterable[Finding]) -> list[Finding]:
     """The worst first, then by place."""
     return sorted(findings, key=lambda each: (-each.level, each.where, each.check, each.message))
-
-
-def _certificates(facts: ClusterFacts) -> Iterator[Finding]:
-    yield from filter(None, (_certificate_finding(each, facts.now_unix_ms) for each in facts.certificates))
-
-
-def _certificate_finding(certificate: Certificate, now_unix_ms: int) -> Finding | None:
-    left_ms = certificate.not_after_unix_ms - now_unix_ms
-    lifetime_ms = certificate.not_after_unix_ms - certificate.not_before_unix_ms
-    overdue = certificate.issuer and lifetime_ms and left_ms < lifetime_ms * LIFETIME_LEFT_MIN
-    if not (certificate.problem or overdue):
-        return None
-    hours = left_ms // 3_600_000
-    state = (
-        f"has a certificate for {hours} more hours, and gets no new one" if hours >= 0 else "has no valid certificate"
-    )
-    message = f"{certificate.meta.name} {state}: {certificate.problem or 'it was not renewed in time'}"
-    return (warning if hours >= 24 else error)("route certificates", message, f"see {Page.CERTIFICATES}")
-
-
-def certificate_expiry(certificate: Certificate, now_unix_ms: int) -> Finding | None:
-    """Its finding, once the end is near: until then a failed renewal has many more tries."""
-    near = certificate.not_after_unix_ms - now_unix_ms < CERTIFICATE_LEFT_MS_WARN
-    return _certificate_finding(certificate, now_unix_ms) if near else None
 
 
 def ca_expiry(left_ms: int | None) -> Finding | None:

@@ -3,65 +3,115 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
 
 from cryptography import x509
 
+from daemon.errors import Kind, Refused
 from daemon.identity.certificates import validity_unix_ms
+from daemon.ingress.own_certificates import ContentOf, described
 from daemon.state.routes import routed_services
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
-from proto.http_pb2 import Certificate, Fault, Issuer
+from proto.http_pb2 import Certificate, Fault, Issuer, OwnCertificate, RetryCertificateRequest, RouteTls
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
 from spec.http.faults import ends_unix_ms
 from spec.http.issuers import LETS_ENCRYPT_DIRECTORY
 from spec.http.routes import CLUSTER_ISSUER, LETS_ENCRYPT
+from spec.words import utc_text
 
+DAY_MS = 86_400_000
 RETRY_MS_MIN, RETRY_MS_MAX = 60_000, 3_600_000  # tripling: Let's Encrypt allows five failures an hour
-PROBLEM_CHARACTERS_MAX = 500
+RETRY_WITHOUT_CERTIFICATE_MS_MAX = DAY_MS  # it pauses a name after 1,152 failures in a row, and forgets one a day
+SHORT_LIFETIME_MS_MAX = 10 * DAY_MS
+PROBLEM_CHARACTERS_MAX = 2000
 CHANGES_MAX = 100  # in one transaction
 
 
 def wanted_certificates(store: Store) -> dict[str, tuple[str, str]]:
     """Host name -> issuer and tenant."""
+    return {host: (tls.issuer, tenant) for host, (tls, tenant) in _tls_of_hosts(store).items() if tls.issuer}
+
+
+def _tls_of_hosts(store: Store) -> dict[str, tuple[RouteTls, str]]:
     return {
-        host: (route.tls.issuer, tenant_of(service))
+        host: (route.tls, tenant_of(service))
         for service in routed_services(store)
         if not service.removing
         for route in service.spec.http.routes
-        if route.tls.issuer
+        if route.tls.issuer or route.tls.certificate.name
         for host in route.hosts
     }
 
 
-def plan_certificates(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> TransactionBuilder:
+def plan_certificates(
+    store: Store, now_unix_ms: int, new_id: Callable[[], str], content_of: ContentOf = lambda _: None
+) -> TransactionBuilder:
     """One from ACME that no route needs is kept, without issuer, until it expires: servers limit repeated orders."""
-    builder, wanted = TransactionBuilder(), wanted_certificates(store)
+    builder, wanted = TransactionBuilder(), _tls_of_hosts(store)
 
     def meta(name: str, tenant: str = DEFAULT_TENANT) -> objects.Meta:
         return objects.Meta(id=new_id(), name=name, tenant=tenant, format=1)
 
-    issuers = {issuer for issuer, _ in wanted.values()}
+    issuers = {tls.issuer for tls, _ in wanted.values()}
     if LETS_ENCRYPT in issuers and store.table(Issuer).unique("name", LETS_ENCRYPT) is None:
         builder.create(Issuer(meta=meta(LETS_ENCRYPT), directory=LETS_ENCRYPT_DIRECTORY))
     known = {each.meta.name: each for each in store.table(Certificate)}
     for host in sorted(wanted.keys() | known.keys()):
-        (issuer, tenant), before = wanted.get(host, ("", "")), known.get(host)
         if len(builder) >= CHANGES_MAX:
             break
+        (tls, tenant), before = wanted.get(host) or (RouteTls(), ""), known.get(host)
+        own = OwnCertificate()
+        if tls.certificate.name:
+            own = described(tls, before.own if before is not None else own, content_of, now_unix_ms)
         if before is None:
-            builder.create(Certificate(meta=meta(host, tenant), issuer=issuer))
-        elif not issuer and (before.issued_by == CLUSTER_ISSUER or before.not_after_unix_ms < now_unix_ms):
+            builder.create(Certificate(meta=meta(host, tenant), issuer=tls.issuer, own=own if own.secret else None))
+        elif host not in wanted and not _is_worth_keeping(before, now_unix_ms):
             builder.delete(before)
-        elif issuer != before.issuer or tenant not in ("", before.meta.tenant):
-            after = Certificate()
-            after.CopyFrom(before)
-            after.issuer, after.meta.tenant = issuer, tenant or before.meta.tenant
-            if issuer != before.issuer:
+        elif tls.issuer != before.issuer or tenant not in ("", before.meta.tenant) or own != before.own:
+            after = deepcopy(before)
+            after.issuer, after.meta.tenant = tls.issuer, tenant or before.meta.tenant
+            after.ClearField("own")
+            if own.secret:
+                after.own.CopyFrom(own)
+            if tls.issuer != before.issuer:
                 _start_over(after)
             builder.update(after)
     return builder
+
+
+def _is_worth_keeping(certificate: Certificate, now_unix_ms: int) -> bool:
+    ordered = certificate.issued_by != CLUSTER_ISSUER and certificate.not_after_unix_ms >= now_unix_ms
+    return ordered or certificate.limited_until_unix_ms > now_unix_ms
+
+
+def plan_retry(store: Store, request: RetryCertificateRequest, now_unix_ms: int) -> TransactionBuilder:
+    """The pauses start again from the shortest. Raises Refused."""
+    host = request.host.lower().removesuffix(".")
+    before = store.table(Certificate).unique("name", host)
+    if before is None or not before.issuer:
+        raise Refused(f"no route gets a certificate for {host!r:.300} from an issuer", Kind.NOT_FOUND)
+    until = limited_until(before, store.table(Issuer).unique("name", before.issuer), now_unix_ms)
+    if until and not request.force:
+        raise Refused(
+            f"{before.issuer} has limited orders for {host} until {utc_text(until)}; if it has lifted the limit, "
+            "add --force",
+            Kind.NOT_POSSIBLE,
+        )
+    if before.chain_pem and not (before.failures or until):
+        raise Refused(f"no order for {host} has failed", Kind.NOT_POSSIBLE)
+    after = deepcopy(before)
+    after.renew_unix_ms, after.failures = 0, min(before.failures, 1)
+    _lift_limit(after)
+    return TransactionBuilder().update(after)
+
+
+def limited_until(certificate: Certificate, issuer: Issuer | None, now_unix_ms: int) -> int:
+    """0 unless it is now. The limit is the server's, so it outlasts an issuer that is removed and created again."""
+    holds = issuer is not None and issuer.directory == certificate.limited_by
+    return certificate.limited_until_unix_ms if holds and certificate.limited_until_unix_ms > now_unix_ms else 0
 
 
 def plan_ended_faults(store: Store, now_unix_ms: int) -> TransactionBuilder:
@@ -81,6 +131,8 @@ def is_due(
     certificate: Certificate, issuer: Issuer | None, now_unix_ms: int, key_epoch: int = 0, route_ca_id: str = ""
 ) -> bool:
     """`key_epoch`: the cluster's `route_key_epoch`. `route_ca_id`: of the CA that signs for `tls: cluster` now."""
+    if limited_until(certificate, issuer, now_unix_ms):
+        return False
     if now_unix_ms >= certificate.renew_unix_ms:
         return True
     if certificate.failures:  # an issuer that was created again may have been corrected
@@ -106,22 +158,47 @@ def note_issued(certificate: Certificate, chain_pem: bytes, issued_by: str, now_
     validity = validity_unix_ms(x509.load_pem_x509_certificate(chain_pem))
     certificate.not_before_unix_ms, certificate.not_after_unix_ms = validity
     _start_over(certificate)
+    _lift_limit(certificate)
     certificate.renew_unix_ms = max(certificate.renew_unix_ms, now_unix_ms + RETRY_MS_MIN)  # whatever the clocks say
 
 
 def note_failure(certificate: Certificate, problem: str, now_unix_ms: int) -> None:
-    certificate.renew_unix_ms = now_unix_ms + min(RETRY_MS_MIN * 3 ** min(certificate.failures, 8), RETRY_MS_MAX)
+    urgent = certificate.not_after_unix_ms > now_unix_ms or certificate.issuer == CLUSTER_ISSUER
+    pause_ms_max = RETRY_MS_MAX if urgent else RETRY_WITHOUT_CERTIFICATE_MS_MAX
+    certificate.renew_unix_ms = now_unix_ms + min(RETRY_MS_MIN * 3 ** min(certificate.failures, 8), pause_ms_max)
     certificate.failures += 1
-    certificate.problem, certificate.key_authorization = problem[:PROBLEM_CHARACTERS_MAX], ""
+    _lift_limit(certificate)
+    certificate.problem, certificate.key_authorization = _shortened(problem), ""
+
+
+def note_limit(certificate: Certificate, directory: str, until_unix_ms: int) -> None:
+    """After `note_failure`. An older leader knows only `renew_unix_ms`."""
+    certificate.limited_by, certificate.limited_until_unix_ms = directory, until_unix_ms
+    certificate.renew_unix_ms = max(certificate.renew_unix_ms, until_unix_ms)
+    certificate.problem = _shortened(f"limited until {utc_text(until_unix_ms)}: {certificate.problem}")
 
 
 def note_advice(certificate: Certificate, renew_unix_ms: int | None, problem: str, now_unix_ms: int) -> None:
     """From half of the lifetime on, a server that cannot be asked is a problem, though no renewal has failed yet."""
     if renew_unix_ms is not None:
         certificate.renew_unix_ms = min(renew_unix_ms, moment_of(certificate, 0.9))
-    certificate.problem = problem[:PROBLEM_CHARACTERS_MAX] if now_unix_ms >= moment_of(certificate, 0.5) else ""
+    certificate.problem = _shortened(problem) if now_unix_ms >= moment_of(certificate, 0.5) else ""
 
 
 def _start_over(certificate: Certificate) -> None:
-    certificate.renew_unix_ms, certificate.failures = moment_of(certificate, 2 / 3), 0
+    short = certificate.not_after_unix_ms - certificate.not_before_unix_ms < SHORT_LIFETIME_MS_MAX
+    certificate.renew_unix_ms, certificate.failures = moment_of(certificate, 1 / 2 if short else 2 / 3), 0
     certificate.problem = certificate.key_authorization = ""
+
+
+def _lift_limit(certificate: Certificate) -> None:
+    certificate.limited_by, certificate.limited_until_unix_ms = "", 0
+
+
+def _shortened(problem: str) -> str:
+    """One line. Servers put the link that helps at the end."""
+    text, half = (
+        " ".join("".join(each if each.isprintable() else " " for each in problem).split()),
+        PROBLEM_CHARACTERS_MAX // 2,
+    )
+    return text if len(text) <= PROBLEM_CHARACTERS_MAX else f"{text[: half - 5]} ... {text[-half:]}"

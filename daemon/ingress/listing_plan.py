@@ -37,9 +37,12 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
                 view.tls = "passthrough"
             if tls is not None:
                 view.tls = tls.issuer or "secret"
+            if tls is not None and not tls.issuer and issued is not None:
+                view.expires_unix_ms, view.problem = issued.own.not_after_unix_ms, issued.own.problem or view.problem
             if tls is not None and tls.issuer:
                 issued = issued or http.Certificate()
                 view.expires_unix_ms = issued.not_after_unix_ms
+                view.limited_until_unix_ms = issued.limited_until_unix_ms
                 view.problem = issued.problem or (view.problem if issued.chain_pem else "waits for its certificate")
             views.append(view)
     return views

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import subprocess
 from collections.abc import Callable, Mapping
+from copy import deepcopy
 from functools import cache
 from weakref import WeakValueDictionary
 
@@ -19,6 +20,7 @@ from daemon.deploying.checks import check_app
 from daemon.errors import Kind, Refused
 from daemon.identity.file_sealing import content_of
 from daemon.ingress.accepted_routes import AcceptedRoutes, digests_of
+from daemon.ingress.own_certificates import certificate_warnings
 from daemon.orchestration.services.secrets import newest_of
 from daemon.state.tenants import isolated_tenant
 from net.proxy.model import DesiredProxy, ProxySettings
@@ -26,7 +28,8 @@ from net.proxy.table import MESH_LABEL
 from net.proxy.validation import refusal
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.http_pb2 import Http, Route
+from proto.http_pb2 import Http, Route, RouteTls
+from proto.process import clock
 from raft.store import Store
 from raft.view import whole
 from spec.app import DEFAULT_TENANT
@@ -51,27 +54,34 @@ def turn_of(store: Store, tenant: str) -> contextlib.AbstractAsyncContextManager
     return _turns.setdefault(tenant, trio.Lock())
 
 
-async def validate_app(context: VoterContext, app: control.AppSpec) -> bool:
-    """Whether it serves HTTP; it has then passed `check_app` too. Raises Refused."""
+async def validate_app(context: VoterContext, app: control.AppSpec) -> list[str] | None:
+    """Warnings; None unless it serves HTTP, and has then passed `check_app` too. Raises Refused."""
     if not any(spec.HasField("http") for spec in app.services.values()):
-        return False
+        return None
     check_app(app)
     given: Contents = {(file.kind, file.name): file.content for file in app.files}
     https = {name: spec.http for name, spec in app.services.items()}
-    await _validate(context, app.tenant or DEFAULT_TENANT, app.name, https, given)
-    return True
+    used, contents = await _validate(context, app.tenant or DEFAULT_TENANT, app.name, https, given)
+    return certificate_warnings(context.store, used, contents.get, clock.unix_ms())
 
 
-async def validate_version(context: VoterContext, file: objects.TaskFile, content: bytes) -> None:
-    """A new version of a secret or config, in the routes that use it. Raises Refused."""
+async def validate_version(context: VoterContext, file: objects.TaskFile, content: bytes) -> list[str]:
+    """A new version of a secret or config, in the routes that use it. Returns warnings. Raises Refused."""
+    warnings: list[str] = []
     table, tenant, key = context.store.table(objects.Service), file.meta.tenant, (file.kind, file.meta.name)
     users = (each for each in table if any((one.kind, one.name) == key for one in proxy_files(each.spec.http)))
     for app in sorted({each.app for each in users if each.meta.tenant == tenant}):
         https = {each.meta.name: each.spec.http for each in table.by("app", (tenant, app)) if not each.removing}
-        await _validate(context, tenant, app, https, {key: content})
+        used, contents = await _validate(context, tenant, app, https, {key: content})
+        changed = (tls for tls in used if key in ((each.kind, each.name) for each in (tls.certificate, tls.key)))
+        warnings += certificate_warnings(context.store, changed, contents.get, clock.unix_ms())
+    return list(dict.fromkeys(warnings))
 
 
-async def _validate(context: VoterContext, tenant: str, app: str, https: Mapping[str, Http], given: Contents) -> None:
+async def _validate(
+    context: VoterContext, tenant: str, app: str, https: Mapping[str, Http], given: Contents
+) -> tuple[list[RouteTls], dict[str, bytes]]:
+    """Returns the certificates that routes bring, and the content of all files by id."""
     identity, contents = context.identity, {}
     if isolated_tenant(context.store, tenant) is not None:
         check_size(context.store, tenant, app, https, given)
@@ -89,6 +99,7 @@ async def _validate(context: VoterContext, tenant: str, app: str, https: Mapping
             contents[file.file_id] = given[key]
         elif usable and (stored := newest_of(whole(context.store), tenant, *key)):  # a view may hide its content
             contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
+    own = [deepcopy(route.tls) for each in services for route in each.http.routes if route.tls.certificate.name]
     try:
         problem = await trio.to_thread.run_sync(
             first_problem, services, contents, proxy_settings(context.config), limiter=_room
@@ -97,6 +108,7 @@ async def _validate(context: VoterContext, tenant: str, app: str, https: Mapping
         raise Refused(f"the routes cannot be checked, since Envoy does not run: {error}", Kind.NOT_POSSIBLE) from error
     if problem:
         raise Refused(problem)
+    return own, contents
 
 
 def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], given: Contents) -> None:

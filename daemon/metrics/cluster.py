@@ -34,7 +34,7 @@ _HELP = {
     "cluster_voters": "Hosts with a vote.",
     "cluster_voters_up": "Hosts with a vote that the leader hears from.",
     "cluster_volume_problems": "Problems of a volume, as `fairway volume ls` shows them.",
-    "cluster_certificate_expiry_timestamp_seconds": "Unix time at which a certificate issued for routes expires.",
+    "cluster_certificate_expiry_timestamp_seconds": "Unix time at which the certificate of a route expires.",
     "cluster_certificate_failures": "Orders of a certificate for routes that failed in a row.",
 }
 Found = Iterator[tuple[str, Sample]]
@@ -129,13 +129,14 @@ def _of_volumes(store: Store) -> Found:
 
 def _of_certificates(store: Store) -> Found:
     for each in store.table(Certificate):
-        if not each.issuer:  # no route needs it, so it is not renewed
+        if not (each.issuer or each.own.secret):  # no route needs it, so it is not renewed
             continue
         owner = Owner(tenant_of(each))
         labels = {"tenant": owner.tenant, "name": each.meta.name}
-        yield "cluster_certificate_failures", Sample(labels, each.failures, "", owner)
-        if each.chain_pem:
+        if each.issuer:
+            yield "cluster_certificate_failures", Sample(labels, each.failures, "", owner)
+        if end_unix_ms := (each if each.issuer else each.own).not_after_unix_ms:
             yield (
                 "cluster_certificate_expiry_timestamp_seconds",
-                Sample(labels, each.not_after_unix_ms / 1000, "", owner),
+                Sample(labels, end_unix_ms / 1000, "", owner),
             )

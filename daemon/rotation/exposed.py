@@ -26,7 +26,7 @@ SEALED = {
         "get a new URL, secret, key or mail password, then remove the webhook and create it again",
     ),
     "issuers": (
-        "ACME account keys",
+        "ACME account keys and EAB keys",
         "deactivate the account at its server, then remove the issuer and create it again",
     ),
     "certificates": (

@@ -15,6 +15,7 @@ from net.proxy.syntax import Json, answer, extension, header, header_is, some
 from net.proxy.table import Entry, certified_as, tcp_of, tls_of, withheld_names
 from net.proxy.tcp import MISDIRECTED, tcp_chains
 from proto import http_pb2 as http
+from spec.http.certificates import served_pem
 from spec.http.service import HTTP_PORT, HTTPS_PORT
 
 ACME_PATH, ACME_PROTOCOL = "/.well-known/acme-challenge/", "acme-tls/1"
@@ -99,7 +100,7 @@ def _joined(chain: Json, ending: Json) -> Json:
 
 def _certificate(parts: Parts, host: str, tls: http.RouteTls) -> list[bytes]:
     if not tls.issuer:
-        return parts.files(tls.certificate, tls.key)
+        return served_pem(*parts.files(tls.certificate, tls.key))
     issued = parts.desired.certificates.get(host)
     if issued is None or not issued.chain_pem:
         raise Lacking

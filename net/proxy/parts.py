@@ -10,7 +10,7 @@ from net.proxy.syntax import Json, typed
 from net.proxy.vouched import VouchedHeaders
 from proto.http_pb2 import ProxySecret
 from proto.objects_pb2 import FileMount, Frontend
-from spec.http.files import chain_and_key
+from spec.http.pem import chain_and_key
 
 # Each file that Envoy watches takes one of a user's 128 inotify instances, so the many files of keys are polled.
 KEYS_POLLED_EVERY = "2s"

@@ -114,7 +114,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.ADMIN, Scope.CLUSTER, "SetProvider RemoveProvider CreateRule RemoveRule"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartRotation RotateRouteCa UpdateEncryption SetAuditRetention"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "CreateTenant UpdateTenant RemoveTenant SetQuota RemoveQuota"),
-        **_changes(Verb.ADMIN, Scope.CLUSTER, "Allow Disallow Rebalance CollectGarbage SetWebPage"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "Allow Disallow Rebalance CollectGarbage SetWebPage RetryCertificate"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "UpdateNode RemoveNode CreateToken RevokeToken TransferLeadership"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartMaintenance SteerMaintenance SetSchedule RemoveSchedule"),
     },

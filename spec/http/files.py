@@ -15,11 +15,11 @@ from google.protobuf.message import DecodeError
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Http, Route, RouteBackend, RouteMirror
 from spec.encodings import decoded
+from spec.http.pem import chain_and_key
 from spec.problems import At
 
 PAGE_BYTES_MAX = 64 << 10
 ContentOf = Callable[[objects.FileMount], bytes | None]  # None: not known here
-_PEM = re.compile(r"-----BEGIN ([A-Z ]+)-----[^-]+-----END \1-----")
 
 
 def files_of_route(route: Route) -> list[objects.FileMount]:
@@ -49,13 +49,6 @@ def all_files(spec: objects.ServiceSpec) -> list[objects.FileMount]:
 def text_in(content: bytes) -> str:
     """Raises ValueError."""
     return decoded(content, len(content)).replace("\r\n", "\n")
-
-
-def chain_and_key(*contents: bytes) -> tuple[str, str]:
-    """In PEM, from files that have them in any order."""
-    blocks = [found for content in contents for found in _PEM.finditer(text_in(content))]
-    chain = dict.fromkeys(f"{each[0]}\n" for each in blocks if each[1] == "CERTIFICATE")
-    return "".join(chain), next((f"{each[0]}\n" for each in blocks if each[1].endswith("PRIVATE KEY")), "")
 
 
 def htpasswd(content: bytes) -> str:
@@ -114,7 +107,7 @@ def check_authorities(way: Http | Route | RouteBackend | RouteMirror, content_of
 
 def authorities_in(content: bytes) -> str:
     """Its certificates in PEM, and nothing else. Raises ValueError."""
-    return "".join(f"{each[0]}\n" for each in _PEM.finditer(text_in(content)) if each[1] == "CERTIFICATE")
+    return chain_and_key(content)[0]
 
 
 def _check_page(content: bytes) -> None:
@@ -142,23 +135,6 @@ def _check_descriptors(services: list[str], content: bytes) -> None:
 
 
 def _check_certificate(hosts: list[str], *contents: bytes) -> None:
-    from cryptography import x509  # slow to load, and most commands need none
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+    from spec.http.certificates import check_certificate  # slow to load, and most commands need none
 
-    chain, key = chain_and_key(*contents)
-    try:
-        leaf = x509.load_pem_x509_certificates(chain.encode())[0]
-        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound):
-        raise ValueError("has no certificate in PEM with subject alternative names") from None
-    try:
-        fits = load_pem_private_key(key.encode(), None).public_key() == leaf.public_key()
-    except (ValueError, TypeError, UnsupportedAlgorithm):
-        raise ValueError("needs a private key in PEM, without a passphrase") from None
-    if not fits:
-        raise ValueError("the key does not belong to the first certificate")
-    covered = {name.lower() for name in names.get_values_for_type(x509.DNSName)}
-    for host in hosts:
-        if not covered & {host, f"*.{host.partition('.')[2]}"}:
-            raise ValueError(f"is not valid for {host}")
+    check_certificate(hosts, *contents)

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import re
+
 from proto import http_pb2 as http
-from spec.forms import CA_PEM, Form
+from spec.forms import CA_PEM, Form, Sealed
 from spec.http.routes import CLUSTER_ISSUER
 from spec.kinds import Choice, Text
 from spec.problems import At
 from spec.table import Field
 
 LETS_ENCRYPT_DIRECTORY = "https://acme-v02.api.letsencrypt.org/directory"
+BINDING_LEVEL = 7  # see raft/features.py
 CHALLENGES = Choice(
     {
         "http-01": http.CHALLENGE_KIND_HTTP,
@@ -24,6 +27,20 @@ def _check(issuer: http.Issuer, at: At) -> None:
         at["name"].refuse("is that of the cluster's own CA")
     if issuer.challenge == http.CHALLENGE_KIND_DNS and not issuer.dns_hook:
         at["challenge"].refuse("needs dns-hook")
+    if issuer.eab_key_id and not issuer.sealed_eab_key:
+        at["eab-kid"].refuse("needs eab-hmac-key")
+    if issuer.sealed_eab_key and not issuer.eab_key_id:
+        at["eab-hmac-key"].refuse("needs eab-kid")
+
+
+def binding_key(text: str) -> str:
+    """In base64url without padding. CAs hand it out in either alphabet."""
+    return text.rstrip("=").replace("+", "-").replace("/", "_")
+
+
+def _binding_key_problem(text: str) -> str:
+    key = binding_key(text)
+    return "" if re.fullmatch(r"[A-Za-z0-9_-]+", key) and len(key) % 4 != 1 else "must be in base64, as the CA gave it"
 
 
 def _settle(issuer: http.Issuer) -> None:
@@ -39,6 +56,9 @@ ISSUER = Form(
     Field("dns-hook", "dns_hook", Text(r"/.+", what="an absolute path"), "program on the voters that sets TXT records"),
     Field("profile", "profile", Text(r"[\w-]{1,64}", what="a name"), "certificate profile, such as shortlived"),
     Field("ca", "ca_pem", CA_PEM, "CA of a private ACME server, as text in PEM"),
+    Field("eab-kid", "eab_key_id", Text(r"\S{1,256}", what="a key ID"), "key ID for external account binding"),
+    Field("eab-hmac-key", "sealed_eab_key", Sealed(rule=_binding_key_problem), "HMAC key for external account binding"),
+    level=lambda issuer: BINDING_LEVEL if issuer.sealed_eab_key else 0,  # an older leader would store it in the clear
     rule=_check,
     settle=_settle,
 )

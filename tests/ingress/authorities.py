@@ -32,7 +32,7 @@ def own_pem(host):
 
 
 class Pebble:
-    """`advice` answers questions about renewal, one each, in days from now; then always 3."""
+    """`advice` answers questions about renewal, one each, in days from now; then always 4."""
 
     def __init__(self, edge, stack: contextlib.ExitStack):
         self.edge, self.address, self.advice = edge, edge.lab.address("client"), []
@@ -86,7 +86,7 @@ class Pebble:
             def do_GET(self):
                 told = directory
                 if self.path != "/dir":
-                    start = datetime.datetime.now(datetime.UTC) + datetime.timedelta(advice.pop() if advice else 3)
+                    start = datetime.datetime.now(datetime.UTC) + datetime.timedelta(advice.pop() if advice else 4)
                     told = {
                         "suggestedWindow": {
                             "start": start.isoformat(),

@@ -106,7 +106,7 @@ def test_each_kind_of_challenge_gets_a_certificate_for_all_hosts(edge, pebble):
         assert len({edge.certificate(name, each, pebble.trust) for each in HOSTS}) == 1
     assert edge.get(f"https://{second}/", trust=pebble.trust)["name"] == "web"
     kept = stored(edge, first)
-    assert (kept["renew_unix_ms"] - kept["not_before_unix_ms"]) / 1000 == pytest.approx(LIFETIME_SECONDS * 2 / 3, abs=5)
+    assert (kept["renew_unix_ms"] - kept["not_before_unix_ms"]) / 1000 == pytest.approx(LIFETIME_SECONDS / 2, abs=5)
     assert not kept["sealed_key"]
 
 
@@ -127,7 +127,7 @@ def test_a_certificate_is_renewed_when_its_issuer_says_so(edge, pebble):
     edge.until(second_is_served, "it is renewed at once")
     later = new_name(edge, pebble)
     edge.serve({"hosts": later, "tls": "advising"})
-    edge.until(lambda: 2.9 < (stored(edge, later)["renew_unix_ms"] / 1000 - time.time()) / 86_400 < 3.1, "in 3 days")
+    edge.until(lambda: 3.9 < (stored(edge, later)["renew_unix_ms"] / 1000 - time.time()) / 86_400 < 4.1, "in 4 days")
     assert issued() == 2
 
 

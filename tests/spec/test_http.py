@@ -40,7 +40,7 @@ REFUSED = {
     "cannot check": ("routes: [{auth: {basic: s}}]", "anna:$2y$05$sesame"),
     "JSON Web Key Set": ("routes: [{auth: {jwt: s}}]", "sesame"),
     "needs a private key": (TLS, PEM.partition(KEY_BEGINS)[0]),
-    "does not belong": (TLS, own_pem("a.test").partition(KEY_BEGINS)[0] + PEM),
+    "does not belong": (TLS, own_pem("a.test").partition(KEY_BEGINS)[0] + PEM[PEM.index(KEY_BEGINS) :]),
     "is not valid for a.test": (TLS, own_pem("*.a.test")),
     "not a service of the app with mesh": ("mesh: {allow: [{from: wbe}]}", ""),
     "paths is empty": ("mesh: {allow: [{from: web, paths: []}]}", ""),

@@ -56,7 +56,8 @@ _COMMANDS_OF = {
     "RunChaos": "chaos",
     "ListAudit": "audit",
     Verb.ADMIN.value: "node, token, quota, allow, tenant, rebalance, prune, net encryption, upgrade, maintenance, raft,"
-    "backup, signer, issuer, auth, route rotate-ca, audit retention, registry set, ui enable, ui disable",
+    "backup, signer, issuer, auth, route rotate-ca, audit retention, registry set, ui enable, ui disable,"
+    "route retry",
 }
 # Methods whose objects belong to no app, and the word for them where the command does not begin with it.
 _OF_TENANTS = {

@@ -41,7 +41,7 @@ class ControlApps:
 
         changes = await call.dry_run(plan)
         async with turn_of(call.store, call.tenant):
-            await validate_app(call, request.app)
+            changes.warnings.extend(await validate_app(call, request.app) or ())
         return changes
 
     async def deploy_app(self, request: control.DeployAppRequest, call: Call) -> control.DeployAppReply:
@@ -60,12 +60,14 @@ class ControlApps:
             return builder, (changes, app)
 
         async with turn_of(call.store, call.tenant):
-            checked = await validate_app(call, request.app)
+            warnings = await validate_app(call, request.app)
+            checked = warnings is not None
             (changes, app), revision = await call.commit(plan, request.request_id)
         generation = app.generation  # another deploy may have followed at once
         if revision <= planned_at and not changes.other_project:  # a repeat: its first try was committed before
             changes, generation = as_first(call.store, changes, app, revision)
         reply = control.DeployAppReply(plan=changes, revision=revision)
+        reply.plan.warnings.extend(warnings or ())
         reply.app.CopyFrom(call.store.get(objects.App, app.meta.id) or app)
         reply.app.generation = generation
         return reply

@@ -7,6 +7,7 @@ from typing import Any
 
 from daemon import lookup
 from daemon.access.call import Call
+from daemon.access.level import require_level
 from daemon.errors import Kind, Refused
 from daemon.identity.field_sealing import seal_fields
 from daemon.ids import new_id
@@ -66,6 +67,7 @@ def plan_create(store: Store, row: Stored, made: Any) -> TransactionBuilder:
         raise Refused(f"there are {OBJECTS_MAX} {row.plural} already", Kind.EXHAUSTED)
     if isinstance(made, Webhook):
         return plan_webhook(store, made)
+    require_level(store, form_of(row.form).level(made), "these options")
     if isinstance(made, Fault):
         service = lookup.find_service(store, made.service)
         if not service.spec.http.routes and not (service.spec.http.HasField("mesh") and service.spec.http.port):

@@ -7,6 +7,7 @@ import grpc
 from daemon.access.call import Call
 from daemon.errors import Refused
 from daemon.ingress import route_ca
+from daemon.ingress.certificates_plan import plan_retry
 from daemon.ingress.listing_plan import is_served_by_others, list_routes
 from daemon.ingress.route_names import RouteNames
 from daemon.ingress.traffic import LOG_LINES_MAX
@@ -39,6 +40,10 @@ class ControlRoutes:
             lambda store, now, new_id: (route_ca.plan_rotation(store, call.identity, request, now, new_id), None)
         )
         return route_ca.describe(call.store)
+
+    async def retry_certificate(self, request: http.RetryCertificateRequest, call: Call) -> http.RetryCertificateReply:
+        await call.commit(lambda store, now, _id: (plan_retry(store, request, now), None))
+        return http.RetryCertificateReply()
 
     async def set_web_page(self, request: SetWebPageRequest, call: Call) -> SetWebPageReply:
         await call.change(lambda store: plan_web_page(store, request))

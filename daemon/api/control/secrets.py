@@ -35,8 +35,10 @@ class ControlFiles:
         file = _prepared(call.identity, request.kind, call.tenant, name, request.content)
         file.meta.labels.update(request.labels)
         async with turn_of(call.store, call.tenant):
-            await validate_version(call, file, request.content)
-            return await call.apply(lambda store, now, new_id: plan_create_file(store, file, request, now, new_id))
+            warnings = await validate_version(call, file, request.content)
+            reply = await call.apply(lambda store, now, new_id: plan_create_file(store, file, request, now, new_id))
+        reply.warnings.extend(warnings)
+        return reply
 
     async def list_files(self, request: control.ListFilesRequest, call: Call) -> control.ListFilesReply:
         call, name = _named(call, request.name)

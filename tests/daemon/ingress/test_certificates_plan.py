@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from daemon.commands.nodes import plan_remove_node, plan_update_node
 from daemon.identity.authority import cluster_of
 from daemon.ingress import certificates_plan as plan
+from daemon.ingress.order_shares import AT_ONCE_MAX, IN_LANE_MAX, SHARED_MAX, OrderShares
 from daemon.observe.events_plan import events_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -43,7 +46,7 @@ def test_a_certificate_outlives_its_route_until_it_expires():
     model.apply(TransactionBuilder().update(certificate))
     assert [each.issuer for each in listed(model)] == [""]
     (again,) = listed(model, route)
-    assert [plan.is_due(again, issuer, day * DAY_MS) for day in (3, 4)] == [False, True]
+    assert [plan.is_due(again, issuer, day * DAY_MS) for day in (2, 3)] == [False, True]
     assert plan.is_due(again, Issuer(directory="https://another.test/"), 0)
     model.now_unix_ms = 7 * DAY_MS
     assert not listed(model)
@@ -85,3 +88,36 @@ def test_keys_are_replaced_when_a_host_that_had_them_stops_serving_routes():
     assert due()
     plan.note_failure(certificate, "rate limit", 0)
     assert not due()
+
+
+@pytest.mark.parametrize(("valid_days", "orders"), [(0, 66), (30, 3 + 30 * 24 + 31)])
+def test_failed_orders_back_off_to_a_day_unless_a_certificate_can_still_be_saved(valid_days, orders):
+    certificate = Certificate(issuer="acme", not_after_unix_ms=valid_days * DAY_MS)
+    while certificate.renew_unix_ms < 60 * DAY_MS:
+        plan.note_failure(certificate, "no", certificate.renew_unix_ms)
+    assert certificate.failures == pytest.approx(orders, abs=1)
+
+
+@pytest.mark.parametrize("words", [100, 5000])
+def test_a_long_problem_keeps_the_link_at_its_end(words):
+    certificate, link = Certificate(), f"https://ca.test/unpause?jwt={'x' * 400}"
+    plan.note_failure(certificate, f"paused\x1b\n{'word ' * words}{link}", 0)
+    assert certificate.problem.startswith("paused word")
+    assert certificate.problem.endswith(link)
+    assert len(certificate.problem) <= 2000
+
+
+def test_slow_orders_leave_room_for_other_names_issuers_and_tenants():
+    def due(tenant, name="*.{}.test", issuer="acme"):
+        return [Certificate(meta={"name": name.format(n), "tenant": tenant}, issuer=issuer) for n in range(20)]
+
+    shares = OrderShares()
+    running = shares.take(due("red"), (), 0)
+    assert len(running) == IN_LANE_MAX
+    assert not shares.take(due("red"), (), 0, running)
+    assert shares.take(due("red", name="{}.test"), (), 0, running)
+    assert shares.take(due("red", issuer="other"), (), 0, running)
+    running = shares.take([each for tenant in "abcdefgh" for each in due(tenant)], (), 0)
+    assert len(running) == SHARED_MAX
+    assert [each.meta.tenant for each in shares.take(due("a") + due("blue"), (), 0, running)] == ["blue"]
+    assert len(shares.take([each for tenant in range(99) for each in due(str(tenant))], (), 0)) == AT_ONCE_MAX

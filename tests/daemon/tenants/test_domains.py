@@ -196,12 +196,12 @@ def test_one_tenant_cannot_use_up_the_orders_of_an_account():
         ]
 
     shares, renewal = OrderShares(), due("red", 1, chain_pem="issued")
-    first = shares.take(due("red", 500) + renewal + due("blue", 1), {"red", "blue"}, 0, 8)
+    first = shares.take(due("red", 500) + renewal + due("blue", 1), {"red", "blue"}, 0)
     assert first[:2] == renewal + due("blue", 1)
-    later = [each for second in range(99) for each in shares.take(due("red", 500), {"red"}, second * 1000, 8)]
-    assert len(later) + 7 == ORDERS_AN_HOUR_MAX
-    assert len(shares.take(due("default", 500), {"red"}, 100_000, 500)) == 500
-    assert shares.take(due("red", 1), {"red"}, HOUR_MS, 8)
+    later = [each for second in range(99) for each in shares.take(due("red", 500), {"red"}, second * 1000)]
+    assert len(later) + 8 == ORDERS_AN_HOUR_MAX
+    assert all(shares.take(due("default", 500), {"red"}, 100_000) for _ in range(99))
+    assert shares.take(due("red", 1), {"red"}, HOUR_MS)
 
 
 def test_the_routes_of_a_tenant_have_a_share_of_the_proxy(model):

@@ -1,0 +1,184 @@
+"""A certificate that a route brings in secrets: its parts in the order of TLS, and its dates. Pure.
+
+No message repeats the content. `cryptography` is slow to load, so import this module only when there is a certificate.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+import textwrap
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key, pkcs7
+
+from spec.http.pem import chain_and_key, pem_text
+
+BLOCKS_MAX = 1000  # a whole bundle of public roots has about 150
+KEYS_MAX = 8
+KEPT_BYTES_MAX = 16 << 20
+RSA_BITS_MIN = 2048
+_CURVES = (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
+_BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----([^-]+)-----END \1-----")
+_UNREADABLE = (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension)
+
+
+@dataclass(frozen=True)
+class Bundle:
+    """`pem`: the site's certificate, its issuers, and its key. `not_after_unix_ms`: its own end, or its issuer's."""
+
+    pem: bytes
+    names: frozenset[str]
+    not_before_unix_ms: int
+    not_after_unix_ms: int
+
+
+_kept: dict[tuple[bytes, ...], Bundle] = {}  # by the digests of the files: every plan of the proxy asks again
+
+
+def bundle_in(*contents: bytes) -> Bundle:
+    """From files that have the parts in any order, among any other text. Raises ValueError."""
+    digests = tuple(hashlib.sha256(each).digest() for each in contents)
+    if (bundle := _kept.get(digests)) is None:
+        if sum(len(each.pem) for each in list(_kept.values())) > KEPT_BYTES_MAX:
+            _kept.clear()
+        bundle = _kept[digests] = _read(contents)
+    return bundle
+
+
+def served_pem(*contents: bytes) -> list[bytes]:
+    """For a proxy, which must go on serving whatever an earlier release took."""
+    try:
+        return [bundle_in(*contents).pem]
+    except ValueError:
+        return list(contents)
+
+
+def _read(contents: Sequence[bytes]) -> Bundle:
+    blocks = list(dict.fromkeys(each for content in contents for each in _blocks(content)))
+    if len(blocks) > BLOCKS_MAX:
+        raise ValueError(f"has more than {BLOCKS_MAX} certificates and keys")
+    try:
+        certificates = list(dict.fromkeys(each for block in blocks for each in _certificates(*block)))
+        issuers = {each.issuer for each in certificates if each.issuer != each.subject}
+        sites = sorted(filter(_names, certificates), key=lambda each: each.subject in issuers and _is_ca(each))
+    except _UNREADABLE:
+        raise ValueError("has a certificate that is damaged") from None
+    if not sites:
+        raise ValueError("has no certificate in PEM with subject alternative names")
+    leaf, key_pem = _pair(sites, [_pem(*each) for each in blocks if each[0].endswith("PRIVATE KEY")][:KEYS_MAX])
+    chain = _chain(leaf, certificates)
+    # Clients find their own way around an old cross-signed certificate further up, but not around the issuer.
+    signers = [each for each in chain[1:] if each.subject == leaf.issuer != each.issuer]
+    end = min(leaf.not_valid_after_utc, max(each.not_valid_after_utc for each in signers or [leaf]))
+    pem = b"".join(each.public_bytes(Encoding.PEM) for each in chain) + key_pem
+    return Bundle(pem, _names(leaf), int(leaf.not_valid_before_utc.timestamp()) * 1000, int(end.timestamp()) * 1000)
+
+
+def check_certificate(hosts: Sequence[str], *contents: bytes) -> None:
+    """Raises ValueError."""
+    covered = bundle_in(*contents).names
+    for host in hosts:
+        if not covered & {host, f"*.{host.partition('.')[2]}"}:
+            raise ValueError(f"is not valid for {host}")
+
+
+def is_in_order(*contents: bytes) -> bool:
+    """Whether hosts before 0.6.0 can serve it: they take the blocks as they come."""
+    given, ordered = chain_and_key(*contents), chain_and_key(bundle_in(*contents).pem)
+    if re.search(r"^[ \t]|----- +\S", "".join(given), re.MULTILINE):
+        return False
+    try:
+        first, leaf = (x509.load_pem_x509_certificates(chain.encode())[0] for chain, _ in (given, ordered))
+        return first == leaf and _public_key(given[1].encode()) == leaf.public_key()
+    except _UNREADABLE:
+        return False
+
+
+def _blocks(content: bytes) -> Iterator[tuple[str, str]]:
+    """Label and base64. Line breaks get lost, indented or escaped on the way through variables and forms."""
+    for found in _BLOCK.finditer(pem_text(content)):
+        yield found[1], re.sub(r"\s|\\[rn]", "", found[2])
+
+
+def _pem(label: str, text: str) -> bytes:
+    return "\n".join([f"-----BEGIN {label}-----", *textwrap.wrap(text, 64), f"-----END {label}-----\n"]).encode()
+
+
+def _certificates(label: str, text: str) -> list[x509.Certificate]:
+    if label == "PKCS7":
+        return pkcs7.load_der_pkcs7_certificates(base64.b64decode(text))
+    if label not in ("CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"):
+        return []
+    der = base64.b64decode(text)
+    if label == "TRUSTED CERTIFICATE" and der.startswith(b"\x30\x82"):  # OpenSSL's settings follow the certificate
+        der = der[: 4 + int.from_bytes(der[2:4], "big")]
+    return [x509.load_der_x509_certificate(der)]
+
+
+def _names(certificate: x509.Certificate) -> frozenset[str]:
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (x509.ExtensionNotFound, *_UNREADABLE):  # old roots have extensions that break the rules
+        return frozenset()
+    return frozenset(name.lower() for name in names.get_values_for_type(x509.DNSName))
+
+
+def _is_ca(certificate: x509.Certificate) -> bool:
+    try:
+        return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+    except (x509.ExtensionNotFound, *_UNREADABLE):
+        return not _names(certificate)
+
+
+def _public_key(key_pem: bytes) -> object:
+    """The proxy checks the private part, which takes up to a second here."""
+    return load_pem_private_key(key_pem, None, unsafe_skip_rsa_key_validation=True).public_key()
+
+
+def _pair(sites: Sequence[x509.Certificate], keys: Sequence[bytes]) -> tuple[x509.Certificate, bytes]:
+    usable = []
+    for key_pem in keys:
+        try:
+            usable.append((_public_key(key_pem), key_pem))
+        except _UNREADABLE:
+            continue
+    if not usable:
+        raise ValueError("needs a private key in PEM, without a passphrase")
+    for site in sites:
+        for public, key_pem in usable:
+            if _has_key(site, public):
+                _check_kind(public)
+                return site, key_pem
+    raise ValueError("the key does not belong to any certificate with subject alternative names")
+
+
+def _has_key(certificate: x509.Certificate, public: object) -> bool:
+    try:
+        return certificate.public_key() == public
+    except _UNREADABLE:
+        return False
+
+
+def _check_kind(public: object) -> None:
+    if isinstance(public, rsa.RSAPublicKey) and public.key_size >= RSA_BITS_MIN:
+        return
+    if not (isinstance(public, ec.EllipticCurvePublicKey) and isinstance(public.curve, _CURVES)):
+        raise ValueError(f"the key must be RSA with at least {RSA_BITS_MIN} bits, or ECDSA with P-256, P-384 or P-521")
+
+
+def _chain(leaf: x509.Certificate, certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]:
+    """Without other roots and sites. An intermediate that seems unrelated stays: clients compare names loosely."""
+    by_subject: dict[x509.Name, list[x509.Certificate]] = {}
+    for each in certificates:
+        if each != leaf and _is_ca(each):
+            by_subject.setdefault(each.subject, []).append(each)
+    chain = [leaf]
+    for each in chain:  # which grows
+        chain += sorted(by_subject.pop(each.issuer, ()), key=lambda one: one.subject == one.issuer)
+    return chain + [each for rest in by_subject.values() for each in rest if each.subject != each.issuer]
