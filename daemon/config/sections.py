@@ -133,6 +133,11 @@ class ProxyConfig:
     )
     keep_alive_s: int = _setting(620, check.between(1, 86_400), "how long a client's connection stays open unused")
     threads: int = _setting(0, check.between(0, 256), "worker threads; 0: one for each core, at most 8")
+    memory_bytes_max: int = _setting(
+        0,
+        check.between(0, 1 << 40),
+        "[its heap](ingress.md#memory), at least 256 MiB; 0: a quarter of the host's RAM",
+    )
     user_id: int = _setting(
         1_900_019_711, check.between(1, 2_147_483_647), "UID and GID of the proxy. Nothing else may use them"
     )

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 from daemon.config.sections import Config
 from daemon.identity.identity import Identity
 from net import ipv6_support
+from net.proxy.memory import limit_bytes
 from net.proxy.model import ProxySettings
 from raft.settings import RaftSettings
 from runtime.model import RuntimeSettings
@@ -57,6 +59,7 @@ def proxy_settings(config: Config) -> ProxySettings:
         user_id=proxy.user_id,
         program=proxy.program,
         threads=proxy.threads,
+        memory_bytes_max=limit_bytes(proxy.memory_bytes_max, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")),
         addresses=every if proxy.listen_address == "::" else (proxy.listen_address,),
         proxy_protocol=proxy.proxy_protocol,
         trusted_hops=proxy.trusted_hops,

@@ -22,6 +22,7 @@ IDLE_MS = 1_000  # shorter than servers keep connections: a request on one that 
 MESH_IDLE_MS = 300_000
 EJECT_MS = 10_000
 REQUESTS_MAX = 10_000
+BUFFER_BYTES_MAX = 64 << 10  # of a connection to a task
 RETRIES_ALWAYS = 32  # at once, whatever the budget
 CANARY, ADDRESS = "canary", "address"  # metadata of endpoints, and of requests that choose
 TCP_BUFFER_BYTES_MAX = 256 << 10
@@ -132,6 +133,7 @@ def _plain(name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -
         "config.cluster.v3.Cluster",
         name=name,
         connect_timeout=seconds(CONNECT_MS_MAX),
+        per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
         circuit_breakers=_breakers(http),
         typed_extension_protocol_options={f"envoy.{_OPTIONS}": options},
     )

@@ -18,6 +18,8 @@ from net.proxy.syntax import Json, extension, http_filter, socket_address, typed
 
 SILENCE_MAX, HANDSHAKE_TIME_MAX, NEVER = "3600s", "15s", "0s"
 BUFFER_BYTES_MAX = 256 << 10  # of a connection; larger requests are streamed, and not retried
+# The kernel would spread them by a hash, which leaves threads idle where a CDN or the mesh opens only a few.
+EVEN_THREADS = {"connection_balance_config": {"exact_balance": {}}}
 TLS_INSPECTOR = extension("filters.listener.tls_inspector.v3.TlsInspector")
 _LINE = {
     "time": "%START_TIME%",
@@ -47,11 +49,14 @@ _OWN_ANSWERS = extension(
     "access_loggers.stats.v3.Config",
     stats_scope={"prefix": syntax.ANSWERED},
     counters=[{"stat": {"name": "count", "tags": _TAGS}, "value_fixed": 1}],
-) | {
-    "filter": {
-        "extension_filter": extension("access_loggers.filters.cel.v3.ExpressionFilter", expression=_NOT_OF_A_TASK)
-    }
-}
+)
+_IS_OWN = {"extension_filter": extension("access_loggers.filters.cel.v3.ExpressionFilter", expression=_NOT_OF_A_TASK)}
+# Spares most requests the expression, which is slow.
+_MAY_BE_OWN = [
+    {"status_code_filter": {"comparison": {"op": "GE", "value": {"default_value": 300}}}},
+    {"header_filter": {"header": {"name": syntax.EXTERNAL_ADDRESS, "present_match": True}}},
+]
+_IS_OWN_OF_DIRECT_CLIENT = {"and_filter": {"filters": [{"or_filter": {"filters": _MAY_BE_OWN}}, _IS_OWN]}}
 
 
 def listener(
@@ -66,6 +71,7 @@ def listener(
         filter_chains=chains,
         freebind=True,  # the address may come later, or float
         per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
+        **(EVEN_THREADS if protocol == "TCP" else {}),
         **more,
     )
 
@@ -91,6 +97,7 @@ def http_chain(
 def ingress_chain(parts: Parts, **more: Any) -> Json:
     """With the limits for clients from outside."""
     settings = parts.settings
+    is_own = _IS_OWN_OF_DIRECT_CLIENT if more.get("use_remote_address") else _IS_OWN
     return http_chain(
         parts,
         INGRESS,
@@ -99,7 +106,7 @@ def ingress_chain(parts: Parts, **more: Any) -> Json:
         strip_trailing_host_dot=True,
         stream_idle_timeout=SILENCE_MAX,
         request_headers_timeout=f"{settings.header_timeout_s}s",
-        access_log=[_ACCESS_LOG, _OWN_ANSWERS],
+        access_log=[_ACCESS_LOG, _OWN_ANSWERS | {"filter": is_own}],
         **more,
     )
 

@@ -36,6 +36,7 @@ class ProxySettings:
     user_id: int
     program: str = ""
     threads: int = 0
+    memory_bytes_max: int = 1 << 30
     addresses: tuple[str, ...] = ("0.0.0.0",)  # noqa: S104 - ingress is public
     proxy_protocol: bool = False
     trusted_hops: int = 0

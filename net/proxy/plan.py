@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from net.model import COUNTER_PORT
-from net.proxy import routes, syntax
+from net.proxy import memory, routes, syntax
 from net.proxy.ingress import ingress_listeners, ingress_routes
 from net.proxy.limits import CAN_COUNT, COUNTERS, INTERNAL_LISTENERS, counted_for_all, limit_listeners
 from net.proxy.lingering import pause_listeners
@@ -13,16 +13,16 @@ from net.proxy.listeners import http_chain, listener
 from net.proxy.mesh import calls_of, plan_mesh
 from net.proxy.model import DesiredProxy, ProxySettings
 from net.proxy.parts import Parts
-from net.proxy.syntax import Json, extension
+from net.proxy.syntax import Json
 from net.proxy.table import route_table
 
 CLUSTERS, LISTENERS = "clusters", "listeners"
 ADMIN_SOCKET = "sockets/admin"
-CONNECTIONS_MAX = 100_000
 HANG_TIME_MAX = "120s"  # of a thread; then Envoy ends, and the daemon starts it again
 LATENCY_BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 3_600_000)
 # RE2 takes linear time; the default of 100 refuses a list of a dozen addresses.
-RUNTIME = {"layers": [{"name": "fixed", "static_layer": {"re2.max_program_size.error_level": 32_768, CAN_COUNT: 100}}]}
+_FLAGS = {"re2.max_program_size.error_level": 32_768, CAN_COUNT: 100, **memory.RUNTIME}
+RUNTIME = {"layers": [{"name": "fixed", "static_layer": _FLAGS}]}
 
 
 @dataclass(frozen=True)
@@ -55,10 +55,6 @@ def bootstrap(settings: ProxySettings) -> Json:
     parts = Parts(DesiredProxy((), lambda _: None), settings)
     kept = [{"prefix": "vhost.all.route."}, {"prefix": "server."}, {"suffix": ".version_text"}]
     kept.append({"prefix": f"{syntax.ANSWERED}."})
-    connections = extension(
-        "resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
-        max_active_downstream_connections=CONNECTIONS_MAX,
-    ) | {"name": "envoy.resource_monitors.global_downstream_max_connections"}
     return {
         "node": {"id": "fairway", "cluster": "fairway"},
         "admin": {
@@ -69,7 +65,7 @@ def bootstrap(settings: ProxySettings) -> Json:
         "bootstrap_extensions": [INTERNAL_LISTENERS],
         "layered_runtime": RUNTIME,
         "watchdogs": {name: {"kill_timeout": HANG_TIME_MAX} for name in ("main_thread_watchdog", "worker_watchdog")},
-        "overload_manager": {"resource_monitors": [connections]},
+        **memory.bounded_to(settings.memory_bytes_max),
         "stats_config": {
             "use_all_default_tags": False,
             "stats_matcher": {"inclusion_list": {"patterns": kept}},

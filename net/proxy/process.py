@@ -22,17 +22,20 @@ from typing import Any
 
 from net.errors import NetworkError
 from net.processes import start_time
+from net.proxy.memory import DRAIN_S
 from net.proxy.model import ProxySettings
 from net.proxy.plan import ADMIN_SOCKET, bootstrap
 from spec.http.service import PROXY_PROGRAM
 
 START_S_MAX, STOP_S_MAX, ADMIN_S_MAX = 20.0, 5.0, 3.0
-DRAIN_S = 600  # for connections of the process before, and of a host name that was removed
 THREADS_MAX = 8  # unless the settings ask for more
 ANSWER_BYTES_MAX = 64 << 20
 ACCESS_LOG, OWN_LOG = "access.log", "proxy.log"
 # Envoy ends when its parent does, so it starts only after setsid has gone; and after its id is on record.
-_LAUNCH = 'echo $$; read go && exec "$@" </dev/null >>"$ACCESS_LOG" 2>>"$OWN_LOG"'
+# It does not inherit the daemon's protection from the OOM killer, which would then end tasks in its place.
+_LAUNCH = 'echo 0 >/proc/self/oom_score_adj; echo $$; read go && exec "$@" </dev/null >>"$ACCESS_LOG" 2>>"$OWN_LOG"'
+# Envoy's allocator uses its fast caches, those of each core, only where glibc has not registered rseq(2) first.
+_TUNING = {"GLIBC_TUNABLES": "glibc.pthread.rseq=0"}
 
 
 @dataclass
@@ -114,7 +117,7 @@ class Envoy:
         self._checked = True
 
     def stop(self) -> None:
-        for pid, since in self._record.processes:
+        for pid, since in reversed(self._record.processes):  # a process waits for answers from the one before it
             with contextlib.suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid), "rb", 0) as handle:
                 ended = select.poll()
                 ended.register(handle, select.POLLIN)
@@ -181,7 +184,7 @@ class Envoy:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             cwd="/",
-            env={"PATH": os.environ.get("PATH", os.defpath), **{name: str(path) for name, path in logs.items()}},
+            env={"PATH": os.environ.get("PATH", os.defpath), **_TUNING, **{name: str(at) for name, at in logs.items()}},
         ) as launcher:
             assert launcher.stdin is not None and launcher.stdout is not None
             pid = int(launcher.stdout.readline())

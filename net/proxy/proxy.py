@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterable
 
 from net.errors import NetworkError
+from net.proxy.memory import ListenerBudget
 from net.proxy.model import ProxySettings
 from net.proxy.plan import CLUSTERS, LISTENERS, Configuration
 from net.proxy.process import OWN_LOG, Envoy, write
@@ -29,6 +30,7 @@ class Proxy:
         self._files: dict[str, Json] = {
             path.stem: json.loads(path.read_text()) for path in settings.folder.glob("*.json")
         }
+        self._budget = ListenerBudget(settings.memory_bytes_max)
         self._written_s: dict[str, float] = {}
         self._offered_s = time.monotonic()
 
@@ -45,7 +47,7 @@ class Proxy:
         self._add_internal_listeners(wanted.listeners)
         for table in wanted.tables:
             self._put(table["name"], [table])
-        self._put(LISTENERS, wanted.listeners)
+        self._put_listeners(wanted.listeners)
         self.envoy.ensure()
         if refused := self._not_taken([CLUSTERS, LISTENERS, *tables]):
             raise NetworkError(f"{self._explain(refused)}; see {self._settings.log_folder / OWN_LOG}")
@@ -73,6 +75,14 @@ class Proxy:
             self._offered_s = time.monotonic()
             write(self._settings, f"{LISTENERS}.json", json.dumps(self._files[LISTENERS]))
         return "the proxy cannot listen; another program may use port 80 or 443"
+
+    def _put_listeners(self, listeners: list[Json]) -> None:
+        known = self._files.get(LISTENERS, {}).get("resources", ())
+        if not self.envoy.runs():
+            self._budget = ListenerBudget(self._settings.memory_bytes_max)
+        elif not self._budget.spend(known, listeners, time.monotonic()):
+            raise NetworkError("host names with TLS change so often that some wait; raise proxy.memory_bytes_max")
+        self._put(LISTENERS, listeners)
 
     def _put_clusters(self, clusters: dict[str, Json]) -> bool:
         return self._put(CLUSTERS, [clusters[name] for name in sorted(clusters)])

@@ -38,7 +38,7 @@ def route_configuration(name: str, hosts: Sequence[Json], **more: object) -> Jso
         virtual_hosts=[
             {"name": "all", **each} for each in hosts
         ],  # one name, so that a route has one set of statistics
-        request_headers_to_remove=[*syntax.OWN_HEADERS, "x-envoy-external-address"],
+        request_headers_to_remove=[*syntax.OWN_HEADERS, syntax.EXTERNAL_ADDRESS],
         response_headers_to_remove=["x-envoy-upstream-service-time"],
         most_specific_header_mutations_wins=True,
         max_direct_response_body_size_bytes=PAGE_BYTES_MAX,

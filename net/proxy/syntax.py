@@ -15,6 +15,7 @@ SOURCE, TARGET, DEADLINE, NOW, LIMIT, LIMIT_KEY, UPGRADE, SCHEME = OWN_HEADERS =
     f"x-fairway-{name}" for name in ("source", "target", "deadline", "now", "limit", "limit-key", "upgrade", "scheme")
 )
 EXPECTED_TIMEOUT = "x-envoy-expected-rq-timeout-ms"
+EXTERNAL_ADDRESS = "x-envoy-external-address"  # Envoy adds it, and routes remove it from what they pass on
 ANSWERED = "answered"  # prefix of the counters of what the ingress answers itself
 LOGGED = "fairway.logged"  # metadata of requests for the access log
 

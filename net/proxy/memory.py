@@ -1,0 +1,77 @@
+"""What bounds Envoy's memory: its overload manager, and the pace at which its listeners change. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+
+from net.proxy.syntax import Json, extension, typed
+
+CONNECTIONS_MAX = 100_000
+HOST_SHARE, BYTES_MIN = 4, 256 << 20  # by default a quarter of the host's memory
+DRAIN_S = 600  # for connections of the process before, and of a host name that was removed
+RELEASE_EVERY = "10s"  # then up to 100 MiB of free memory go back to the kernel
+# Shares of the limit. From the first, Envoy ends ever more of what holds memory; from the second, it refuses requests.
+SHEDDING, FULL = 0.8, 0.95
+SILENCE_WHEN_FULL = "5s"
+HELD_PER_BYTE = 5  # Envoy's memory for a replaced listener, by the size of its JSON; measured with 60 host names
+_HEAP = "envoy.resource_monitors.fixed_heap"
+# Otherwise the allocator's caches count too, and a proxy that was full once may refuse requests for good.
+RUNTIME = {"envoy.reloadable_features.fixed_heap_use_allocated": True}
+
+
+def limit_bytes(wanted_bytes: int, host_bytes: int) -> int:
+    """`wanted_bytes` 0: the default."""
+    return max(wanted_bytes or host_bytes // HOST_SHARE, BYTES_MIN)
+
+
+def bounded_to(bytes_max: int) -> Json:
+    """Fields of the bootstrap file."""
+    connections = extension(
+        "resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
+        max_active_downstream_connections=CONNECTIONS_MAX,
+    ) | {"name": "envoy.resource_monitors.global_downstream_max_connections"}
+    heap = extension("resource_monitors.fixed_heap.v3.FixedHeapConfig", max_heap_size_bytes=bytes_max)
+    rising = [{"name": _HEAP, "scaled": {"scaling_threshold": SHEDDING, "saturation_threshold": FULL}}]
+    timers = [
+        {"timer": f"HTTP_DOWNSTREAM_{each}_IDLE", "min_timeout": SILENCE_WHEN_FULL} for each in ("CONNECTION", "STREAM")
+    ]
+    sooner = typed("config.overload.v3.ScaleTimersOverloadActionConfig", timer_scale_factors=timers)
+    release = typed("config.overload.v3.ShrinkHeapConfig", timer_interval=RELEASE_EVERY)
+    actions: dict[str, Json] = {
+        "reset_high_memory_stream": {"triggers": rising},
+        "reduce_timeouts": {"triggers": rising, "typed_config": sooner},
+        "shrink_heap": {"triggers": _from(0), "typed_config": release},
+        "stop_accepting_requests": {"triggers": _from(FULL)},
+    }
+    return {
+        "overload_manager": {
+            "refresh_interval": "0.25s",
+            "resource_monitors": [connections, heap],
+            "actions": [{"name": f"envoy.overload_actions.{name}", **each} for name, each in actions.items()],
+            "loadshed_points": [{"name": "envoy.load_shed_points.tcp_listener_accept", "triggers": _from(1)}],
+            "buffer_factory_config": {"minimum_account_to_track_power_of_two": 20},  # streams that hold 1 MiB
+        },
+    }
+
+
+def _from(share: float) -> list[Json]:
+    return [{"name": _HEAP, "threshold": {"value": share}}]
+
+
+class ListenerBudget:
+    """Envoy keeps each version of a listener for DRAIN_S, with all its host names. While hundreds of certificates
+    arrive one by one, those would fill its memory. This token bucket holds them to half of it."""
+
+    def __init__(self, memory_bytes_max: int) -> None:
+        self._bytes_per_s = memory_bytes_max / 4 / DRAIN_S
+        self._spent_until_s = 0.0
+
+    def spend(self, before: Sequence[Json], after: Sequence[Json], now_s: float) -> bool:
+        """False where the change has to wait."""
+        replaced = [each for each in before if each not in after]
+        if replaced and self._spent_until_s > now_s + DRAIN_S:
+            return False
+        held_bytes = HELD_PER_BYTE * sum(len(json.dumps(each)) for each in replaced)
+        self._spent_until_s = max(self._spent_until_s, now_s) + held_bytes / self._bytes_per_s
+        return True
