@@ -14,6 +14,7 @@ from proto import accounts_api_pb2 as _accounts_api_pb2
 from proto import accounts_pb2 as _accounts_pb2
 from proto import alerts_pb2 as _alerts_pb2
 from proto import http_pb2 as _http_pb2
+from proto import key_sets_pb2 as _key_sets_pb2
 from proto import nodes_pb2 as _nodes_pb2
 from proto import objects_pb2 as _objects_pb2
 from proto import policies_pb2 as _policies_pb2
@@ -427,6 +428,7 @@ class HostItem(_message.Message):
     FLOATING_FIELD_NUMBER: _builtins.int
     CERTIFICATE_FIELD_NUMBER: _builtins.int
     FAULT_FIELD_NUMBER: _builtins.int
+    KEY_SET_FIELD_NUMBER: _builtins.int
     REVOCATION_FIELD_NUMBER: _builtins.int
     ALERTS_FIELD_NUMBER: _builtins.int
     TENANT_FIELD_NUMBER: _builtins.int
@@ -466,6 +468,8 @@ class HostItem(_message.Message):
     @_builtins.property
     def fault(self) -> _http_pb2.Fault: ...
     @_builtins.property
+    def key_set(self) -> _key_sets_pb2.KeySet: ...
+    @_builtins.property
     def revocation(self) -> _accounts_pb2.Revocation: ...
     @_builtins.property
     def alerts(self) -> _alerts_pb2.AlertSettings:
@@ -491,15 +495,16 @@ class HostItem(_message.Message):
         floating: _objects_pb2.Lease | None = ...,
         certificate: _http_pb2.Certificate | None = ...,
         fault: _http_pb2.Fault | None = ...,
+        key_set: _key_sets_pb2.KeySet | None = ...,
         revocation: _accounts_pb2.Revocation | None = ...,
         alerts: _alerts_pb2.AlertSettings | None = ...,
         tenant: _nodes_pb2.Tenant | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "network", b"network", "node", b"node", "policy", b"policy", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "key_set", b"key_set", "network", b"network", "node", b"node", "policy", b"policy", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "key", b"key", "network", b"network", "node", b"node", "policy", b"policy", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "key", b"key", "key_set", b"key_set", "network", b"network", "node", b"node", "policy", b"policy", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_item: _TypeAlias = _typing.Literal["cluster", "node", "frontend", "endpoint", "network", "task", "volume", "image", "policy", "floating", "certificate", "fault", "revocation", "alerts", "tenant"]  # noqa: Y015
+    _WhichOneofReturnType_item: _TypeAlias = _typing.Literal["cluster", "node", "frontend", "endpoint", "network", "task", "volume", "image", "policy", "floating", "certificate", "fault", "key_set", "revocation", "alerts", "tenant"]  # noqa: Y015
     _WhichOneofArgType_item: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_item) -> _WhichOneofReturnType_item | None: ...
 

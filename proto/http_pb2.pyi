@@ -819,7 +819,13 @@ class JwtAuth(_message.Message):
     ISSUER_FIELD_NUMBER: _builtins.int
     AUDIENCES_FIELD_NUMBER: _builtins.int
     CLAIMS_FIELD_NUMBER: _builtins.int
+    URL_FIELD_NUMBER: _builtins.int
+    CA_FIELD_NUMBER: _builtins.int
+    REFRESH_MS_FIELD_NUMBER: _builtins.int
     issuer: _builtins.str
+    url: _builtins.str
+    """in place of `keys`; 50 to 52 need feature level 7"""
+    refresh_ms: _builtins.int
     @_builtins.property
     def keys(self) -> _files_pb2.FileMount: ...
     @_builtins.property
@@ -828,6 +834,8 @@ class JwtAuth(_message.Message):
     def claims(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """header -> claim"""
 
+    @_builtins.property
+    def ca(self) -> _files_pb2.FileMount: ...
     def __init__(
         self,
         *,
@@ -835,10 +843,13 @@ class JwtAuth(_message.Message):
         issuer: _builtins.str = ...,
         audiences: _abc.Iterable[_builtins.str] | None = ...,
         claims: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        url: _builtins.str = ...,
+        ca: _files_pb2.FileMount | None = ...,
+        refresh_ms: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ca", b"ca", "keys", b"keys"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["audiences", b"audiences", "claims", b"claims", "issuer", b"issuer", "keys", b"keys"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audiences", b"audiences", "ca", b"ca", "claims", b"claims", "issuer", b"issuer", "keys", b"keys", "refresh_ms", b"refresh_ms", "url", b"url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -852,9 +863,12 @@ class ExternalAuth(_message.Message):
     PORT_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
     HEADERS_FIELD_NUMBER: _builtins.int
+    METHOD_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     port: _builtins.int
     path: _builtins.str
+    method: _builtins.str
+    """empty: that of the request; needs feature level 7"""
     @_builtins.property
     def headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -864,10 +878,11 @@ class ExternalAuth(_message.Message):
         port: _builtins.int = ...,
         path: _builtins.str = ...,
         headers: _abc.Iterable[_builtins.str] | None = ...,
+        method: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["headers", b"headers", "path", b"path", "port", b"port", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["headers", b"headers", "method", b"method", "path", b"path", "port", b"port", "service", b"service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

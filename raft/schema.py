@@ -20,6 +20,7 @@ from proto.accounts_pb2 import Account, Revocation
 from proto.alerts_pb2 import Alert, Silence
 from proto.audit_pb2 import AuditRecord
 from proto.http_pb2 import Certificate, Fault, Issuer
+from proto.key_sets_pb2 import KeySet
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
 from proto.oidc_pb2 import OidcProvider, OidcRule
 from proto.packages_pb2 import Signer
@@ -245,6 +246,9 @@ KINDS: tuple[Kind, ...] = (
         level=COMPOSE_LEVEL,
         told=(CREATED, REMOVED),
         for_hosts="fault",
+    ),
+    Kind(
+        KeySet, "key_sets", Owner.TENANT, unique={"name": _name_in_tenant}, level=MONITORING_LEVEL, for_hosts="key_set"
     ),
     Kind(Signer, "signers", Owner.CLUSTER, unique={"name": _name}, level=COMPOSE_LEVEL, told=(CREATED, REMOVED)),
     Kind(

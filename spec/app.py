@@ -234,9 +234,9 @@ def _settle_completion(spec: objects.ServiceSpec, said: Mapping[str, Any], at: A
         spec.restart.condition = objects.RestartPolicy.CONDITION_NONE
 
 
-def check_app(app: control.AppSpec) -> list[Problem]:
-    """Everything that can be said of an app without looking at the cluster."""
-    findings = Findings()
+def check_app(app: control.AppSpec, warnings: list[Problem] | None = None) -> list[Problem]:
+    """Everything that can be said of an app without looking at the cluster. Adds to `warnings`."""
+    findings = Findings(warnings=[] if warnings is None else warnings)
     top = At(findings)
     for what, name in (("name", app.name), ("tenant", app.tenant or DEFAULT_TENANT)):
         if _APP_NAME.fullmatch(name) is None:

@@ -23,6 +23,7 @@ from cli.progress.rollouts import Following
 from cli.pulling import pull_for
 from cli.shipping.sending import ship
 from proto import control_pb2
+from spec.http.auth import newer_auth
 from spec.http.level import has_new_keys
 
 _MARKS = {
@@ -106,6 +107,11 @@ def _require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec)
         require_level(cluster, asked, HTTP_LEVEL, "routes and the mesh")
     if any(has_new_keys(spec.http) for spec in app.services.values()):
         require_level(cluster, asked, MONITORING_LEVEL, "the keys of x-fairway.http that are new in 0.6")
+    contents = {(file.kind, file.name): file.content for file in app.files}
+    for route in (route for spec in app.services.values() for route in spec.http.routes):
+        if newer := newer_auth(route, lambda file: contents.get((file.kind, file.name))):
+            require_level(cluster, asked, MONITORING_LEVEL, newer)
+            break
     if any(spec.HasField("storage") for spec in app.volumes.values()):
         require_level(cluster, asked, STORAGE_LEVEL, "drivers and pools of volumes")
     if any(spec.HasField("alerts") for spec in app.services.values()):

@@ -84,7 +84,9 @@ def _project(read: Model, findings: Findings | None = None) -> Project:
     problems = findings.problems
     if not read.findings.refused:  # else rules would speak of parts that are not there
         known = [problem.path for problem in problems]
-        checked = map(findings.written, check_app(app))
+        doubts: list[Problem] = []
+        checked = map(findings.written, check_app(app, doubts))
+        findings.warnings += [each for each in map(findings.written, doubts) if each not in findings.warnings]
         problems += [each for each in checked if not any(_within(each.path, path) for path in known)]
     read.refuse((problem.path, problem.message) for problem in problems)
     warnings = [*read.warnings, *_warnings(read, findings.warnings)]

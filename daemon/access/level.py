@@ -1,9 +1,8 @@
-"""A feature waits until no host runs a build without it. Pure."""
+"""Accounts and tenants wait until no host runs a build without them. Pure."""
 
 from __future__ import annotations
 
-from daemon.errors import Kind, Refused
-from raft.cluster_level import level_of
+from daemon.state.level import require_level
 from raft.features import ACCESS_LEVEL
 from raft.store import Store
 
@@ -11,13 +10,3 @@ from raft.store import Store
 def require_access_level(store: Store, what: str) -> None:
     """Older builds take every caller for an admin, and ignore tenants."""
     require_level(store, ACCESS_LEVEL, what)
-
-
-def require_level(store: Store, needed: int, what: str) -> None:
-    """`what`: a plural. Raises Refused."""
-    if (level := level_of(store)) < needed:
-        raise Refused(
-            f"{what} need feature level {needed}, the cluster is at {level}: upgrade or remove the hosts that "
-            "run an older build (`fairway node ls -o wide` shows them)",
-            Kind.NOT_POSSIBLE,
-        )

@@ -81,6 +81,7 @@ from daemon.history.recorder import HistoryRecorder
 from daemon.ingress.leading import IngressKeeper
 from daemon.joining.join_registration import Registration, is_genuine
 from daemon.joining.join_server import JoinServer, LeaderPlace
+from daemon.key_sets.keeper import KeySetKeeper
 from daemon.known_peers import keep_peers_known
 from daemon.leader.loops import Loop, changes_to
 from daemon.maintenance.leading import Maintainer
@@ -333,6 +334,7 @@ def routes(parts: Parts) -> Iterator[Feature]:
     )
     if (voter := parts.voter) is not None:
         yield Feature(leader_loops=IngressKeeper(voter).loops(), control_handlers=[ControlRoutes()])
+        yield Feature(leader_loops=[KeySetKeeper(voter).loop()])
         page = PageKeeper(voter, parts.reports, parts.config.proxy.page_user_id, parts.machine.serve_page)
         yield Feature(side_loops={"web page": page.run})
 

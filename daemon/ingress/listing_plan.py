@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from daemon.ingress.auth_plan import key_set_problem
 from daemon.ingress.route_names import RouteNames
 from daemon.state.endpoints import endpoint_of, frontend_of
 from net.proxy.table import Entry, certified_as, route_table, tls_of, withheld_names
@@ -44,6 +45,7 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
                 view.expires_unix_ms = issued.not_after_unix_ms
                 view.limited_until_unix_ms = issued.limited_until_unix_ms
                 view.problem = issued.problem or (view.problem if issued.chain_pem else "waits for its certificate")
+            view.problem = key_set_problem(store, entry.service.tenant, entry.route.jwt_auth) or view.problem
             views.append(view)
     return views
 

@@ -19,6 +19,7 @@ from daemon.ingress.proxy_view import ProxyView
 from daemon.ingress.traffic import Traffic
 from net.errors import NetworkError
 from net.proxy.model import DesiredProxy, ProxySettings
+from net.proxy.passwords.process import PasswordChecker
 from net.proxy.plan import Configuration, plan
 from net.proxy.process import Envoy
 from net.proxy.proxy import Proxy
@@ -128,7 +129,7 @@ class ProxyAgent:
                 self._secrets.signer_pem = cluster.ca_certificate_pem
             if desired is not None and self._reports.proxy_revision is None:
                 self._reports.proxy(self._reports.network_revision)
-            died = self._proxy is not None and not self._proxy.envoy.runs()
+            died = self._proxy is not None and (not self._proxy.envoy.runs() or self._proxy.passwords.is_missing())
             if desired != self._applied or desired is None or died or self.error or self._secrets.outdated():
                 await self._apply(desired)
             if self._secrets.outdated() and self._fetch_back_off_s > LOOK_INTERVAL_S:
@@ -182,6 +183,7 @@ class ProxyAgent:
 def remove_proxy(settings: ProxySettings) -> None:
     """Ends it, and drops its configuration. Blocking; safe to repeat."""
     Envoy(settings).stop()
+    PasswordChecker(settings).stop()
     if settings.folder.exists():
         unmount(settings.folder)
         settings.folder.rmdir()

@@ -62,6 +62,10 @@ class ProxyView:
             counters=[each.tunnel_address for each in hosts[:COUNTERS_MAX]],
             members=http.members,
             allowed_calls=self._allowed_calls(),
+            key_sets={
+                (item.key_set.meta.tenant, item.key_set.meta.name): item.key_set.keys
+                for _, item in view.items_of("key_set")
+            },
             domains=domain_owners(item.tenant for _, item in view.items_of("tenant")),
         )
 

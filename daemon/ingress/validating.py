@@ -20,6 +20,7 @@ from daemon.deploying.checks import check_app
 from daemon.errors import Kind, Refused
 from daemon.identity.file_sealing import content_of
 from daemon.ingress.accepted_routes import AcceptedRoutes, digests_of
+from daemon.ingress.auth_plan import check_auth
 from daemon.ingress.own_certificates import certificate_warnings
 from daemon.orchestration.services.secrets import newest_of
 from daemon.state.tenants import isolated_tenant
@@ -33,6 +34,7 @@ from proto.process import clock
 from raft.store import Store
 from raft.view import whole
 from spec.app import DEFAULT_TENANT
+from spec.http.auth import KEY_SET_BYTES_MAX
 from spec.http.files import all_files, check_authorities, check_contents, files_of_route, proxy_files
 from spec.http.service import hosts_of, route_name
 from spec.problems import At, Findings
@@ -99,6 +101,7 @@ async def _validate(
             contents[file.file_id] = given[key]
         elif usable and (stored := newest_of(whole(context.store), tenant, *key)):  # a view may hide its content
             contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
+    check_auth(context.store, tenant, app, https, lambda file: contents.get(file.file_id))
     own = [deepcopy(route.tls) for each in services for route in each.http.routes if route.tls.certificate.name]
     try:
         problem = await trio.to_thread.run_sync(
@@ -137,7 +140,8 @@ def _route_bytes(route: Route, file_bytes: Callable[[objects.FileKind.ValueType,
     own.CopyFrom(route)
     own.ClearField("hosts")
     files = (*files_of_route(route), *(each for each in (route.tls.certificate, route.tls.key) if each.name))
-    return (own.ByteSize() + sum(file_bytes(each.kind, each.name) for each in files)) * len(hosts_of(route))
+    fetched = KEY_SET_BYTES_MAX if route.jwt_auth.url else 0
+    return (own.ByteSize() + fetched + sum(file_bytes(each.kind, each.name) for each in files)) * len(hosts_of(route))
 
 
 def first_problem(services: list[objects.Frontend], contents: Mapping[str, bytes], settings: ProxySettings) -> str:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from copy import deepcopy
 
-from daemon.access.level import require_level
 from daemon.errors import Refused
 from daemon.identity.authority import cluster_of
+from daemon.state.level import require_level
 from daemon.state.routes import check_page_route
 from net.proxy.web_page import page_frontends
 from proto.web_page_pb2 import SetWebPageRequest

@@ -39,6 +39,9 @@ class Options:
     headers: Mapping[str, str] = field(default_factory=dict)
     ca_pem: str = ""
     method: str = "POST"
+    answer_bytes_max: int = ANSWER_BYTES_MAX
+    answer_s_max: float = ANSWER_S_MAX
+    ca_option: str = "--ca"  # where `ca_pem` is set, for messages
 
 
 async def post(
@@ -77,27 +80,27 @@ async def post(
                     with contextlib.suppress(*(() if is_last else (httpx.ConnectError, httpx.ConnectTimeout))):
                         response = await client.send(request, stream=True)
                         break
-                deadline.deadline += 2 * ANSWER_S_MAX
-                said = await _beginning(response)
+                deadline.deadline += 2 * options.answer_s_max
+                said = await _beginning(response, options)
     except AddressRefused as error:
         return Answer(str(error))
     except (trio.TooSlowError, httpx.TimeoutException):
         return Answer(f"{target.host} does not answer within {TRY_S_MAX:.0f} s", again=True)
     except (OSError, httpx.HTTPError) as error:
-        return unreachable(target.host, error)
+        return unreachable(target.host, error, options.ca_option)
     return _answer(target.host, response, said)
 
 
-async def _beginning(response: httpx.Response) -> str:
+async def _beginning(response: httpx.Response, options: Options) -> str:
     import httpx
 
     said = b""
-    with trio.move_on_after(ANSWER_S_MAX) as reading, contextlib.suppress(OSError, httpx.HTTPError):
+    with trio.move_on_after(options.answer_s_max) as reading, contextlib.suppress(OSError, httpx.HTTPError):
         async for piece in response.aiter_raw():
-            if len(said := said + piece) >= ANSWER_BYTES_MAX:
+            if len(said := said + piece) >= options.answer_bytes_max:
                 reading.cancel()  # unlike `break`, this ends all of httpx's nested generators
     await response.aclose()
-    return said[:ANSWER_BYTES_MAX].decode(errors="replace")
+    return said[: options.answer_bytes_max].decode(errors="replace")
 
 
 def _answer(host: str, response: httpx.Response, said: str) -> Answer:

@@ -95,10 +95,10 @@ def trust(ca_pem: str) -> ssl.SSLContext:
     return context
 
 
-def unreachable(host: str, error: BaseException) -> Answer:
+def unreachable(host: str, error: BaseException, ca_option: str = "--ca") -> Answer:
     cause: BaseException | None = error
     while cause is not None and not isinstance(cause, ssl.SSLCertVerificationError):
         cause = cause.__cause__ or cause.__context__
     if cause is not None:
-        return Answer(f"the certificate of {host} is not trusted (see --ca): {cause.verify_message}", again=True)
+        return Answer(f"the certificate of {host} is not trusted (see {ca_option}): {cause.verify_message}", again=True)
     return Answer(f"{host} cannot be reached: {str(error) or type(error).__name__}", again=True)

@@ -2,47 +2,136 @@
 
 from __future__ import annotations
 
+import functools
+import hashlib
+import json
 from collections.abc import Iterator, Sequence
 
+from net.proxy import checker_protocol as checker
 from net.proxy import syntax
 from net.proxy.clusters import cluster_of
 from net.proxy.parts import Parts
-from net.proxy.syntax import Json, http_filter, some, with_headers
+from net.proxy.syntax import Json, http_filter, seconds, some, typed
 from net.proxy.table import MESH_LABEL, Entry
-from net.proxy.vouched import BASIC_USER
 from proto import http_pb2 as http
-from proto.objects_pb2 import Frontend
-from spec.http.files import htpasswd, text_in
+from proto.objects_pb2 import FileMount, Frontend
+from spec.http.auth import header_prefix, key_set_name
+from spec.http.files import text_in
+from spec.http.htpasswd import SHA1, read_users
 
 AUTH_MS_MAX = 5_000
+CHECKER_CONNECTIONS_MAX, CHECKER_WAITING_MAX = 256, 10_000  # for each file, so that none takes another's place
+FILES_KEPT_MAX = 256
+_OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
+_ABOUT_THE_REQUEST = {
+    "x-forwarded-method": "%REQ(:method)%",
+    "x-forwarded-host": "%REQ(:authority)%",
+    "x-forwarded-uri": "%REQ(:path)%",
+    "x-forwarded-for": syntax.CLIENT_ADDRESS,
+    # As nginx tells it. Services that know both believe these first.
+    "x-real-ip": syntax.CLIENT_ADDRESS,
+    "x-original-method": "%REQ(:method)%",
+    "x-original-url": "%REQ(x-forwarded-proto)%://%REQ(:authority)%%REQ(:path)%",
+}
+# Envoy's filter asks with the method of the request, takes only 200 for a yes, and only the last of a repeated header.
+_ASK_WITH_GET = 'function envoy_on_request(it) it:headers():replace(":method", "GET") end\n'
+_ANY_2XX = """\
+function envoy_on_response(it)
+  local headers, repeated = it:headers(), {}
+  if headers:get(":status"):sub(1, 1) ~= "2" then return end
+  headers:replace(":status", "200")
+  for name in pairs(headers) do
+    if name ~= "set-cookie" and headers:getNumValues(name) > 1 then repeated[name] = headers:get(name) end
+  end
+  for name, joined in pairs(repeated) do headers:replace(name, joined) end
+end
+"""
+# Nobody has its private key: it is a digest.
+_NO_KEYS = '{"keys":[{"kty":"OKP","crv":"Ed25519","x":"47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU"}]}'
 
 
 def authentication(parts: Parts, entry: Entry) -> Iterator[Json]:
     """Raises Lacking."""
     route = entry.route
     if entry.label != MESH_LABEL and (vouched := parts.vouched.removed_on(entry.service, route)):
-        yield with_headers(dict.fromkeys(vouched, ""))
+        yield _without(vouched)
     if route.HasField("basic_auth"):
-        users = {"inline_string": htpasswd(*parts.files(route.basic_auth))}
-        yield http_filter("basic_auth.v3.BasicAuth", users=users, forward_username_header=BASIC_USER, realm="Login")
+        yield _basic(parts, entry.service.tenant, route.basic_auth)
     if route.HasField("jwt_auth"):
-        yield _jwt(parts, route.jwt_auth)
+        yield from _jwt(parts, entry.service.tenant, route.jwt_auth)
     if route.HasField("external_auth"):
         yield _external(parts, entry.service, route.external_auth)
 
 
+def _without(names: Sequence[str]) -> Json:
+    steps = [
+        {"remove_on_match": {"key_matcher": _name(each)}} if header_prefix(each) else {"remove": each} for each in names
+    ]
+    return http_filter("header_mutation.v3.HeaderMutation", mutations={"request_mutations": steps})
+
+
+def _name(name: str) -> Json:
+    return {"prefix": prefix} if (prefix := header_prefix(name)) else {"exact": name.lower()}
+
+
 def _names(names: Sequence[str]) -> Json:
-    return some(patterns=[{"exact": name.lower()} for name in names])
+    return some(patterns=list(map(_name, names)))
+
+
+@functools.lru_cache(FILES_KEPT_MAX)
+def _users(tenant: str, content: bytes) -> tuple[str, str]:
+    """The name of the password checker's file, or none where Envoy can do it alone; and the users for either."""
+    hashes = read_users(content).hashes
+    if hashes and all(each.startswith(SHA1) for each in hashes.values()):
+        return "", "\n".join(f"{user}:{each}" for user, each in hashes.items())
+    text = json.dumps(hashes)
+    return checker.FILE_PREFIX + hashlib.sha256(f"{tenant} {text}".encode()).hexdigest()[:32], text
+
+
+def _basic(parts: Parts, tenant: str, file: FileMount) -> Json:
+    name, users = _users(tenant, *parts.files(file))
+    if not name:
+        return http_filter(
+            "basic_auth.v3.BasicAuth",
+            users={"inline_string": users},
+            forward_username_header=checker.USER,
+            realm=checker.REALM,
+        )
+    parts.users[name] = users
+    about = {checker.TENANT: tenant, checker.FILE: name, checker.CLIENT: syntax.CLIENT_ADDRESS}
+    cluster = _checker(parts, f"passwords>{tenant}/{file.name}")
+    asked = syntax.asking(cluster, 1000 * (checker.WAIT_S_MAX + checker.CHECK_S_MAX), about)
+    passed = {"allowed_upstream_headers": _names([checker.USER])}
+    return http_filter(
+        "ext_authz.v3.ExtAuthz",
+        http_service=asked | {"path_override": "/", "authorization_response": passed},
+        allowed_headers=_names(["authorization"]),
+        status_on_error={"code": 503},
+    )
+
+
+def _checker(parts: Parts, name: str) -> str:
+    socket = {"endpoint": {"address": {"pipe": {"path": str(parts.settings.folder / checker.SOCKET)}}}}
+    options = typed(
+        _OPTIONS,
+        explicit_http_config={"http_protocol_options": {}},
+        common_http_protocol_options={"idle_timeout": "1s"},  # a checker that was replaced ends after that
+    )
+    limits = {"max_connections": CHECKER_CONNECTIONS_MAX, "max_pending_requests": CHECKER_WAITING_MAX}
+    parts.clusters[name] = typed(
+        "config.cluster.v3.Cluster",
+        name=name,
+        connect_timeout=seconds(AUTH_MS_MAX),
+        load_assignment={"cluster_name": name, "endpoints": [{"lb_endpoints": [socket]}]},
+        circuit_breakers={"thresholds": [limits]},
+        typed_extension_protocol_options={f"envoy.{_OPTIONS}": options},
+    )
+    return name
 
 
 def _external(parts: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
-    about = {
-        "x-forwarded-method": "%REQ(:method)%",
-        "x-forwarded-host": "%REQ(:authority)%",
-        "x-forwarded-uri": "%REQ(:path)%",
-        "x-forwarded-for": syntax.CLIENT_ADDRESS,
-    }
-    asked = syntax.asking(cluster_of(parts, parts.sibling(service, auth.service), auth.port), AUTH_MS_MAX, about)
+    cluster = _for_questions(parts, cluster_of(parts, parts.sibling(service, auth.service), auth.port), auth.method)
+    asked = syntax.asking(cluster, AUTH_MS_MAX, _ABOUT_THE_REQUEST)
     passed = some(
         allowed_upstream_headers=_names(auth.headers), allowed_client_headers_on_success=_names(["set-cookie"])
     )
@@ -55,13 +144,26 @@ def _external(parts: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
     )
 
 
-def _jwt(parts: Parts, auth: http.JwtAuth) -> Json:
+def _for_questions(parts: Parts, cluster: str, method: str) -> str:
+    """A copy of the cluster, since routes to the same service must get its answers unchanged."""
+    name, plain = f"{cluster}/auth{method}", parts.clusters[cluster]
+    script = http_filter("lua.v3.Lua", default_source_code={"inline_string": (method and _ASK_WITH_GET) + _ANY_2XX})
+    filters = [script, http_filter("upstream_codec.v3.UpstreamCodec")]
+    options = plain["typed_extension_protocol_options"][f"envoy.{_OPTIONS}"] | {"http_filters": filters}
+    parts.clusters[name] = plain | {"name": name, "typed_extension_protocol_options": {f"envoy.{_OPTIONS}": options}}
+    return name
+
+
+def _jwt(parts: Parts, tenant: str, auth: http.JwtAuth) -> Iterator[Json]:
+    keys = parts.desired.key_sets.get((tenant, key_set_name(auth))) if auth.url else text_in(*parts.files(auth.keys))
+    if not keys:  # the route is planned all the same, or its deploy would validate none of it
+        yield http_filter("fault.v3.HTTPFault", abort={"http_status": 503, "percentage": syntax.share(0)})
     provider = some(
         issuer=auth.issuer,
         audiences=list(auth.audiences),
-        local_jwks={"inline_string": text_in(*parts.files(auth.keys))},
+        local_jwks={"inline_string": keys or _NO_KEYS},
         forward=True,
         claim_to_headers=[{"header_name": name, "claim_name": claim} for name, claim in sorted(auth.claims.items())],
     )
     rule = {"match": {"prefix": ""}, "requires": {"provider_name": "route"}}
-    return http_filter("jwt_authn.v3.JwtAuthentication", providers={"route": provider}, rules=[rule])
+    yield http_filter("jwt_authn.v3.JwtAuthentication", providers={"route": provider}, rules=[rule])

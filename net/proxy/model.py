@@ -67,6 +67,7 @@ class DesiredProxy:
     members: Mapping[str, Sequence[str]] = field(default_factory=dict)  # service id -> its tasks here, if in the mesh
     allowed_calls: frozenset[tuple[str, str]] = frozenset()  # ids of caller and target, by networks and policies
     domains: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # granted -> tenant, and app or ""
+    key_sets: Mapping[tuple[str, str], str] = field(default_factory=dict)  # tenant and name -> JSON Web Key Set
 
     def reaches(self, caller: Frontend, target: Frontend) -> bool:
         return (caller.service_id, target.service_id) in self.allowed_calls

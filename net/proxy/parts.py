@@ -25,6 +25,7 @@ class Parts:
         self.desired, self.settings = desired, settings
         self.clusters: dict[str, Json] = {}
         self.keys: dict[str, Json] = {}  # by the name of their file
+        self.users: dict[str, str] = {}  # files for the password checker, by name
         self.vouched = VouchedHeaders(desired.services)
         self._services = {(each.tenant, each.app, each.service): each for each in desired.services}
 

@@ -33,6 +33,7 @@ class Configuration:
     tables: list[Json]
     clusters: dict[str, Json]
     keys: dict[str, Json]
+    users: dict[str, str]
 
 
 def plan(desired: DesiredProxy, settings: ProxySettings) -> Configuration:
@@ -48,7 +49,7 @@ def plan(desired: DesiredProxy, settings: ProxySettings) -> Configuration:
         counting = routes.route_configuration(COUNTERS, counted, vhost_header=syntax.LIMIT)
         tables.append(counting | {"request_headers_to_remove": []})  # a limit reads its key from one of them
     listeners += pause_listeners(parts)
-    return Configuration(limit_listeners(parts, limited) + listeners, tables, parts.clusters, parts.keys)
+    return Configuration(limit_listeners(parts, limited) + listeners, tables, parts.clusters, parts.keys, parts.users)
 
 
 def bootstrap(settings: ProxySettings) -> Json:

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from net.errors import NetworkError
 from net.proxy.memory import ListenerBudget
 from net.proxy.model import ProxySettings
+from net.proxy.passwords.process import PasswordChecker
 from net.proxy.plan import CLUSTERS, LISTENERS, Configuration
 from net.proxy.process import OWN_LOG, Envoy, write
 from net.proxy.syntax import Json
@@ -26,6 +27,7 @@ class Proxy:
 
     def __init__(self, settings: ProxySettings) -> None:
         self.envoy = Envoy(settings)
+        self.passwords = PasswordChecker(settings)
         self._settings = settings
         self._files: dict[str, Json] = {
             path.stem: json.loads(path.read_text()) for path in settings.folder.glob("*.json")
@@ -37,6 +39,7 @@ class Proxy:
     def apply(self, wanted: Configuration) -> None:
         """Returns when Envoy has taken it. Raises NetworkError, OSError; Envoy then keeps what it had of that part."""
         tables = [each["name"] for each in wanted.tables]
+        self.passwords.offer(wanted.users)
         for name, key in wanted.keys.items():
             self._put(name, [key])
         # No route may ever name a cluster that is not there.
@@ -56,6 +59,7 @@ class Proxy:
             (self._settings.folder / f"{name}.json").unlink(missing_ok=True)
             del self._files[name]
             self._written_s.pop(name, None)
+        self.passwords.keep_only(wanted.users)
 
     def _add_internal_listeners(self, wanted: list[Json]) -> None:
         """No route may ask one that is not there."""

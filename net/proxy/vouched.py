@@ -8,11 +8,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 
+from net.proxy.checker_protocol import USER
 from proto.http_pb2 import Route
 from proto.objects_pb2 import Frontend
 from spec.http.routes import forwards
-
-BASIC_USER = "x-forwarded-user"
 
 
 class VouchedHeaders:
@@ -32,7 +31,7 @@ class VouchedHeaders:
 def _vouched_by(route: Route) -> set[str]:
     names = {name.lower() for name in (*route.jwt_auth.claims, *route.external_auth.headers)}
     if route.HasField("basic_auth"):
-        names.add(BASIC_USER)
+        names.add(USER)
     return names - {"authorization"}  # the client's credentials
 
 

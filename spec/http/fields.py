@@ -87,7 +87,7 @@ def _path_problem(path: str) -> str:
     return "contains //, /. or /.., which the proxy removes from requests" if unclean else not_empty(path)
 
 
-def _header_problem(name: str) -> str:
+def header_problem(name: str) -> str:
     if not re.fullmatch(TOKEN, name):
         return f"{name!r} is not the name of a header"
     if name.lower() == "host":
@@ -103,9 +103,9 @@ def _value_problem(value: str) -> str:
 
 SECRET, CONFIG = FileName(objects.FILE_KIND_SECRET), FileName(objects.FILE_KIND_CONFIG)
 PORT = Integer(1, 65_535)
-HEADER = Text(rule=_header_problem, characters_max=256)
+HEADER = Text(rule=header_problem, characters_max=256)
 PATH = Text(r"/[A-Za-z0-9/._~!$&'()+,=:@%-]*", "/api", what="a path", characters_max=1024, rule=_path_problem)
-HEADERS = Pairs(rule=_header_problem, value_rule=_value_problem, count_max=64, value_required=True)
+HEADERS = Pairs(rule=header_problem, value_rule=_value_problem, count_max=64, value_required=True)
 SERVICE = (
     Field("service", "service", Text(), "Service of the same app"),
     Field("port", "port", PORT, "Its port; default: its `http.port`"),

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import base64
-import hashlib
 import json
-import re
 from collections.abc import Callable, Iterator
 from functools import partial
 
@@ -15,16 +12,18 @@ from google.protobuf.message import DecodeError
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Http, Route, RouteBackend, RouteMirror
 from spec.encodings import decoded
+from spec.http.htpasswd import read_users
 from spec.http.pem import chain_and_key
 from spec.problems import At
 
 PAGE_BYTES_MAX = 64 << 10
+WARNINGS_MAX = 5  # of one file
 ContentOf = Callable[[objects.FileMount], bytes | None]  # None: not known here
 
 
 def files_of_route(route: Route) -> list[objects.FileMount]:
     """Without its certificate, which belongs to the host name."""
-    files = [route.basic_auth, route.jwt_auth.keys, route.respond.page, route.transcode.descriptors]
+    files = [route.basic_auth, route.jwt_auth.keys, route.jwt_auth.ca, route.respond.page, route.transcode.descriptors]
     files += [each.backend_tls.ca for each in _ways(route)]
     return [each for each in (*files, *(page.page for page in route.error_pages)) if each.name]
 
@@ -51,30 +50,13 @@ def text_in(content: bytes) -> str:
     return decoded(content, len(content)).replace("\r\n", "\n")
 
 
-def htpasswd(content: bytes) -> str:
-    """As Envoy takes users. Raises ValueError."""
-    users: dict[str, str] = {}
-    for number, line in enumerate(text_in(content).split("\n"), start=1):
-        if not line.strip() or line.startswith("#"):
-            continue
-        user, _, password = line.partition(":")
-        if not user or not password or user in users:
-            raise ValueError(f"line {number} is not USER:PASSWORD of a new user")
-        if re.match(r"\$[0-9a-z]{1,8}\$|\{(?!SHA\}[A-Za-z0-9+/]{27}=$)[A-Z0-9]+\}", password):
-            raise ValueError(f"line {number} has a hash that the proxy cannot check; use the password or `htpasswd -s`")
-        digest = base64.b64encode(hashlib.sha1(password.encode()).digest()).decode()  # noqa: S324 - Envoy has no other
-        users[user] = password if password.startswith("{SHA}") else "{SHA}" + digest
-    if not users:
-        raise ValueError("has no users")
-    return "\n".join(f"{user}:{password}" for user, password in users.items())
-
-
 def check_contents(route: Route, content_of: ContentOf, at: At) -> None:
     """Of the files whose content is known."""
     checks: list[tuple[At, Callable[..., object], list[objects.FileMount]]] = [
         (at["tls"], partial(_check_certificate, list(route.hosts)), [route.tls.certificate, route.tls.key]),
-        (at["auth"]["basic"], htpasswd, [route.basic_auth]),
+        (at["auth"]["basic"], partial(_check_users, route.basic_auth.name, at["auth"]["basic"]), [route.basic_auth]),
         (at["auth"]["jwt"], _check_keys, [route.jwt_auth.keys]),
+        (at["auth"]["jwt"]["ca"], _check_authorities, [route.jwt_auth.ca]),
         (at["transcode"], partial(_check_descriptors, list(route.transcode.services)), [route.transcode.descriptors]),
         (at["respond"], _check_page, [route.respond.page]),
         *((at["error_pages"][index], _check_page, [each.page]) for index, each in enumerate(route.error_pages)),
@@ -97,17 +79,32 @@ def check_authorities(way: Http | Route | RouteBackend | RouteMirror, content_of
     file = way.backend_tls.ca
     if not file.name or (content := content_of(file)) is None:
         return
-    from cryptography import x509  # slow to load
-
     try:
-        x509.load_pem_x509_certificates(authorities_in(content).encode())
-    except ValueError:
-        at["backend_tls"]["ca"].refuse(f"{file.name}: is not a list of certificates in PEM")
+        _check_authorities(content)
+    except ValueError as error:
+        at["backend_tls"]["ca"].refuse(f"{file.name}: {error}")
 
 
 def authorities_in(content: bytes) -> str:
     """Its certificates in PEM, and nothing else. Raises ValueError."""
     return chain_and_key(content)[0]
+
+
+def _check_users(name: str, at: At, content: bytes) -> None:
+    users = read_users(content)
+    if users.problems:
+        raise ValueError(users.problems[0])
+    for warning in users.warnings[:WARNINGS_MAX]:
+        at.warn(f"{name}: {warning}")
+
+
+def _check_authorities(content: bytes) -> None:
+    from cryptography import x509  # slow to load
+
+    try:
+        x509.load_pem_x509_certificates(authorities_in(content).encode())
+    except ValueError:
+        raise ValueError("is not a list of certificates in PEM") from None
 
 
 def _check_page(content: bytes) -> None:

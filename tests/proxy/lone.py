@@ -57,6 +57,7 @@ class Lone:
         self._issued = cache(self._issue)
         self._redirects = ""
         stack.callback(lambda: self.proxy.envoy.stop())
+        stack.callback(lambda: self.proxy.passwords.stop())
         routes = "".join(f"route add local {each} dev lo\n" for each in CLIENTS)
         self.run("ip", "-batch", "-", input=f"link set lo up\n{routes}")
         stack.enter_context(self.backend(Echo, port=PORT))

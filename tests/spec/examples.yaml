@@ -306,13 +306,14 @@ services:
             response_headers: {remove: Server}
             auth:
               jwt: {keys: outside, issuer: us, audiences: shop, claims: {X-User: sub}}
-              external: {service: routed, path: /verify, headers: X-Role}
+              external: {service: routed, path: /verify, method: GET, headers: X-Role}
             cors: {origins: "https://example.com", methods: PUT, headers: A, expose: B, credentials: true, max_age: 1h}
             compress: true
             error_pages: [{statuses: 503, page: site}]
             grpc_web: true
             transcode: {descriptors: outside, services: shop.Orders}
           - {host: b.example.com, port: 8002, tls: {certificate: outside, key: outside}, auth: {basic: outside}}
+          - {path: /sso, auth: {jwt: {url: "https://id.example.com/keys", ca: outside, refresh: 5m, issuer: us}}}
           - {exact_path: /old, redirect: {scheme: https, port: 8443, path: /new, status: 301}}
           - {path_pattern: "/v[0-9]", respond: {status: 410, text: gone}}
           - path: /posts

@@ -38,6 +38,13 @@ REFUSED = {
     "must name an issuer": ("routes: [{hosts: a.test, tls: true}]", ""),
     "does not define under configs": ("routes: [{respond: {status: 200, page: s}}]", "sesame"),
     "cannot check": ("routes: [{auth: {basic: s}}]", "anna:$2y$05$sesame"),
+    "hash of crypt": ("routes: [{auth: {basic: s}}]", "ann:sesame1rDfiNc"),
+    "must begin with https": ("routes: [{auth: {jwt: {url: 'http://id.test/k', issuer: us}}}]", ""),
+    "user or password": ("routes: [{auth: {jwt: {url: 'https://a:sesame@id.test/k', issuer: us}}}]", ""),
+    "is not a URL": ("routes: [{auth: {jwt: {url: 'https://id.test:x/k', issuer: us}}}]", ""),
+    "needs issuer with url": ("routes: [{auth: {jwt: {url: 'https://id.test/k'}}}]", ""),
+    "list of certificates": ("routes: [{auth: {jwt: {url: 'https://id.test/k', issuer: us, ca: c}}}]", "sesame"),
+    "proxy's own headers": ("routes: [{auth: {external: {service: web, headers: X-*}}}]", ""),
     "JSON Web Key Set": ("routes: [{auth: {jwt: s}}]", "sesame"),
     "needs a private key": (TLS, PEM.partition(KEY_BEGINS)[0]),
     "does not belong": (TLS, own_pem("a.test").partition(KEY_BEGINS)[0] + PEM[PEM.index(KEY_BEGINS) :]),
@@ -73,3 +80,10 @@ def test_a_certificate_is_read_as_people_save_it_and_no_task_gets_it(tmp_path, e
     app = project.parse(FILE % TLS, "compose.yaml", tmp_path, {}).spec
     assert [each.name for each in app.files] == ["shop_s"]
     assert not app.services["web"].container.files
+
+
+def test_a_doubtful_password_gets_a_warning(tmp_path):
+    (tmp_path / "content").write_text("ann:sesame \nbob:sesame:Bob from sales\n")
+    read = project.parse(FILE % "routes: [{auth: {basic: s}}]", "compose.yaml", tmp_path, {})
+    space, colon = map(str, read.warnings)
+    assert "line 1 has white space" in space and "line 2 has a second colon" in colon and "sesame" not in space + colon

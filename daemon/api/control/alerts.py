@@ -5,11 +5,11 @@ from __future__ import annotations
 import contextlib
 
 from daemon.access.call import Call
-from daemon.access.level import require_level
 from daemon.alerts.alerts_plan import plan_silenced
 from daemon.alerts.silences_plan import plan_end, plan_silence
 from daemon.alerts.states import in_order, is_open
 from daemon.errors import Refused
+from daemon.state.level import require_level
 from proto import alerts_pb2 as alerts
 from proto.process import clock
 from raft.features import MONITORING_LEVEL

@@ -1,0 +1,17 @@
+"""A feature waits until no host runs a build without it. Pure."""
+
+from __future__ import annotations
+
+from daemon.errors import Kind, Refused
+from raft.cluster_level import level_of
+from raft.store import Store
+
+
+def require_level(store: Store, needed: int, what: str) -> None:
+    """`what`: a plural. Raises Refused."""
+    if (level := level_of(store)) < needed:
+        raise Refused(
+            f"{what} need feature level {needed}, the cluster is at {level}: upgrade or remove the hosts that "
+            "run an older build (`fairway node ls -o wide` shows them)",
+            Kind.NOT_POSSIBLE,
+        )

@@ -1,0 +1,107 @@
+"""Decides on logins: from memory where it can, and otherwise in turns by tenant, file and client."""
+
+from __future__ import annotations
+
+import contextlib
+import hmac
+import secrets
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from weakref import WeakValueDictionary
+
+import trio
+
+from net.proxy.checker_protocol import WAIT_S_MAX
+from spec.http.htpasswd import SHA1, sha1_of
+
+REMEMBERED_S = 300.0
+WRONG_REMEMBERED_MAX = 1024  # of a file
+PASSWORD_BYTES_MAX = 1024  # the time of SHA-crypt grows with the square
+CHECKS_AT_ONCE_MAX, TENANT_CHECKS_AT_ONCE_MAX = 4, 2  # and one of each file
+FILE_WAITING_MAX, CLIENT_WAITING_MAX = 128, 32  # different logins
+Compare = Callable[[bytes, str], Awaitable[bool]]  # password and hash; raises OSError
+
+
+@dataclass
+class _Check:
+    done: trio.Event = field(default_factory=trio.Event)
+    status: HTTPStatus = HTTPStatus.SERVICE_UNAVAILABLE
+
+
+class UsersFile:
+    """One version of a file, so a change forgets all. Logins are known by keyed digests."""
+
+    def __init__(self, tenant: str, hashes: Mapping[str, str]) -> None:
+        self.tenant = tenant
+        self.hashes = {user.encode(): hashed for user, hashed in hashes.items()}
+        # An unknown user takes as long as a known one.
+        self.decoy = next((each for each in hashes.values() if not each.startswith(SHA1)), SHA1)
+        self.right: dict[bytes, tuple[bytes, float]] = {}  # user -> login, and until when
+        self.wrong: dict[bytes, float] = {}  # login -> until when; the oldest first
+        self.checks: dict[bytes, _Check] = {}  # by login
+        self.waiting: Counter[str] = Counter()  # by client
+
+
+class Checker:
+    def __init__(self, compare: Compare) -> None:
+        self._compare = compare
+        self._key = secrets.token_bytes(32)
+        self._turns: WeakValueDictionary[object, trio.Semaphore] = WeakValueDictionary()
+
+    async def decide(self, file: UsersFile, client: str, user: bytes, password: bytes) -> HTTPStatus:
+        if len(password) > PASSWORD_BYTES_MAX:
+            return HTTPStatus.UNAUTHORIZED
+        login, now_s = hmac.digest(self._key, user + b":" + password, "sha256"), trio.current_time()
+        known, until_s = file.right.get(user, (b"", 0.0))
+        if hmac.compare_digest(known, login) and now_s < until_s:
+            return HTTPStatus.OK
+        if hmac.compare_digest(file.hashes.get(user, ""), sha1_of(password)):
+            return HTTPStatus.OK
+        if login in file.wrong and now_s < file.wrong[login]:
+            return HTTPStatus.UNAUTHORIZED
+        if (check := file.checks.get(login)) is not None:
+            await check.done.wait()
+            return check.status
+        if len(file.checks) >= FILE_WAITING_MAX or file.waiting[client] >= CLIENT_WAITING_MAX:
+            return HTTPStatus.TOO_MANY_REQUESTS
+        check = file.checks[login] = _Check()
+        file.waiting[client] += 1
+        try:
+            check.status = await self._check(file, client, user, password)
+        finally:
+            del file.checks[login]
+            file.waiting -= Counter([client])
+            check.done.set()
+        if check.status == HTTPStatus.OK:
+            file.right[user] = login, trio.current_time() + REMEMBERED_S
+        elif check.status == HTTPStatus.UNAUTHORIZED:
+            file.wrong[login] = trio.current_time() + REMEMBERED_S
+            if len(file.wrong) > WRONG_REMEMBERED_MAX:
+                del file.wrong[next(iter(file.wrong))]
+        return check.status
+
+    async def _check(self, file: UsersFile, client: str, user: bytes, password: bytes) -> HTTPStatus:
+        hashed = file.hashes.get(user, SHA1)
+        is_decoy = hashed.startswith(SHA1)
+        with trio.move_on_after(WAIT_S_MAX) as waiting:
+            async with (
+                self._turn((file, client), 1),
+                self._turn(file, 1),
+                self._turn(file.tenant, TENANT_CHECKS_AT_ONCE_MAX),
+                self._turn(None, CHECKS_AT_ONCE_MAX),
+            ):
+                waiting.deadline = float("inf")
+                try:
+                    fits = await self._compare(password, file.decoy if is_decoy else hashed)
+                except OSError:
+                    return HTTPStatus.SERVICE_UNAVAILABLE
+                return HTTPStatus.OK if fits and not is_decoy else HTTPStatus.UNAUTHORIZED
+        return HTTPStatus.TOO_MANY_REQUESTS
+
+    @contextlib.asynccontextmanager
+    async def _turn(self, among: object, at_once: int) -> AsyncIterator[None]:
+        """First come, first served. As each queue lets few into the next, a long one delays only its own."""
+        async with self._turns.setdefault(among, trio.Semaphore(at_once)):
+            yield

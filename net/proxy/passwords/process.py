@@ -1,0 +1,120 @@
+"""Keeps the password checker running while a route needs it. Like Envoy, it outlives the daemon. Blocking."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+
+from net.errors import NetworkError
+from net.processes import start_time
+from net.proxy.checker_protocol import FILE_PREFIX, SOCKET
+from net.proxy.model import ProxySettings
+from net.proxy.process import OWN_LOG, START_S_MAX, STOP_S_MAX, write
+
+NAME = "fairway-passwords"
+_RECORD = "checker"
+_SOURCE = Path(__file__).parents[3]
+# It loads its code as root, since Fairway may be installed where only root can read, and then changes its user.
+_PROGRAM = (
+    "import sys; sys.path.insert(0, sys.argv[2]); from net.proxy.passwords.server import main; main(*sys.argv[3:])"
+)
+
+
+class PasswordChecker:
+    def __init__(self, settings: ProxySettings) -> None:
+        self._settings = settings
+        self._files = {path.name for path in settings.folder.glob(f"{FILE_PREFIX}*")}
+        self._build = f"{sys.executable} {_SOURCE} {Path(__file__).stat().st_mtime_ns} {settings.user_id}"
+        self._processes: list[tuple[int, int]] = []  # (id, start time), the newest last
+        self._started_as = ""
+        with contextlib.suppress(FileNotFoundError):
+            self._started_as, self._processes = json.loads((settings.folder / _RECORD).read_text())
+
+    def is_missing(self) -> bool:
+        return bool(self._files) and not self._runs()
+
+    def offer(self, files: Mapping[str, str]) -> None:
+        """Before Envoy gets the routes that name them. A checker that does not start holds up no other route."""
+        for name in files.keys() - self._files:
+            write(self._settings, name, files[name])
+            self._files.add(name)
+        if files and not (self._runs() and self._started_as == self._build):
+            self._start()
+
+    def keep_only(self, files: Mapping[str, str]) -> None:
+        """After Envoy has taken them. Raises NetworkError."""
+        for name in self._files - files.keys():
+            (self._settings.folder / name).unlink(missing_ok=True)
+            self._files.remove(name)
+        if not files:
+            self.stop()
+        elif self.is_missing():
+            raise NetworkError(f"the password checker does not start; see {self._settings.log_folder / OWN_LOG}")
+
+    def stop(self) -> None:
+        if self._processes:
+            self._signal(self._processes, signal.SIGKILL, STOP_S_MAX)
+            for name in (SOCKET, _RECORD):
+                (self._settings.folder / name).unlink(missing_ok=True)
+            self._processes = []
+
+    def _runs(self) -> bool:
+        return any(start_time(pid) == since != 0 for pid, since in self._processes[-1:])
+
+    def _start(self) -> None:
+        """One that runs goes on until the new one has the socket."""
+        settings, fresh = self._settings, self._settings.folder / f".{SOCKET}"
+        before = [(pid, since) for pid, since in self._processes if start_time(pid) == since != 0]
+        settings.log_folder.mkdir(mode=0o750, parents=True, exist_ok=True)
+        (settings.log_folder / OWN_LOG).touch(mode=0o600)
+        fresh.unlink(missing_ok=True)
+        with socket.socket(socket.AF_UNIX) as listening, (settings.log_folder / OWN_LOG).open("a") as log:
+            listening.bind(str(fresh))
+            fresh.chmod(0o600)
+            os.chown(fresh, settings.user_id, settings.user_id)
+            listening.listen(socket.SOMAXCONN)
+            command = [
+                *("setsid", "--fork", "setpriv", "--no-new-privs", "--inh-caps=-all"),
+                "--bounding-set=-all,+setuid,+setgid,+dac_read_search",
+                *(sys.executable, "-I", "-c", _PROGRAM, NAME, _SOURCE),
+                *(settings.folder, settings.user_id, listening.fileno()),
+            ]
+            with subprocess.Popen(
+                list(map(str, command)),
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                pass_fds=[listening.fileno()],
+                cwd="/",
+                env={"PATH": os.environ.get("PATH", os.defpath)},
+            ) as launcher:
+                assert launcher.stdin is not None and launcher.stdout is not None
+                if not _is_readable(launcher.stdout.fileno(), START_S_MAX) or not (line := launcher.stdout.readline()):
+                    return
+                self._started_as, self._processes = self._build, [*before, (int(line), start_time(int(line)))]
+                write(settings, _RECORD, json.dumps([self._started_as, self._processes]))
+                fresh.replace(settings.folder / SOCKET)
+                launcher.stdin.write(b"\n")
+        self._signal(before, signal.SIGTERM, 0)
+
+    @staticmethod
+    def _signal(processes: list[tuple[int, int]], number: int, wait_s: float) -> None:
+        for pid, since in processes:
+            with contextlib.suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid), "rb", 0) as handle:
+                if start_time(pid) == since != 0:
+                    signal.pidfd_send_signal(handle.fileno(), number)
+                    _is_readable(handle.fileno(), wait_s)
+
+
+def _is_readable(descriptor: int, wait_s: float) -> bool:
+    poll = select.poll()
+    poll.register(descriptor, select.POLLIN)
+    return bool(poll.poll(wait_s * 1000))

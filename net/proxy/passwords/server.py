@@ -1,0 +1,144 @@
+"""The password checker's program. It answers Envoy over HTTP on a Unix socket, and logs no request."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import gc
+import ipaddress
+import json
+import os
+import resource
+import signal
+import socket
+import sys
+from functools import partial
+from http import HTTPStatus
+from pathlib import Path
+
+import h11
+import trio
+
+from net.proxy.checker_protocol import CHECK_S_MAX, CLIENT, FILE, FILE_PREFIX, REALM, TENANT, USER
+from net.proxy.passwords import hashes
+from net.proxy.passwords.checker import Checker, UsersFile
+
+REQUEST_BYTES_MAX = 256 << 10
+NICENESS = 5  # of hashing, so that Envoy comes first
+_MATCHES, _DIFFERS, _FAILED = 10, 11, 12  # exit statuses
+Headers = list[tuple[bytes, bytes]]
+
+
+class Server:
+    def __init__(self, folder: Path) -> None:
+        self._folder, self._checker = folder, Checker(_compare_in_child)
+        self._files: dict[str, UsersFile] = {}
+        self._ending = False
+
+    async def run(self, listening: socket.socket) -> None:
+        """After SIGTERM it finishes the requests that it has; Envoy closes idle connections."""
+        listener = trio.SocketListener(trio.socket.from_stdlib_socket(listening))
+        with trio.open_signal_receiver(signal.SIGTERM) as signals:
+            async with trio.open_nursery() as connections, trio.open_nursery() as accepting:
+                accepting.start_soon(
+                    partial(trio.serve_listeners, self._serve, [listener], handler_nursery=connections)
+                )
+                await anext(signals)
+                self._ending = True
+                accepting.cancel_scope.cancel()
+
+    async def _serve(self, stream: trio.SocketStream) -> None:
+        http = h11.Connection(h11.SERVER, REQUEST_BYTES_MAX)
+        asked: dict[bytes, bytes] = {}
+        with contextlib.suppress(h11.ProtocolError, trio.BrokenResourceError):
+            while not isinstance(event := http.next_event(), h11.ConnectionClosed):
+                if event is h11.NEED_DATA:
+                    http.receive_data(await stream.receive_some())
+                elif isinstance(event, h11.Request):
+                    asked = dict(event.headers)
+                elif isinstance(event, h11.EndOfMessage):
+                    status, headers = await self._answer(asked)
+                    headers += [(b"content-length", b"0"), *([(b"connection", b"close")] if self._ending else [])]
+                    await stream.send_all(http.send(h11.Response(status_code=status, headers=headers)))
+                    http.send(h11.EndOfMessage())
+                    http.start_next_cycle()  # raises where the connection is over
+
+    async def _answer(self, asked: dict[bytes, bytes]) -> tuple[int, Headers]:
+        tenant, name, address = (asked.get(each.encode(), b"").decode("latin-1") for each in (TENANT, FILE, CLIENT))
+        try:
+            file = self._file(tenant, name)
+        except (OSError, ValueError):
+            return HTTPStatus.SERVICE_UNAVAILABLE, []
+        status, (user, colon, password) = HTTPStatus.UNAUTHORIZED, _login(asked).partition(b":")
+        if colon:
+            status = await self._checker.decide(file, _client(address), user, password)
+        if status == HTTPStatus.OK:
+            return status, [(USER.encode(), user)]
+        if status == HTTPStatus.UNAUTHORIZED:
+            return status, [(b"www-authenticate", f'Basic realm="{REALM}", charset="UTF-8"'.encode())]
+        return status, [(b"retry-after", b"1")]
+
+    def _file(self, tenant: str, name: str) -> UsersFile:
+        """Its name changes with its content."""
+        if name not in self._files:
+            present = {path.name: path for path in self._folder.glob(f"{FILE_PREFIX}*")}
+            if name not in present:
+                raise FileNotFoundError(name)
+            self._files = {each: file for each, file in self._files.items() if each in present}
+            self._files[name] = UsersFile(tenant, json.loads(present[name].read_bytes()))
+        return self._files[name]
+
+
+def _login(asked: dict[bytes, bytes]) -> bytes:
+    """USER:PASSWORD; empty where the request has none."""
+    scheme, _, encoded = asked.get(b"authorization", b"").partition(b" ")
+    try:
+        return base64.b64decode(encoded.strip(), validate=True) if scheme.lower() == b"basic" else b""
+    except ValueError:
+        return b""
+
+
+def _client(address: str) -> str:
+    """With IPv6, one client has a whole network."""
+    with contextlib.suppress(ValueError):
+        if ":" in address and "." not in address:
+            return ipaddress.ip_address(address).packed[:8].hex()
+    return address
+
+
+async def _compare_in_child(password: bytes, hashed: str) -> bool:
+    """A thread would not do: some hashes keep Python's lock, and none can be stopped. Raises OSError."""
+    if not (pid := os.fork()):
+        status = _FAILED
+        try:
+            signal.alarm(CHECK_S_MAX)
+            os.closerange(3, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+            os.nice(NICENESS)
+            status = _MATCHES if hashes.matches(password, hashed) else _DIFFERS
+        finally:
+            os._exit(status)
+    try:
+        with os.fdopen(os.pidfd_open(pid), "rb", 0) as ended:
+            await trio.lowlevel.wait_readable(ended)
+    finally:
+        os.kill(pid, signal.SIGKILL)  # until it is waited for, the id is its own
+        status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])  # noqa: ASYNC222 - it has ended
+    if status not in (_MATCHES, _DIFFERS):
+        print(f"password checker: a check has ended with status {status}", file=sys.stderr)  # noqa: T201
+        raise ChildProcessError
+    return status == _MATCHES
+
+
+def main(folder: str, user_id: str, descriptor: str) -> None:
+    """Prints its process id when it is ready, and serves once the daemon has noted that and sent a line."""
+    hashes.load_all()
+    trio.run(trio.lowlevel.checkpoint)
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    os.setgroups([])
+    os.setgid(int(user_id))
+    os.setuid(int(user_id))
+    gc.freeze()
+    print(os.getpid(), flush=True)  # noqa: T201
+    if sys.stdin.readline():
+        trio.run(Server(Path(folder)).run, socket.socket(fileno=int(descriptor)))

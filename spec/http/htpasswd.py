@@ -1,0 +1,130 @@
+"""Reads the users of basic authentication as Apache, nginx, Traefik and Caddy keep them. Pure.
+
+No message repeats the content of the file.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+from dataclasses import dataclass, field
+
+from spec.encodings import decoded
+
+SHA1, PLAIN = "{SHA}", "{PLAIN}"
+BCRYPT_COST_MAX, ROUNDS_MAX = 15, 1_000_000  # each takes about two seconds
+_C, _B64 = "[./0-9A-Za-z]", "[+/0-9A-Za-z]"
+_ROUNDS = r"(?:rounds=(?P<rounds>[1-9][0-9]{3,8})\$)?"
+_DES = rf"{_C}{{12}}[.26AEIMQUYcgkosw]"  # the last character has four bits
+# By the names that passlib gives them.
+SCHEMES = {
+    "ldap_sha1": re.compile(rf"\{{SHA\}}{_B64}{{27}}="),
+    "ldap_salted_sha1": re.compile(rf"\{{SSHA\}}(?:{_B64}{{4}}){{8,11}}(?:{_B64}{{4}}|{_B64}{{3}}=|{_B64}{{2}}==)?"),
+    "bcrypt": re.compile(rf"\$2[aby]\$(?P<cost>0[4-9]|[1-3][0-9])\${_C}{{53}}"),
+    "apr_md5_crypt": re.compile(rf"\$apr1\${_C}{{0,8}}\${_C}{{21}}[./01]"),
+    "md5_crypt": re.compile(rf"\$1\${_C}{{0,8}}\${_C}{{21}}[./01]"),
+    "sha256_crypt": re.compile(rf"\$5\${_ROUNDS}{_C}{{0,16}}\${_C}{{43}}"),
+    "sha512_crypt": re.compile(rf"\$6\${_ROUNDS}{_C}{{0,16}}\${_C}{{86}}"),
+    "ldap_des_crypt": re.compile(rf"\{{CRYPT\}}{_DES}"),
+}
+_OTHER_HASH = re.compile(
+    r"""
+    ^\$[0-9a-z]{1,8}\$ | ^\{[A-Z0-9]+\}
+    | \$\$?(?:2[abxy]?|apr1|[156y]|argon2\w+)\\?\$\S{20} | \{(?i:S?SHA|S?MD5|PBKDF2|B?CRYPT|ARGON2)[\w-]*\}\S{13}
+    | ^\$\$?(?:[PHS]|pbkdf2[\w-]*|bcrypt-sha256|scrypt|md5,rounds=\d+)\$\S{20}
+    | ^(?:pbkdf2|scrypt|argon2)[\w:]*\$\S{20}
+    | ^[^:]+:[0-9a-f]{32}$  # from htdigest
+    | ^(?:\*|!!?)$  # a locked account
+    """,
+    re.VERBOSE,
+)
+_DES_LIKE = re.compile(rf"{_DES}|_{_C}{{18}}[.26AEIMQUYcgkosw]")
+_DIGEST_LIKE = re.compile(rf"(?i:[0-9a-f]{{32}}|[0-9a-f]{{40}}|[0-9a-f]{{64}})|{_B64}{{27}}=")
+_ADVICE = "make the line with `htpasswd -nB USER`"
+_IF_PASSWORD = f"If it is a password, write {PLAIN} before it"
+
+
+@dataclass
+class Users:
+    """`hashes`: by user, each of one of SCHEMES. `newer`: builds below feature level 7 would misread the file."""
+
+    hashes: dict[str, str] = field(default_factory=dict)
+    problems: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    newer: bool = False
+
+
+def scheme_of(hashed: str) -> str:
+    """Empty where it is of none."""
+    return next((name for name, form in SCHEMES.items() if form.fullmatch(hashed)), "")
+
+
+def sha1_of(password: bytes) -> str:
+    return SHA1 + base64.b64encode(hashlib.sha1(password).digest()).decode()  # noqa: S324 - Envoy has no other
+
+
+def read_users(content: bytes) -> Users:
+    """Leaves out the lines with problems. Raises ValueError where it is no text."""
+    users, lines = Users(), dict[str, int]()
+    for number, line in enumerate(decoded(content, len(content)).split("\n"), start=1):
+        name, _, rest = line.removesuffix("\r").partition(":")
+        user = name.strip().removeprefix("\ufeff")  # of a second file that was appended
+        users.newer |= user != name and bool(line.strip())
+        if not line.strip() or user.startswith("#"):
+            continue
+        if not user or not rest or re.search(r"[\x00-\x1f\x7f]", user):
+            users.problems.append(f"line {number} is not USER:HASH or USER:PASSWORD")
+        elif lines.setdefault(user, number) != number:
+            users.problems.append(f"lines {lines[user]} and {number} have the same user; remove one")
+        elif hashed := _hash_in(rest, f"line {number}", users):
+            users.hashes[user] = hashed
+    if not users.hashes and not users.problems:
+        users.problems.append("has no users")
+    return users
+
+
+def _hash_in(rest: str, line: str, users: Users) -> str:
+    """`rest`: all that follows the user. After a hash, a colon begins a comment."""
+    if "\r" in rest.rstrip():
+        users.problems.append(f"{line} has a carriage return without a line feed; save the file with LF or CRLF")
+    if rest.startswith(PLAIN) and (password := rest.removeprefix(PLAIN)):
+        users.newer = True
+        return _of_password(password, line, users)
+    first = rest.partition(":")[0].strip()
+    hashed = _unwrapped(first)
+    if scheme := scheme_of(hashed):
+        users.newer |= hashed != rest or not hashed.startswith(SHA1)
+        work = next(SCHEMES[scheme].finditer(hashed)).groupdict()
+        if int(work.get("cost") or 0) <= BCRYPT_COST_MAX and int(work.get("rounds") or 0) <= ROUNDS_MAX:
+            return hashed
+        most = f"a cost of {BCRYPT_COST_MAX}" if scheme == "bcrypt" else f"{ROUNDS_MAX} rounds"
+        users.problems.append(f"{line} has a hash that takes too long to check; the limit is {most}")
+        return ""
+    if _OTHER_HASH.search(rest.strip()):
+        users.problems.append(
+            f"{line} has a hash that the proxy cannot check, as it is damaged or of another kind; {_ADVICE}. "
+            f"{_IF_PASSWORD}"
+        )
+        return ""
+    if _DES_LIKE.fullmatch(first):  # in a stored file it stays a password, which somebody may be using
+        users.problems.append(f"{line} looks like a hash of crypt(3) (`htpasswd -d`); {_ADVICE}. {_IF_PASSWORD}")
+    elif _DIGEST_LIKE.fullmatch(first):
+        users.warnings.append(f"{line} looks like a hash of no known kind, and is taken as a password. {_IF_PASSWORD}")
+    return _of_password(rest, line, users)
+
+
+def _unwrapped(text: str) -> str:
+    """Compose labels double each $, Caddy had Base64 around bcrypt, and LDAP puts {CRYPT} first."""
+    if re.fullmatch(rf"JDJ{_B64}{{77}}", text):
+        return base64.b64decode(text).decode("latin-1")
+    text = re.sub(r"^\{CRYPT\}(?=\$)", "", text)
+    return text.replace("$$", "$") if text.startswith("$$") else text
+
+
+def _of_password(password: str, line: str, users: Users) -> str:
+    if ":" in password:
+        users.warnings.append(f"{line} has a second colon; it and what follows are part of the password")
+    if password != password.strip():
+        users.warnings.append(f"{line} has white space around the password, which is part of it")
+    return sha1_of(password.encode())

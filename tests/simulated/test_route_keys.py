@@ -1,0 +1,101 @@
+"""The leader keeps the JWT keys of routes while their server and hosts fail. Server and Envoy are stand-ins."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from joserfc import jwk
+
+from daemon.ingress import auth_plan, validating
+from daemon.ingress.proxy_agent import ProxyAgent
+from daemon.key_sets import keeper
+from daemon.webhooks import http, reaching
+from daemon.webhooks.reaching import Answer, Guard
+from net.proxy import validation
+from net.proxy.model import DesiredProxy
+from proto.key_sets_pb2 import KeySet
+from tests.simulated.access.accounts import add_tenant
+from tests.simulated.world.cluster import Cluster
+
+APP = """
+name: shop
+services:
+  web:
+    image: static-web:1
+    deploy: {replicas: 0}
+    x-fairway:
+      http:
+        port: 8000
+        routes: [{hosts: shop.example.com, auth: {jwt: {url: "https://%s/keys", issuer: us, refresh: 10s}}}]
+"""
+
+
+class World:
+    def __init__(self) -> None:
+        self.address, self.down, self.fetches = "203.0.113.5", False, 0
+        self.keys = [jwk.ECKey.generate_key("P-256", {"kid": kid}).as_dict(private=False) for kid in ("old", "new")]
+        self.planned: dict[ProxyAgent, str] = {}
+
+    async def post(self, url: str, body: bytes, secret: bytes, refused: Guard, *_: Any) -> Answer:
+        if problem := refused(self.address) or ("it is down" if self.down else ""):
+            return Answer(problem)
+        self.fetches += 1
+        self.keys.reverse()
+        return Answer(said=json.dumps({"keys": self.keys}))
+
+    def on_hosts(self) -> set[tuple[str, ...]]:
+        return {tuple(kid for kid in ("old", "new") if f'"{kid}"' in each) for each in self.planned.values()}
+
+
+@pytest.fixture
+def world(monkeypatch: pytest.MonkeyPatch) -> World:
+    made = World()
+
+    async def apply(agent: ProxyAgent, desired: DesiredProxy | None) -> None:
+        made.planned[agent] = "".join(desired.key_sets.values()) if desired is not None else ""
+
+    monkeypatch.setattr(http, "post", made.post)
+    monkeypatch.setattr(ProxyAgent, "_apply", apply)
+    monkeypatch.setattr(reaching, "reaches_this_host", lambda address: address == "127.0.0.1")
+    monkeypatch.setattr(validation, "refusal", lambda *_: "")
+    monkeypatch.setattr(validating, "refusal", lambda *_: "")
+    monkeypatch.setattr(auth_plan, "STALE_MS_MAX", 60_000)
+    return made
+
+
+def test_keys_rotate_outlast_their_server_for_a_time_and_go_with_their_route(cluster: Cluster, world: World) -> None:
+    cluster.load_image()
+    cluster.deploy(APP % "id.invalid")
+    cluster.wait(lambda: world.on_hosts() == {("old", "new")}, "all hosts have the keys", 5)
+    (version,) = (each.meta.version for each in cluster.store.table(KeySet))
+    cluster.sleep(25)
+    assert world.fetches == 3 and [each.meta.version for each in cluster.store.table(KeySet)] == [version]
+    world.keys = [each for each in world.keys if each["kid"] == "new"]
+    cluster.wait(lambda: world.on_hosts() == {("new",)}, "the old key is withdrawn", 11)
+    world.down = True
+    cluster.fairway("raft", "transfer")
+    cluster.sleep(15)
+    assert world.on_hosts() == {("new",)}
+    assert "uses its last JWT keys: it is down" in cluster.fairway("route", "ls").stdout
+    cluster.wait(lambda: world.on_hosts() == {()}, "the keys are too old", 60)
+    world.down = False
+    cluster.wait(lambda: world.on_hosts() == {("new",)}, "they are back", 11)
+    cluster.deploy((APP % "").partition("    x-fairway")[0])
+    cluster.wait(lambda: not len(cluster.store.table(KeySet)), "they are removed", 5)
+
+
+def test_a_tenant_cannot_have_the_leader_connect_inside_the_cluster(single: Cluster, world: World) -> None:
+    add_tenant(single, "blue")
+    own = single.wait_leader().address
+    for address in (own, "127.0.0.1", "169.254.169.254"):
+        assert "may not fetch" in keeper.guard(single.store, "blue", "https://id.invalid", address)
+    assert not keeper.guard(single.store, "blue", "https://id.invalid", world.address)
+    assert not keeper.guard(single.store, "default", "https://id.invalid", own)
+    single.load_image()
+    assert "metadata address" in single.deploy(APP % "169.254.169.254", ok=False).stderr
+    world.address = "169.254.169.254"
+    single.deploy(APP % "id.invalid")
+    single.wait(lambda: len(single.store.table(KeySet)), "it is tried")
+    assert "metadata address" in single.fairway("route", "ls").stdout and not world.fetches
