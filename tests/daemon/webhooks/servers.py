@@ -12,6 +12,7 @@ import ipaddress
 import json
 import logging
 import socket
+import socketserver
 import ssl
 import sys
 import threading
@@ -29,7 +30,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 USER, PASSWORD = "alerts@example.com", "pässword #1"
-HTTP_PORT, SMTP_PORT = 8099, 2587  # of the program
+HTTP_PORT, SMTP_PORT = 8199, 2587  # of the program
 
 
 def private_tls(address: str, folder: Path) -> tuple[ssl.SSLContext, str]:
@@ -87,7 +88,7 @@ def http_server(
 
     class Server(HTTPServer):
         def server_bind(self) -> None:  # without looking up its own name
-            self.socket.bind(self.server_address)
+            socketserver.TCPServer.server_bind(self)
 
     with Server((address, port), Handler) as server:
         if tls is not None:
