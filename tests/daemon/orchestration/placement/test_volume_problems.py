@@ -13,7 +13,7 @@ from daemon.leader.volume_problems import VolumeProblems
 from daemon.observe.events_plan import events_of
 from daemon.orchestration.placement.volume_problems import EXAMINED_MAX, FENCED_MS
 from daemon.volumes.space import is_full
-from daemon.webhooks import wants
+from daemon.webhooks.events import wants
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
 from proto.host_pb2 import TaskReport
