@@ -1,6 +1,7 @@
 // Starts the page.
 import "./styles/base.css";
 import "./styles/components.css";
+import "./styles/feeds.css";
 import "./styles/frame.css";
 import "./api/session";
 import "./theme";

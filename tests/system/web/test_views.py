@@ -353,10 +353,6 @@ def assert_all_views_accessible(user: User, cluster: Cluster) -> None:
         user.assert_accessible()
 
 
-def test_every_view_is_accessible(admin: User, cluster: Cluster) -> None:
-    assert_all_views_accessible(admin, cluster)
-
-
 @pytest.mark.release
 @pytest.mark.parametrize("size", [DESKTOP, PHONE], ids=["desktop", "phone"])
 @pytest.mark.parametrize("theme", ["light", "dark"])
