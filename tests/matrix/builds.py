@@ -49,7 +49,9 @@ def package(name: str) -> Path:
     version, changes = BUILDS[name]
     with tempfile.TemporaryDirectory() as work:
         source = Path(work, "source")
-        shutil.copytree(SOURCE, source, ignore=shutil.ignore_patterns(".*", "tests", "dist", "__pycache__"))
+        shutil.copytree(
+            SOURCE, source, ignore=shutil.ignore_patterns(".*", "tests", "dist", "__pycache__", "node_modules")
+        )
         settings = source / "setup.cfg"
         settings.write_text(re.sub(r"(?m)^version = .*", f"version = {version}", settings.read_text()))
         for file, before, after in changes:
