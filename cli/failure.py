@@ -41,4 +41,4 @@ class CommandFailed(Exception):
 
     def __init__(self, asked: str, message: str, exit_code: int = EXIT_FAILED) -> None:
         super().__init__(f"{asked}: {message}" if asked else message)
-        self.exit_code = exit_code
+        self.asked, self.message, self.exit_code = asked, message, exit_code

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import enum
+from collections.abc import Iterator
+
+from spec.problems import Path
 
 
 class Kind(enum.Enum):
@@ -26,6 +30,17 @@ class Refused(Exception):
         self.message = message
         self.kind = kind
         self.code = code
+        self.path: Path = ()  # of the key in a Compose file that it is about; the client knows file and line
+
+
+@contextlib.contextmanager
+def about(path: Path) -> Iterator[None]:
+    """Gives a path to the refusals in the block that have none."""
+    try:
+        yield
+    except Refused as refused:
+        refused.path = refused.path or path
+        raise
 
 
 class NotLeading(Refused):

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import secrets
 import sys
+from collections.abc import Iterator
 from typing import TextIO
 
 from cli.building.project import When, Wishes, build_missing, images_to_build
 from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import Cluster, connect
-from cli.failure import EXIT_OK
+from cli.failure import EXIT_OK, CommandFailed
 from cli.feature_level import DATA_LEVEL, FILES_LEVEL, HTTP_LEVEL, MONITORING_LEVEL, STORAGE_LEVEL, require_level
 from cli.moments import option_duration_ms
 from cli.origin import origin_of
@@ -22,6 +24,7 @@ from cli.progress.live import Live
 from cli.progress.rollouts import Following
 from cli.pulling import pull_for
 from cli.shipping.sending import ship
+from cli.transport.call_errors import refused_key
 from proto import control_pb2
 from spec.http.auth import newer_auth
 from spec.http.level import has_new_keys
@@ -49,11 +52,11 @@ def deploy(options: argparse.Namespace) -> int:
     services = request.app.services.values()
     pull_for(cluster, services, stream, policy=options.pull, leave_missing=options.detach, built=built)
     request.take_over = options.take_over
-    reply = _send(cluster, request)
+    reply = _send(cluster, project, request)
     if reply.plan.other_project and not request.take_over:
         confirm_take_over(name, reply.plan)
         request.take_over, request.request_id = True, secrets.token_hex(13)
-        reply = _send(cluster, request)
+        reply = _send(cluster, project, request)
     if as_json:
         output.print_json(output.plain(reply))
     else:
@@ -75,9 +78,22 @@ def deploy(options: argparse.Namespace) -> int:
     return following.follow(cluster, timeout_ms, Live(stream), f"Deployed {name}")
 
 
-def _send(cluster: Cluster, request: control_pb2.DeployAppRequest) -> control_pb2.DeployAppReply:
+def _send(cluster: Cluster, project: Project, request: control_pb2.DeployAppRequest) -> control_pb2.DeployAppReply:
     # The request id makes the retry on another address harmless.
-    return cluster.ask(f"deploy {request.app.name}", repeatable=True).DeployApp(request)
+    with _with_line(project):
+        return cluster.ask(f"deploy {request.app.name}", repeatable=True).DeployApp(request)
+
+
+@contextlib.contextmanager
+def _with_line(project: Project) -> Iterator[None]:
+    """Adds file and line to a refusal that names a key."""
+    try:
+        yield
+    except CommandFailed as failure:
+        if not (path := refused_key(failure.__cause__)):
+            raise
+        place = project.model.findings.key(project.model.place(path), ())
+        raise CommandFailed(failure.asked, f"{place}: {failure.message}", failure.exit_code) from failure
 
 
 def plan(options: argparse.Namespace) -> int:
@@ -87,7 +103,8 @@ def plan(options: argparse.Namespace) -> int:
     stream = sys.stderr if options.output == "json" else sys.stdout
     _ship(cluster, f"plan {request.app.name}", project, request.app, stream, plan_only=True)
     request.images_to_build.extend(images_to_build(project.model, request.app, cluster))
-    reply = cluster.read(f"plan {request.app.name}").PlanApp(request)
+    with _with_line(project):
+        reply = cluster.read(f"plan {request.app.name}").PlanApp(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
         return EXIT_OK

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import grpc
 
 from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
-from proto.rules.metadata import EXPIRED, REFUSAL_CODE, REVOKED
+from proto.rules.metadata import EXPIRED, REFUSAL_CODE, REFUSED_KEY, REVOKED
+from spec.problems import Path
 
 
 def is_final(error: grpc.RpcError) -> bool:
@@ -18,8 +20,21 @@ def is_final(error: grpc.RpcError) -> bool:
 
 def refusal_code(error: Any) -> str:
     """Empty unless a daemon refused the call."""
+    return _trailing(error, REFUSAL_CODE)
+
+
+def refused_key(error: Any) -> Path:
+    """The key of a Compose file that a daemon has refused; empty where it names none."""
+    try:
+        path = json.loads(_trailing(error, REFUSED_KEY))
+    except ValueError:
+        return ()
+    return tuple(path) if isinstance(path, list) and all(isinstance(each, (str, int)) for each in path) else ()
+
+
+def _trailing(error: Any, name: str) -> str:
     trailing = error.trailing_metadata() if hasattr(error, "trailing_metadata") else ()
-    return next((str(value) for key, value in trailing or () if key == REFUSAL_CODE), "")
+    return next((str(value) for key, value in trailing or () if key == name), "")
 
 
 def is_refused_by_tls(status: Any) -> bool:

@@ -17,7 +17,7 @@ import trio
 from daemon.config.settings import proxy_settings
 from daemon.context import VoterContext
 from daemon.deploying.checks import check_app
-from daemon.errors import Kind, Refused
+from daemon.errors import Kind, Refused, about
 from daemon.identity.file_sealing import content_of
 from daemon.ingress.accepted_routes import AcceptedRoutes, digests_of
 from daemon.ingress.auth_plan import check_auth
@@ -36,8 +36,8 @@ from raft.view import whole
 from spec.app import DEFAULT_TENANT
 from spec.http.auth import KEY_SET_BYTES_MAX
 from spec.http.files import all_files, check_authorities, check_contents, files_of_route, proxy_files
-from spec.http.service import hosts_of, route_name
-from spec.problems import At, Findings
+from spec.http.service import hosts_of, route_name, route_path
+from spec.problems import At, Findings, Problem
 from spec.words import bytes_text
 
 AT_ONCE_MAX = 2
@@ -86,7 +86,8 @@ async def _validate(
     """Returns the certificates that routes bring, and the content of all files by id."""
     identity, contents = context.identity, {}
     if isolated_tenant(context.store, tenant) is not None:
-        check_size(context.store, tenant, app, https, given)
+        with about(route_path(max(https, key=lambda name: https[name].ByteSize(), default=""))):
+            check_size(context.store, tenant, app, https, given)
     services = [
         objects.Frontend(service_id=name, service=name, app=app, tenant=tenant, http=https[name])
         for name in sorted(https)
@@ -110,7 +111,8 @@ async def _validate(
     except (OSError, subprocess.SubprocessError) as error:
         raise Refused(f"the routes cannot be checked, since Envoy does not run: {error}", Kind.NOT_POSSIBLE) from error
     if problem:
-        raise Refused(problem)
+        with about(problem.path):
+            raise Refused(problem.message)
     return own, contents
 
 
@@ -144,9 +146,16 @@ def _route_bytes(route: Route, file_bytes: Callable[[objects.FileKind.ValueType,
     return (own.ByteSize() + fetched + sum(file_bytes(each.kind, each.name) for each in files)) * len(hosts_of(route))
 
 
-def first_problem(services: list[objects.Frontend], contents: Mapping[str, bytes], settings: ProxySettings) -> str:
-    """Names app, service and route; empty where there is none. Changes `services`. Blocking."""
+def first_problem(
+    services: list[objects.Frontend], contents: Mapping[str, bytes], settings: ProxySettings
+) -> Problem | None:
+    """Its message names app, service and route. Changes `services`. Blocking."""
     routes: list[tuple[objects.Frontend, Route]] = []
+    paths = {
+        (service.service, route_name(route, index)): route_path(service.service, index)
+        for service in services
+        for index, route in enumerate(service.http.routes)
+    }
     for service in services:
         if service.http.port:  # as a route, it shows what is wrong with the service's own settings too
             service.http.routes.add(name=MESH_LABEL).MergeFrom(service.http.mesh.calls)
@@ -173,9 +182,10 @@ def first_problem(services: list[objects.Frontend], contents: Mapping[str, bytes
 
     if not routes or not (found := problem(routes)):
         _accepted.add(digests)
-        return ""
+        return None
     while len(routes) > 1:
         half = routes[: len(routes) // 2]
         routes = half if problem(half) else routes[len(half) :]
     service, route = routes[0]
-    return f"route {service.app}/{service.service}/{route.name}: {problem(routes) or found}"
+    path = paths.get((service.service, route.name), route_path(service.service)[:-1])
+    return Problem(path, f"route {service.app}/{service.service}/{route.name}: {problem(routes) or found}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import string
 from typing import Any, NoReturn
 from urllib.parse import quote
@@ -9,9 +10,10 @@ from urllib.parse import quote
 import grpc
 
 from daemon.errors import Kind, Refused
-from proto.rules.metadata import REFUSAL_CODE
+from proto.rules.metadata import REFUSAL_CODE, REFUSED_KEY
 
 DETAILS_BYTES_MAX = 6_000  # as they are sent; peers refuse headers of more than 8 KiB in all
+PATH_BYTES_MAX = 500
 
 _SEPARATORS = ("\n", "; ", ", ")
 
@@ -43,7 +45,9 @@ def details_of(message: str) -> str:
 
 async def abort(context: grpc.aio.ServicerContext[Any, Any], refused: Refused) -> NoReturn:
     """Ends a call with a refusal."""
-    trailing = ((REFUSAL_CODE, refused.code or refused.kind.value),)
+    trailing: tuple[tuple[str, str], ...] = ((REFUSAL_CODE, refused.code or refused.kind.value),)
+    if refused.path and len(path := json.dumps(refused.path)) <= PATH_BYTES_MAX:
+        trailing += ((REFUSED_KEY, path),)
     await context.abort(STATUS[refused.kind], details_of(refused.message), trailing)
 
 

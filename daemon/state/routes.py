@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from daemon.errors import Kind, Refused
+from daemon.errors import Kind, Refused, about
 from daemon.state.domains import Domains
 from daemon.state.host_listeners import listener_at, program_of
 from daemon.state.route_ca import route_ca_problem
@@ -26,6 +26,7 @@ from spec.http.service import (
     hosts_of,
     https_conflict,
     route_name,
+    route_path,
     tls_source,
 )
 
@@ -80,18 +81,21 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
     routed = [each for each in others if each.spec.http.routes]
     if publishing and routed:
         whose = next((f"app {each.app}" for each in routed if _is_named(store, each)), "another app")
-        raise Refused(
-            f"{publishing}, which the routes of {whose} need; give it a route instead (x-fairway.http)",
-            Kind.CONFLICT,
-        )
+        name = next(name for name in sorted(specs) if any(_publishing({name: specs[name]})))
+        with about(("services", name, "ports")):
+            raise Refused(
+                f"{publishing}, which the routes of {whose} need; give it a route instead (x-fairway.http)",
+                Kind.CONFLICT,
+            )
     if not routes:
         return
-    for taken in (
-        words for each in others if each.spec.ports for words in _publishing({_name(store, each): each.spec})
-    ):
-        raise Refused(f"routes need ports 80 and 443, but {taken}; give it a route or another port", Kind.CONFLICT)
-    if not any(each.spec.http.routes for each in everybody):
-        _check_hosts(store)
+    with about(route_path(min(name for name in specs if specs[name].http.routes), 0)):
+        for taken in (
+            words for each in others if each.spec.ports for words in _publishing({_name(store, each): each.spec})
+        ):
+            raise Refused(f"routes need ports 80 and 443, but {taken}; give it a route or another port", Kind.CONFLICT)
+        if not any(each.spec.http.routes for each in everybody):
+            _check_hosts(store)
     _check_names(store, tenant, app, specs, routed)
 
 
@@ -140,22 +144,31 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
                 (foreign if isolated.isdisjoint((tenant, other.meta.tenant)) else granted).update(hosts_of(route))
     of_page = {host for each in others if each.app == WEB_PAGE_APP for host in each.spec.http.routes[0].hosts}
     above_foreign = {name for host in foreign for name in names_covering(host)[:-1]}
+
+    def check_host(service: str, route: Route, host: str, where: str) -> None:
+        if host in of_page:
+            raise Refused(f"{where}: {host} is the name of Fairway's web page", Kind.CONFLICT)
+        domains.check(route, host, where)
+        if host in granted or host in above_foreign or foreign.intersection(names_covering(host)) - {ANY_HOST}:
+            raise Refused(f"{where}: another tenant has routes for {host}", Kind.CONFLICT)
+        if (owner := matches.setdefault((host, *match_of(route)), service)) != service:
+            raise Refused(f"{where} takes the same requests for {host} as a route of {owner}", Kind.CONFLICT)
+        if problem := https_conflict(uses, route, host):
+            raise Refused(f"{where}: {problem}", Kind.CONFLICT)
+
     for service in sorted(specs):
         for index, route in enumerate(specs[service].http.routes):
-            where = f"route {service}/{route_name(route, index)}"
-            _check_issuer(store, tenant, route, where)
-            for host in hosts_of(route):
-                if host in of_page:
-                    raise Refused(f"{where}: {host} is the name of Fairway's web page", Kind.CONFLICT)
-                domains.check(route, host, where)
-                if host in granted or host in above_foreign or foreign.intersection(names_covering(host)) - {ANY_HOST}:
-                    raise Refused(f"{where}: another tenant has routes for {host}", Kind.CONFLICT)
-                if (owner := matches.setdefault((host, *match_of(route)), service)) != service:
-                    raise Refused(f"{where} takes the same requests for {host} as a route of {owner}", Kind.CONFLICT)
-                if problem := https_conflict(uses, route, host):
-                    raise Refused(f"{where}: {problem}", Kind.CONFLICT)
-                if route.HasField("tls") and sources.get(host, tls_source(route)) != tls_source(route):
-                    raise Refused(f"{where}: another service has set tls for {host}; leave it out here", Kind.CONFLICT)
+            where, path = f"route {service}/{route_name(route, index)}", route_path(service, index)
+            with about((*path, "tls")):
+                _check_issuer(store, tenant, route, where)
+            for number, host in enumerate(hosts_of(route)):
+                with about((*path, "hosts", number)):
+                    check_host(service, route, host, where)
+                with about((*path, "tls")):
+                    if route.HasField("tls") and sources.get(host, tls_source(route)) != tls_source(route):
+                        raise Refused(
+                            f"{where}: another service has set tls for {host}; leave it out here", Kind.CONFLICT
+                        )
     if len(matches) > ROUTES_MAX:
         raise Refused(f"the cluster would have {len(matches)} routes; the limit is {ROUTES_MAX}", Kind.EXHAUSTED)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 REFUSAL_CODE = "fairway-code"  # trailing, with every refusal by a daemon: what is refused, for programs
+REFUSED_KEY = "fairway-refused-key"  # trailing, where a refusal is about one key of a Compose file: its path, in JSON
 TENANT = "fairway-tenant"  # of a call: the tenant that it is about; absent: the caller's only one, or "default"
 ALL_TENANTS = "*"  # as its value, for calls that change nothing: all that the caller may see
 MISSING_RIGHT = "missing right"  # as REFUSAL_CODE: the caller needs another grant

@@ -133,6 +133,11 @@ def route_name(route: Route, index: int) -> str:
     return route.name or str(index + 1)
 
 
+def route_path(service: str, *below: str | int) -> Path:
+    """Of a route by its index, or of one of its keys, in a Compose file."""
+    return ("services", service, "x-fairway", "http", "routes", *below)
+
+
 def tls_source(route: Route) -> tuple[str, ...]:
     return (route.tls.issuer, route.tls.certificate.name, route.tls.key.name)
 

@@ -173,7 +173,9 @@ def test_a_route_whose_secret_is_missing_lets_nobody_in():
 
 @pytest.mark.root
 def test_what_only_envoy_refuses_is_named_without_the_secret():
-    said = first_problem([guarded()], {"keys": b'{"keys": [{"kty": "RSA", "k": "sesame"}]}'}, SETTINGS)
+    problem = first_problem([guarded()], {"keys": b'{"keys": [{"kty": "RSA", "k": "sesame"}]}'}, SETTINGS)
+    said = problem.message
+    assert problem.path == ("services", "web", "x-fairway", "http", "routes", 1)
     assert said.startswith("route shop/web/2: ")
     assert "jwks" in said.lower()
     assert "sesame" not in said
