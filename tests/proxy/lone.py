@@ -80,7 +80,11 @@ class Lone:
         self.apply(dataclasses.replace(self.desired(services, secrets, configs), **desired), **(settings or {}))
 
     def desired(self, services, secrets=None, configs=None) -> DesiredProxy:
-        fronts = self._frontends(services, {"secrets": secrets or {}, "configs": configs or {}})
+        return self.desired_of(self._app(services, {"secrets": secrets or {}, "configs": configs or {}}))
+
+    def desired_of(self, app) -> DesiredProxy:
+        """Of an AppSpec."""
+        fronts = self._frontends(app)
         members = {each.service_id: [self.address(each.service)] for each in fronts if each.http.HasField("mesh")}
         hosts = {host for each in fronts for route in each.http.routes if route.tls.issuer for host in route.hosts}
         for each in (None, *fronts):
@@ -167,7 +171,7 @@ class Lone:
             with connection.getresponse() as response:
                 return Reply(response.status, response.headers, response.read())
 
-    def _frontends(self, services, files) -> list[objects.Frontend]:
+    def _app(self, services, files):
         project = {
             "name": APP,
             "services": {
@@ -181,9 +185,13 @@ class Lone:
         for file in app.files:
             content = files["secrets" if file.kind == objects.FILE_KIND_SECRET else "configs"][file.name]
             file.content = content.encode() if isinstance(content, str) else content
-            self._secrets[SecretName(ProxySecret.KIND_FILE, f"{file.kind}/{file.name}")] = file.content
         problems = [str(each) for each in (*findings.problems, *check_app(app))]
         assert not problems, problems
+        return app
+
+    def _frontends(self, app) -> list[objects.Frontend]:
+        for file in app.files:
+            self._secrets[SecretName(ProxySecret.KIND_FILE, f"{file.kind}/{file.name}")] = file.content
         for file in (file for spec in app.services.values() for file in proxy_files(spec.http)):
             file.file_id = f"{file.kind}/{file.name}"
         return [

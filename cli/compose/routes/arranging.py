@@ -16,6 +16,7 @@ from cli.compose.routes.source import Source, node_of
 from cli.compose.tree import Node, plain
 from proto.http_pb2 import Route
 from spec.http.matching import names_covering
+from spec.http.patterns import compiled
 from spec.http.routes import precedence
 from spec.http.service import ANY_HOST
 
@@ -35,6 +36,9 @@ class Rule:
     tls: Node | None = None  # None: for HTTP; else for HTTPS
     not_for: frozenset[str] = frozenset()  # names below a wildcard `host`
     inherited: bool = True  # by names below a wildcard `host` that have rules of their own
+    host_pattern: str = ""  # which of those names inherit it; empty: all
+    excluded: tuple[Route, ...] = ()  # paths that it leaves to later rules
+    fallback: bool = False  # it only answers what no later rule takes of these
 
     @cached_property
     def effect(self) -> Any:
@@ -42,7 +46,7 @@ class Rule:
 
     @property
     def only_upgrades(self) -> bool:
-        to = self.effect[2].get("redirect")
+        to = None if "redirects" in self.keys else self.effect[2].get("redirect")
         return isinstance(to, dict) and {"port": 443, **to, "status": 0} == {
             "scheme": "https",
             "port": 443,
@@ -58,22 +62,30 @@ def bounded(rules: Iterator[Rule]) -> list[Rule]:
     return found
 
 
-def arranged(rules: Sequence[Rule]) -> dict[str, list[Node]]:
-    """Routes by service. Raises Refused."""
+def placed_rules(rules: Sequence[Rule]) -> list[Rule]:
+    """One for each host name, with its `tls` and `allow_http`. Raises Refused."""
     ranked = sorted(rules, key=lambda each: each.rank)
     ranked = [replace(each, rank=(index,)) for index, each in enumerate(ranked)]
     hosts = dict.fromkeys(each.host for each in ranked)
     placed = bounded(each for host in hosts for each in _of_host(host, ranked))
-    placed.sort(key=lambda each: each.rank)
+    return sorted(placed, key=lambda each: each.rank)
+
+
+def routes_of(placed: Sequence[Rule]) -> dict[str, list[Node]]:
+    """By service."""
     routes: dict[str, dict[str, Node]] = {}
     for _, alike in itertools.groupby(placed, lambda each: (each.name, each.effect, each.host == ANY_HOST)):
         first, *others = alike
         own = routes.setdefault(first.service, {})
-        stem = re.sub("[^a-z0-9]+", "-", first.name.lower())[:56].strip("-") or "route"
+        stem = route_name(first.name)
         names = itertools.chain([stem], (f"{stem}-{number}" for number in itertools.count(2)))
         name = next(each for each in names if each not in own)
         own[name] = _route(first, name, [each.host for each in (first, *others) if each.host != ANY_HOST])
     return {service: list(own.values()) for service, own in routes.items()}
+
+
+def route_name(name: str) -> str:
+    return re.sub("[^a-z0-9]+", "-", name.lower())[:56].strip("-") or "route"
 
 
 def _route(rule: Rule, name: str, hosts: list[str]) -> Node:
@@ -87,7 +99,9 @@ def _of_host(host: str, ranked: Sequence[Rule]) -> Iterator[Rule]:
     covering = set(names_covering(host))
     rules = [each for each in ranked if each.host in covering and not each.not_for & covering]
     rules = [each for each in rules if each.inherited or each.host == host]
-    http, https = (_reached(host, [each for each in rules if bool(each.tls) == tls]) for tls in (False, True))
+    rules = [each for each in rules if each.host == host or _is_inherited(each.host_pattern, host)]
+    schemes = ([each for each in rules if bool(each.tls) == tls] for tls in (False, True))
+    http, https = (_reached(host, _without_exclusions(each)) for each in schemes)
     both = [each.effect for each in http] == [each.effect for each in https]
     if both or (https and all(each.only_upgrades for each in http)):
         http = []
@@ -101,11 +115,43 @@ def _of_host(host: str, ranked: Sequence[Rule]) -> Iterator[Rule]:
         yield replace(rule, host=host, keys=rule.keys | keys)
 
 
+def _is_inherited(pattern: str, host: str) -> bool:
+    return not pattern or host.startswith("*") or bool(compiled(f"(?i){pattern}").search(host))
+
+
+def _without_exclusions(rules: Sequence[Rule]) -> list[Rule]:
+    """A route cannot leave out a path, so whatever would get its requests is put in front of it."""
+    later: list[Rule] = []  # the last first
+    for rule in reversed(rules):
+        paths = [*rule.excluded, *(beside(each.path) for each in rule.excluded if each.path[-1:] not in ("", "/"))]
+        front = [each for path in paths if _may_overlap(path, rule.match) for each in _in_place_of(rule, path, later)]
+        later += [rule, *reversed(front)]
+        if len(later) > RULES_MAX:
+            bounded(iter(later))
+    return later[::-1]
+
+
+def _in_place_of(rule: Rule, path: Route, later: Sequence[Rule]) -> Iterator[Rule]:
+    refusal = "uses ! for a path that Fairway cannot tell apart from {}; write both as routes"
+    if not _includes(rule.match, path):
+        raise rule.at.refusal(refusal.format("the rest of the rule"))
+    for other in reversed(later):
+        if _includes(path, other.match):
+            yield other
+        elif _includes(other.match, path) and "rewrite" not in other.keys:
+            yield replace(other, match=path)
+        elif _may_overlap(other.match, path):
+            raise rule.at.refusal(refusal.format(other.name))
+        if _includes(other.match, path):
+            return
+    yield replace(rule, match=path, keys={"respond": 404}, fallback=True)
+
+
 def _reached(host: str, rules: Sequence[Rule]) -> list[Rule]:
     kept: list[tuple[Any, Rule]] = []
     for rule in _without_widening(rules):
         if hiding := next((each for _, each in kept if _includes(each.match, rule.match)), None):
-            if rule.host == host and hiding.at is not rule.at:
+            if rule.host == host and hiding.at is not rule.at and not rule.fallback:
                 rule.at.warn(f"has no effect for {host} where {hiding.name} takes the same requests first")
             continue
         order = (precedence(rule.match), rule.service)

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+import itertools
+import re
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from cli.compose import yaml_tree
 from cli.compose.model import Model
-from cli.compose.routes.arranging import Keys, Rule, arranged, bounded
+from cli.compose.routes.arranging import Keys, Rule, bounded, placed_rules, routes_of
 from cli.compose.routes.caddy import Caddy
 from cli.compose.routes.gateway import gateway_rules
+from cli.compose.routes.plain_http import warn_of_plain_http
 from cli.compose.routes.source import Labels, Refused, Source, node_of
 from cli.compose.routes.traefik import Traefik
 from cli.compose.tree import Node, Place
@@ -19,6 +22,9 @@ from spec import encodings
 
 FILE_BYTES_MAX = 1 << 20
 LABELS_MAX = 2_000  # of one service, for proxies
+_GATEWAY = "an HTTPRoute"
+_ROUTER = re.compile(r"caddy(?:_\d+)?$|traefik\.(?:(?:http|tcp|udp)\.routers\.|(?:[\w-]+\.)?frontend\.rule$)")
+_ENDS = {"port", "backends", "redirect", "respond"}
 _KEYS = ("from_labels", "from_gateway")
 
 
@@ -31,16 +37,59 @@ def with_routes(read: Model) -> Model:
         for name, each in services.items()
         if any(each.node.at("x-fairway", "http", key) for key in _KEYS)
     }
+    for name, each in services.items():
+        if not each.node.at("x-fairway", "http", "from_labels"):
+            _warn_of_unread(name, each)
     if not asking:
-        return read
-    changed = {}
+        return replace(read, warnings=list(dict.fromkeys([*read.warnings, *read.findings.warnings])))
+    changed: dict[str, Node] = {}
+    secrets: dict[str, Node] = {}
     with contextlib.suppress(Refused):
         implied: dict[str, Keys] = {name: {} for name in asking}
-        routes = arranged(bounded(_rules(services, asking, implied, Path(read.folder))))
-        changed = {name: _changed(services[name], implied[name], routes.get(name, [])) for name in asking}
+        options = {name: http["from_labels"] for name, http in asking.items()}
+        options = {name: each for name, each in options.items() if each.node.is_mapping or each.flag()}
+        labels = {name: _labels(each) for name, each in services.items()} if options else {}
+        traefik = Traefik(labels)
+        given = _of_labels(traefik, Caddy(labels), options, implied), _of_gateways(asking, Path(read.folder))
+        rules = bounded(_rules(itertools.chain(*given)))
+        placed = placed_rules(rules)
+        warn_of_plain_http(placed, {each.at for each in rules if each.rank[0] != _GATEWAY})
+        routes, secrets = routes_of(placed), traefik.secrets
+        portless = {each.service for each in rules if each.rank[0] == Traefik.__name__ and not each.keys.keys() & _ENDS}
+        for name in asking:
+            if name in portless:
+                implied[name].setdefault("port", _only_port(services[name]))
+            changed[name] = _changed(services[name], implied[name], [*routes.get(name, ()), *traefik.tcp.get(name, ())])
+    for name in secrets.keys() & read.tree.entries("secrets").keys():
+        read.findings.refuse(secrets[name].place, ("secrets", name), "is defined by the file and by a middleware")
     read.findings.raise_any()
     tree = read.tree.with_entries({"services": top.node.with_entries(changed)})
-    return replace(read, tree=tree, warnings=read.findings.warnings)
+    if secrets:  # their content stays out of the tree, as that of a variable does
+        defined = {name: node_of({"environment": name}, each.place) for name, each in secrets.items()}
+        tree = tree.with_entries({"secrets": Node(tree.entries("secrets") | defined, tree.place)})
+    values = {**read.values, **{("secrets", name): each.value for name, each in secrets.items()}}
+    return replace(read, tree=tree, values=values, warnings=read.findings.warnings)
+
+
+def _warn_of_unread(name: str, service: Source) -> None:
+    """`from_labels: false` says that this is meant."""
+    labels = {key.lower(): owner["labels"][key] for owner in _owners(service) for key in owner.node.entries("labels")}
+    router = next((each for key, each in labels.items() if _ROUTER.match(key)), None)
+    if router is not None and ("traefik.enable" not in labels or labels["traefik.enable"].node.text.lower() != "false"):
+        router.warn(f"has no effect: {name} lacks x-fairway.http.from_labels")
+
+
+def _owners(service: Source) -> list[Source]:
+    return [service, service["deploy"]] if service.node.entries("deploy") else [service]
+
+
+def _only_port(service: Source) -> Node | None:
+    """Where no label names a port, Traefik takes the one that the container exposes."""
+    listed = [
+        each for key in ("expose", "ports") if (node := service.node.get(key)) and node.is_list for each in node.value
+    ]
+    ports = {str((each.get("target") or each).value).removesuffix("/tcp"): each for each in listed}
+    return next((Node(port, each.place) for port, each in ports.items() if len(ports) == 1 and port.isdecimal()), None)
 
 
 def _changed(service: Source, implied: Keys, routes: list[Node]) -> Node:
@@ -55,39 +104,37 @@ def _changed(service: Source, implied: Keys, routes: list[Node]) -> Node:
     return service.node.with_entries({"x-fairway": extension})
 
 
-def _rules(
-    services: Mapping[str, Source], asking: Mapping[str, Source], implied: Mapping[str, Keys], folder: Path
-) -> Iterator[Rule]:
+def _rules(given: Iterable[tuple[str, Rule]]) -> Iterator[Rule]:
     """The orders of two kinds of input cannot be compared, so a host name has one kind."""
     kinds: dict[str, str] = {}
-    for kind, rule in _of_all_kinds(services, asking, implied, folder):
+    for kind, rule in given:
         if kinds.setdefault(rule.host, kind) != kind:
             raise rule.at.refusal(f"is for {rule.host}, which has routes from {kinds[rule.host]} too")
         yield replace(rule, rank=(kind, *rule.rank))
 
 
-def _of_all_kinds(
-    services: Mapping[str, Source], asking: Mapping[str, Source], implied: Mapping[str, Keys], folder: Path
+def _of_labels(
+    traefik: Traefik, caddy: Caddy, options: Mapping[str, Source], implied: Mapping[str, Keys]
 ) -> Iterator[tuple[str, Rule]]:
-    options = {name: http["from_labels"] for name, http in asking.items()}
-    options = {name: each for name, each in options.items() if each.node.is_mapping or each.flag()}
-    labels = {name: _labels(each) for name, each in services.items()} if options else {}
-    readers = (Traefik(labels), Caddy(labels))
+    readers = (traefik, caddy)
     for name, given in options.items():
         own = given if given.node.is_mapping else given.empty()
         with own.strictly():
-            own["tls"].whole()
-            own["middlewares"].whole()
+            for key in ("tls", "middlewares", "entrypoints", "backend_tls"):
+                own[key].whole()
             found = [
                 (type(each).__name__, rule)
                 for each in readers
                 for rule in bounded(each.rules(name, own, implied[name]))
             ]
-            if not found and not given.findings.refused:
+            if not found and not traefik.tcp.get(name) and not given.findings.refused:
                 given.refusal("needs traefik.http.routers or caddy labels on this service")
             yield from found
     for each in readers:
         each.warn_of_the_rest()
+
+
+def _of_gateways(asking: Mapping[str, Source], folder: Path) -> Iterator[tuple[str, Rule]]:
     for name, http in asking.items():
         if given := http["from_gateway"]:
             with given.strictly():
@@ -95,12 +142,12 @@ def _of_all_kinds(
                 rules = gateway_rules(_documents(file, folder), name, tls)
                 if not rules and not given.findings.refused:
                     file.refusal("names a file without an HTTPRoute")
-                yield from (("an HTTPRoute", rule) for rule in rules)
+                yield from ((_GATEWAY, rule) for rule in rules)
 
 
 def _labels(service: Source) -> Labels:
     found: dict[str, Source] = {}
-    for owner in (service, service["deploy"]):
+    for owner in _owners(service):
         for key in owner.node.entries("labels"):
             if key.lower().startswith(("traefik.", "caddy")):
                 label = owner["labels"][key]

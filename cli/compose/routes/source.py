@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from cli.compose.findings import Findings
@@ -120,6 +121,15 @@ class Labels:
         """Takes the label `name`, as "", and those below it."""
         keys = [key for key in self.left if f"{key}.".startswith(f"{name}.")]
         return Labels({key[len(name) + 1 :]: self.left.pop(key) for key in keys}, self.at)
+
+    def pass_over(self, reasons: Mapping[str, str]) -> bool:
+        """Takes the labels that an expression names, and those below them, with a warning. Whether there were any."""
+        count = len(self.left)
+        for pattern, why in reasons.items():
+            if keys := [key for key in self.left if re.match(rf"(?:{pattern})(?:\.|$)", key)]:
+                first, *_ = [self.left.pop(key) for key in keys]
+                first.warn(f"has no effect{', nor have the labels like it' if keys[1:] else ''}: {why}")
+        return len(self.left) < count
 
     def groups(self) -> dict[str, Labels]:
         """Takes all, by the next part of their names."""

@@ -5,35 +5,39 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 
 from cli.compose.routes.arranging import Keys, Rule, beside
 from cli.compose.routes.source import Labels, Source, listed, node_of
-from cli.compose.routes.traefik_middlewares import keys_of
-from cli.compose.routes.traefik_rule import matches_of
+from cli.compose.routes.traefik_middlewares import Context, keys_of
+from cli.compose.routes.traefik_rule import Match, matches_of
+from cli.compose.routes.traefik_services import balancer, chosen, local, schemes
+from cli.compose.routes.traefik_tcp import tcp_routes
 from cli.compose.tree import Node, plain
-from proto.http_pb2 import Route
-from spec.http.fields import PORT
-from spec.http.routes import LETS_ENCRYPT, MATCHING, OF_FORWARDING
-from spec.kinds import Integer, one_of
+from spec.http.routes import MATCHING, OF_FORWARDING
+from spec.kinds import Integer
 
 MIDDLEWARES_MAX = 32  # of a router, with those in chains
-_IS_SECURE = {"web": False, "http": False, "websecure": True, "https": True}
 _GUARDS = {"auth", "allow_from", "rate_limit", "max_body_size", "respond"}
 _WITHOUT_EFFECT = {
-    "docker.network": "the proxy reaches tasks on every network",
-    "swarm.network": "the proxy reaches tasks on every network",
-    "frontend.rule": "only Traefik 1 reads it",
-    "port": "only Traefik 1 reads it",
+    r"(docker|swarm)\.network": "the proxy reaches tasks on every network",
+    r"(docker|swarm)\.lbswarm": "the proxy balances between the tasks itself",
+    r"constraints?(-label[\w-]*)?|tags|instance|zone|group|stack|scope": "it picks a Traefik; all routes are public",
+    r"frontend\.(rule|entrypoints|priority|passhostheader|headers)|port|backend|protocol": "only Traefik 1 reads it",
 }
+_TO_HTTPS = re.compile(r"(?=.*(?:redir|force|to-|only))(?=.*(?:https|ssl|tls))")
 
 
 class Traefik:
-    """The labels of a whole app: a router may use the middlewares of any service."""
+    """The labels of a whole app: a router may use the middlewares and load balancers of any service."""
 
     def __init__(self, labels: Mapping[str, Labels]) -> None:
         self._labels = {name: each.below("traefik") for name, each in labels.items()}
         self._middlewares = {name: each.below("http.middlewares").groups() for name, each in self._labels.items()}
+        self._balancers = _plain_balancers(self._labels)
         self._used: set[str] = set()
+        self.tcp: dict[str, list[Node]] = {}  # routes by service
+        self.secrets: dict[str, Node] = {}  # that routes name, with their content
 
     def rules(self, service: str, options: Source, http: Keys) -> Iterator[Rule]:
         """`options`: those of `from_labels`. `http` gets what the labels say of the service as a whole."""
@@ -41,78 +45,62 @@ class Traefik:
         with labels.strictly():
             if not (enable := labels.take("enable")).flag("true"):
                 raise enable.refusal("is false; remove it or from_labels")
-            ports = {name: _port(each, http) for name, each in labels.below("http.services").groups().items()}
+            balancers = labels.below("http.services").groups()
+            own = {name: balancer(service, each, options, http) for name, each in balancers.items()}
             routers = labels.below("http.routers").groups()
-            for key, why in _WITHOUT_EFFECT.items() if routers else ():
-                if label := labels.take(key):
-                    label.warn(f"has no effect: {why}")
+            self.tcp[service] = list(tcp_routes(labels.below("tcp"), options))
+            if udp := labels.below("udp").left:
+                next(iter(udp.values())).refusal("has no equivalent in Fairway's routes; publish the port instead")
+            if routers or self.tcp[service]:
+                labels.pass_over(_WITHOUT_EFFECT)
             for name, router in routers.items():
                 with router.strictly():
-                    yield from self._router(service, name, router, options, _chosen_port(router, ports))
+                    yield from self._router(service, name, router, options, chosen(router, own, self._balancers))
 
     def warn_of_the_rest(self) -> None:
-        for service, labels in self._labels.items():
-            if (routers := labels.below("http.routers")).left:
-                routers.at.warn(f"has no effect, nor have its middlewares: {service} lacks x-fairway.http.from_labels")
-            for name in sorted(self._middlewares[service].keys() - self._used):
-                self._middlewares[service][name].at.warn("has no effect: no imported router uses this middleware")
+        for each in self._middlewares.values():
+            for name in sorted(each.keys() - self._used):
+                each[name].at.warn("has no effect: no imported router uses this middleware")
 
-    def _router(self, service: str, name: str, router: Labels, options: Source, port: int | None) -> Iterator[Rule]:
+    def _router(self, service: str, name: str, router: Labels, options: Source, to: Keys) -> Iterator[Rule]:
         at, middlewares = router.need("rule"), router.take("middlewares")
         rank = (-(router.take("priority").parsed(Integer(-(1 << 63), 1 << 63), "0") or len(at.text())),)
+        router.take("rulesyntax").text("")  # both are understood
+        router.pass_over({"observability": "routes have metrics, and a log where access_log is set"})
         try:
             matches = matches_of(at.text())
         except ValueError as error:
             raise at.refusal(str(error)) from None
-        for tls in _schemes(router, options):
-            for host, match in matches:
-                keys = self._keys(middlewares, options, match, {"port": port}, secure=tls is not None)
-                yield Rule(at, service, name, host, match, keys, rank, tls)
-                if match.path[-1:] in ("", "/"):
-                    continue
-                if not keys.keys() & _GUARDS:
-                    at.warn(f"takes {match.path} and the paths below it, but no longer such as {match.path}x")
-                    continue
-                rest = beside(match.path)  # these must not fall to a router without the guard
-                rest.MergeFrom(match)
-                rest.ClearField("path")
-                yield Rule(at, service, name, host, rest, {"respond": 404} if "rewrite" in keys else keys, rank, tls)
+        for tls in schemes(router, options):
+            for match in matches:
+                chain = self._chain(middlewares, options, Context(match.route, tls is not None, self.secrets))
+                keys = _keys(middlewares, chain, to)
+                yield from _rules(Rule(at, service, name, match.host, match.route, keys, rank, tls), match)
 
-    def _keys(self, names: Source, options: Source, match: Route, keys: Keys, secure: bool) -> Keys:
-        for at, more in self._chain(names, options, match):
-            if secure and isinstance(more.get("redirect"), dict):  # of redirectscheme
-                continue
-            if "auth" in more and keys.keys() & {"rewrite", "request_headers"}:
-                raise names.refusal("must list authentication before middlewares that change the request")
-            for key, value in more.items():
-                if value is not None:
-                    node = node_of(value, at.node.place)
-                    keys[key] = _joined(keys[key], node, key, names) if keys.get(key) else node
-            if keys.keys() & {"redirect", "respond"}:
-                return {key: value for key, value in keys.items() if key not in OF_FORWARDING}
-        return keys
-
-    def _chain(self, names: Source, options: Source, match: Route) -> list[tuple[Source, Keys]]:
+    def _chain(self, names: Source, options: Source, context: Context) -> list[tuple[Source, Keys]]:
         found: list[tuple[Source, Keys]] = []
         left = deque(listed(names))
         for _ in range(MIDDLEWARES_MAX + 1):
             if not left:
                 return found
-            name = _local(left.popleft())
+            name = local(left.popleft())
             self._used.add(name)
-            if own := next((key for key in options.node.entries("middlewares") if _local(key) == name), None):
+            if own := next((key for key in options.node.entries("middlewares") if local(key) == name), None):
                 found.append(_replacement(options["middlewares"][own]))
                 continue
-            for kind, labels in self._definition(name, names).groups().items():
+            for kind, labels in self._definition(name, names, context.secure).groups().items():
                 with labels.strictly():
                     if kind == "chain":
                         left.extendleft(reversed(listed(labels.need("middlewares"))))
                     else:
-                        found.append((labels.at, keys_of(name, kind, labels, match)))
+                        found.append((labels.at, keys_of(name, kind, labels, context)))
         raise names.refusal(f"leads to more than {MIDDLEWARES_MAX} middlewares, or to a chain that contains itself")
 
-    def _definition(self, name: str, at: Source) -> Labels:
+    def _definition(self, name: str, at: Source, secure: bool) -> Labels:
         found = [each[name] for each in self._middlewares.values() if name in each]
+        if not found and not secure and _TO_HTTPS.match(name):  # a wrong guess lets no request in
+            at.warn(f"names {name}, which no label of the app defines; it is taken as a redirect to HTTPS")
+            return Labels({"redirectscheme.scheme": Source(Node("https", at.node.place), at.path, at.findings)}, at)
         if not found:
             raise at.refusal(f"names {name}, which no label of the app defines; define it in from_labels.middlewares")
         if len({frozenset((key, one.text("")) for key, one in each.left.items()) for each in found}) > 1:
@@ -120,8 +108,62 @@ class Traefik:
         return Labels(dict(found[0].left), at)
 
 
-def _local(name: str) -> str:
-    return re.sub("@(docker|swarm)$", "", name.lower())
+def _plain_balancers(labels: Mapping[str, Labels]) -> dict[str, Keys]:
+    """Those that one service defines by nothing but a port."""
+    parts: dict[str, list[tuple[str, str, Source]]] = {}
+    for service, each in labels.items():
+        for key, label in each.left.items():
+            if found := re.fullmatch(r"http\.services\.([^.]+)\.(.*)", key):
+                parts.setdefault(found[1], []).append((service, found[2], label))
+    return {
+        name: {"backends": [{"service": service, "port": label.node}]}
+        for name, ((service, key, label), *others) in parts.items()
+        if key == "loadbalancer.server.port" and not others
+    }
+
+
+def _rules(rule: Rule, match: Match) -> Iterator[Rule]:
+    rule, path = replace(rule, excluded=match.excluded, host_pattern=match.host_pattern), rule.match.path
+    if match.host_pattern:
+        rule.at.warn(f"takes all of {match.host} that has no router of its own, not only {match.host_pattern}")
+    yield rule
+    if path[-1:] in ("", "/"):
+        return
+    if not rule.keys.keys() & _GUARDS:
+        rule.at.warn(f"takes {path} and the paths below it, but no longer such as {path}x")
+        return
+    rest = beside(path)  # these must not fall to a router without the guard
+    rest.MergeFrom(rule.match)
+    rest.ClearField("path")
+    yield replace(rule, match=rest, keys={"respond": 404} if "rewrite" in rule.keys else rule.keys)
+
+
+def _keys(names: Source, chain: list[tuple[Source, Keys]], to: Keys) -> Keys:
+    keys: Keys = {}
+    for at, more in [*chain, (names, to)]:
+        _check_order(names, keys, more)
+        for key, value in more.items():
+            if value is not None:
+                node = node_of(value, at.node.place)
+                keys[key] = _joined(keys[key], node, key, names) if keys.get(key) else node
+        if keys.keys() & {"redirect", "respond"}:
+            return {key: value for key, value in keys.items() if key not in OF_FORWARDING}
+    return keys
+
+
+def _check_order(names: Source, before: Keys, keys: Keys) -> None:
+    """The proxy has its own order: redirects, authentication, changes."""
+    if "auth" in keys and not node_of(keys["auth"], names.node.place).get("basic"):
+        changes = plain(before["request_headers"]) if "request_headers" in before else {}
+        harmless = isinstance(changes, dict) and {"set": {}, "remove": []} | changes in (
+            {"set": sent, "remove": []} for sent in ({}, {"x-forwarded-proto": "https"})
+        )
+        if "rewrite" in before or not harmless:
+            raise names.refusal("must list authentication before middlewares that change the request")
+    if keys.get("redirects") and "rewrite" in before:
+        raise names.refusal("must list redirectregex before middlewares that change the path")
+    if keys.get("redirects") and "auth" in before:
+        names.warn("has redirectregex after authentication; Fairway redirects first")
 
 
 def _replacement(given: Source) -> tuple[Source, Keys]:
@@ -132,63 +174,38 @@ def _replacement(given: Source) -> tuple[Source, Keys]:
     return given, given.node.value
 
 
-def _joined(old: object, new: Node, key: str, at: Source) -> Node:
-    """Only changes of different headers add up."""
-    if key.endswith("_headers") and isinstance(old, Node) and old.is_mapping and new.is_mapping:
-        one, other = plain(old), plain(new)
-        shapes = {"set": dict, "add": dict, "remove": list}
-        parts = [*one.items(), *other.items()]
-        if all(type(part) is shapes.get(verb) for verb, part in parts):
-            names = [str(name).lower() for _, part in parts for name in part]
-            if len(set(names)) == len(names):
-                joined = {verb: one.get(verb, {}) | other.get(verb, {}) for verb in ("set", "add")}
-                return node_of({**joined, "remove": one.get("remove", []) + other.get("remove", [])}, new.place)
+def _joined(old: Node, new: Node, key: str, at: Source) -> Node:
+    one, other = plain(old), plain(new)
+    if key == "compress" and one == other:
+        return old
+    if key == "redirects" and old.is_list and new.is_list:
+        return Node([*old.value, *new.value], old.place)
+    if old.is_mapping and new.is_mapping:
+        if (
+            key == "rewrite"
+            and (one.keys() == {"host"}) != (other.keys() == {"host"})
+            and not one.keys() & other.keys()
+        ):
+            return old.with_entries(new.value)
+        first, last = (one, other) if key == "request_headers" else (other, one)  # responses pass them backwards
+        if key.endswith("_headers") and (changes := _after(first, last)):
+            return node_of(changes, new.place)
     raise at.refusal(f"has several middlewares that set {key}; make one of them")
 
 
-def _port(labels: Labels, http: Keys) -> int | None:
-    port = None
-    with labels.strictly():
-        if label := labels.take("loadbalancer.server.port"):
-            port = label.parsed(PORT)
-            http.setdefault("port", label.node)
-        if not (label := labels.take("loadbalancer.passhostheader")).flag("true"):
-            label.refusal("must be true; a route changes the host name by rewrite.host")
-        sticky = "sticky" if labels.take("loadbalancer.sticky.cookie").flag() else ""
-        wanted = {
-            "protocol": labels.take("loadbalancer.server.scheme").word("http", "h2c"),
-            "sticky_cookie": labels.take("loadbalancer.sticky.cookie.name").text(sticky) or None,
-        }
-        for key, value in wanted.items():
-            if http.setdefault(key, value) != value:
-                labels.at.refusal(f"needs another {key} than the service's other ports, which all share one")
-    return port
-
-
-def _chosen_port(router: Labels, ports: Mapping[str, int | None]) -> int | None:
-    if not (label := router.take("service")):
-        if len(ports) > 1:
-            raise router.at.refusal(f"needs a label that names its service: {one_of(list(ports))}")
-        return next(iter(ports.values()), None)
-    if (name := _local(label.text())) not in ports:
-        raise label.refusal(f"names {name}, which the labels of this service do not define")
-    return ports[name]
-
-
-def _schemes(router: Labels, options: Source) -> list[Node | None]:
-    """`tls` of a route for HTTPS, None for HTTP."""
-    points, resolver = router.take("entrypoints"), router.take("tls.certresolver")
-    for name in listed(points):
-        if name.lower() not in _IS_SECURE:  # it may be open to a private network only
-            raise points.refusal(f"names {name}; routes are public on ports 80 (web, http) and 443 (websecure, https)")
-    tls = options["tls"].whole()
-    secure = {_IS_SECURE[name.lower()] for name in listed(points)} or {tls is not None}
-    if router.take("tls").flag() or resolver:
-        secure = {True}
-    if True in secure and tls is None:
-        if not resolver:
-            raise router.at.refusal("needs a certificate: set from_labels.tls to an issuer or a secret")
-        if resolver.text() != LETS_ENCRYPT:
-            resolver.warn(f"is taken as the issuer {LETS_ENCRYPT}; from_labels.tls chooses another")
-        tls = Node(LETS_ENCRYPT, resolver.node.place)
-    return [tls if each else None for each in sorted(secure)]
+def _after(first: Keys, last: Keys) -> Keys | None:
+    """The changes of headers that do what both do in turn."""
+    shapes = {"set": dict, "add": dict, "remove": list}
+    if not all(type(part) is shapes.get(verb) for verb, part in (*first.items(), *last.items())):
+        return None
+    earlier = {str(name).lower() for part in first.values() for name in part}
+    if any(name.lower() in earlier for name in last.get("add", ())):
+        return None
+    later = {str(name).lower() for part in last.values() for name in part}
+    kept = {
+        verb: {name: value for name, value in first.get(verb, {}).items() if name.lower() not in later}
+        | last.get(verb, {})
+        for verb in ("set", "add")
+    }
+    removed = [name for name in first.get("remove", ()) if str(name).lower() not in later]
+    return {**kept, "remove": removed + last.get("remove", [])}

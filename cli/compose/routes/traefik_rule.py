@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 from collections import deque
+from typing import NamedTuple
 
 from cli.compose.routes.source import NO_EQUIVALENT
+from cli.compose.routes.traefik_hosts import hosts_of
 from proto.http_pb2 import Route
 from spec.http.service import ANY_HOST
 
@@ -15,7 +17,14 @@ _SINGLE = {"host": "host", "method": "method", "path": "exact_path", "pathprefix
 _Alternatives = list[list[tuple[str, str, str]]]  # each has conditions: (key, name, value)
 
 
-def matches_of(rule: str) -> list[tuple[str, Route]]:
+class Match(NamedTuple):
+    host: str
+    route: Route
+    excluded: tuple[Route, ...]  # paths after !
+    host_pattern: str  # narrows a wildcard
+
+
+def matches_of(rule: str) -> list[Match]:
     """Raises ValueError."""
     if len(rule) > CHARACTERS_MAX:
         raise ValueError(f"has more than {CHARACTERS_MAX} characters")
@@ -51,13 +60,19 @@ def _expression(tokens: deque[str], depth: int) -> _Alternatives:
 def _term(tokens: deque[str], depth: int) -> _Alternatives:
     if depth > DEPTH_MAX:
         raise ValueError(f"has more than {DEPTH_MAX} levels of brackets")
-    if tokens[0] == "!":
-        raise ValueError(f"uses !, which {NO_EQUIVALENT}")
+    if _skip(tokens, "!"):
+        return _negated(_term(tokens, depth + 1))
     name = tokens.popleft() if tokens[0].isalpha() else ""
     _expect(tokens, "(")
     found = _matcher(name, _arguments(tokens)) if name else _expression(tokens, depth + 1)
     _expect(tokens, ")")
     return found
+
+
+def _negated(term: _Alternatives) -> _Alternatives:
+    if not all(len(each) == 1 and each[0][0] in ("path", "exact_path") for each in term):
+        raise ValueError(f"uses ! before more than Path and PathPrefix, which {NO_EQUIVALENT}")
+    return [[("not", key, value) for ((key, _, value),) in term]]
 
 
 def _arguments(tokens: deque[str]) -> list[str]:
@@ -73,6 +88,8 @@ def _matcher(name: str, values: list[str]) -> _Alternatives:
     kind = name.lower()
     if kind in _SINGLE:
         return [[(_SINGLE[kind], "", each)] for each in values]
+    if kind == "hostregexp":
+        return [[("host", pattern, host)] for each in values for host, pattern in hosts_of(each)]
     if kind in ("header", "headers") and len(values) == 2:
         return [[("headers", values[0].lower(), values[1])]]
     if kind == "query" and all("=" in each and "{" not in each for each in values):
@@ -82,20 +99,27 @@ def _matcher(name: str, values: list[str]) -> _Alternatives:
     raise ValueError(f"uses {name}({', '.join(values)}), which {NO_EQUIVALENT}")
 
 
-def _match(conditions: list[tuple[str, str, str]]) -> tuple[str, Route]:
-    host, match = ANY_HOST, Route()
-    if len({("path" if "path" in key else key, name) for key, name, _ in conditions}) < len(conditions):
+def _match(conditions: list[tuple[str, str, str]]) -> Match:
+    host, host_pattern, match = ANY_HOST, "", Route()
+    excluded = tuple(
+        Route(path=value) if name == "path" else Route(exact_path=value)
+        for key, name, value in conditions
+        if key == "not"
+    )
+    conditions = [each for each in conditions if each[0] != "not"]
+    parts = {("path" if "path" in key else key, "" if key == "host" else name) for key, name, _ in conditions}
+    if len(parts) < len(conditions):
         raise ValueError("has two conditions on the same part of a request, joined by &&")
     for key, name, value in conditions:
         if key == "host":
-            host = value.lower().removesuffix(".")
+            host, host_pattern = value.lower().removesuffix("."), name
         elif key == "method":
             match.methods.append(value.upper())
         elif key in ("headers", "query"):
             getattr(match, key)[name] = value
         else:
             setattr(match, key, _whole_path(value) if key == "path_pattern" else value)
-    return host, match
+    return Match(host, match, excluded, host_pattern)
 
 
 def _whole_path(pattern: str) -> str:

@@ -62,7 +62,7 @@ def test_labels_alone_make_no_routes():
         ),
         (
             [SITE, USES, f"{M}.m.forwardauth.address=http://other:9/v"],
-            "auth: {external: {service: other, port: 9, path: /v}}",
+            "auth: {external: {service: other, port: 9, path: /v, method: GET}}",
         ),
         ([SITE, USES, f"{M}.m.addprefix.prefix=/v1"], "rewrite: {prefix: /v1/}"),
         ([SITE, USES, f"{M}.m.replacepath.path=/v1"], "rewrite: {path: /v1}"),
@@ -90,6 +90,61 @@ def test_labels_alone_make_no_routes():
             ],
             "tls: letsencrypt",
         ),
+        ([SITE, "traefik.constraint-label=public", "traefik.docker.lbswarm=true", "traefik.backend=a"], ""),
+        ([f"{R}.a.rule=HostRegexp(`^a\\.test$$`)"], ""),
+        (
+            [SITE, f"{R}.a.entrypoints=web-secure", f"{R}.a.tls.certresolver=le", f"{R}.a.tls.domains[0].main=test"],
+            "tls: letsencrypt",
+        ),
+        ([SITE, f"{R}.a.service=noop@internal"], "respond: 404"),
+        ([SITE, f"{S}.s.loadbalancer.server.scheme=https"], "protocol: https, backend_tls: {verify: false}"),
+        (
+            [SITE, f"{S}.s.loadbalancer.passhostheader=false", f"{S}.s.loadbalancer.healthcheck.path=/"],
+            "rewrite: {host: web}",
+        ),
+        ([SITE, USES, f"{M}.m.headers.customrequestheaders.Host=b.test"], "rewrite: {host: b.test}"),
+        ([SITE, USES, f"{M}.m.stripprefix.prefixes=/x,/y"], "rewrite: {pattern: '^(?:/x|/y)'}"),
+        (
+            [
+                SITE,
+                f"{R}.a.tls.certresolver=le",
+                USES,
+                f"{M}.m.headers.SSLRedirect=true",
+                f"{M}.m.headers.frameDeny=true",
+            ],
+            "tls: letsencrypt, response_headers: {set: {x-frame-options: DENY}}",
+        ),
+        (
+            [SITE, f"{R}.a.tls.certresolver=le", f"{R}.b.rule=Host(`a.test`)", f"{R}.b.middlewares=https-redirect"],
+            "tls: letsencrypt",
+        ),
+        (
+            [SITE, USES, f"{M}.m.redirectregex.regex=/a(.*)", f"{M}.m.redirectregex.replacement=/b$${{1}}"],
+            "redirects: [{pattern: '/a(.*)', replacement: '/b$${1}'}]",
+        ),
+        (
+            [
+                SITE,
+                USES,
+                f"{M}.m.forwardauth.address=http://other/v?a=1",
+                f"{M}.m.forwardauth.authResponseHeadersRegex=^X-A-",
+            ],
+            "auth: {external: {service: other, port: 80, path: '/v?a=1', method: GET, headers: X-A-*}}",
+        ),
+        (
+            [
+                "traefik.tcp.routers.a.rule=HostSNI(`a.test`)",
+                "traefik.tcp.routers.a.tls.passthrough=true",
+                "traefik.tcp.routers.a.middlewares=m",
+                "traefik.tcp.middlewares.m.ipallowlist.sourcerange=10.0.0.0/8",
+                "traefik.tcp.services.a.loadbalancer.server.port=8443",
+            ],
+            "tcp: passthrough, port: 8443, allow_from: 10.0.0.0/8",
+        ),
+        (
+            ["traefik.tcp.routers.a.rule=HostSNI(`a.test`)", "traefik.tcp.routers.a.tls.certresolver=le"],
+            "tcp: terminate, tls: letsencrypt",
+        ),
         (CADDY, "port: 81, tls: letsencrypt"),
         (["caddy=http://a.test, a.test", CADDY[1], "caddy.tls=internal"], "port: 81, tls: cluster, allow_http: true"),
         (
@@ -115,13 +170,12 @@ def test_labels_give_the_route_that_one_would_write(labels, written):
 @pytest.mark.parametrize(
     ("labels", "words"),
     [
-        ([SITE, USES, f"{M}.m.basicauth.users=anna:hidden"], "basicauth.users needs its users in a secret"),
+        ([SITE, USES, f"{M}.m.basicauth.users=anna:hidden"], "basicauth.users must be USER:HASH"),
         ([SITE, USES, f"{M}.m.plugin.bouncer.enabled=true"], "plugin.bouncer.enabled has no equivalent"),
         ([SITE, USES, LAN, f"{M}.m.ipallowlist.ipstrategy.depth=2"], "depth has no equivalent"),
         ([SITE, USES, f"{M}.m.ipallowlist.sourcerange=,"], "needs addresses"),
         ([SITE, USES, f"{M}.m.ipallowlist.sourcerange=lan"], "allow_from"),
         ([SITE, USES, f"{M}.m.forwardauth.address=http://gone"], "names 'gone'"),
-        ([SITE, USES, f"{M}.m.stripprefix.prefixes=/x"], "needs a router with Path"),
         ([SITE, LAN, f"{M}.n.ipallowlist.sourcerange=::/0", f"{USES},n"], "several middlewares"),
         ([SITE, f"{M}.m.chain.middlewares=m", USES], "contains itself"),
         ([SITE, f"{USES}@file"], "names m@file"),
@@ -129,10 +183,17 @@ def test_labels_give_the_route_that_one_would_write(labels, written):
         ([SITE, f"{R}.a.tls.options=mutual"], "tls.options has no equivalent"),
         ([SITE, f"{R}.a.middleware=m"], "middleware has no equivalent"),
         ([SITE, f"{R}.a.service=api@internal"], "names api@internal"),
-        ([SITE, "traefik.tcp.routers.a.rule=HostSNI(`*`)"], "has no equivalent"),
+        ([SITE, "traefik.tcp.routers.a.rule=HostSNI(`*`)"], "publish a port"),
         ([SITE, "traefik.enable=false"], "is false"),
         ([f"{SITE} && ClientIP(`10.0.0.0/8`)"], "uses ClientIP"),
-        ([f"{SITE} && !Path(`/x`)"], "uses !"),
+        ([f"{SITE} && !Method(`GET`)"], "uses !"),
+        ([SITE, USES, f"{M}.m.basicauth.usersfile=/users"], "needs its users in a secret"),
+        ([SITE, USES, f"{M}.m.redirectregex.replacement=/", f"{M}.m.redirectregex.regex=(?!a)"], "uses lookaround"),
+        ([SITE, USES, f"{M}.m.redirectregex.regex=a", f"{M}.m.redirectregex.replacement=$$1"], "names the group 1"),
+        ([SITE, f"{R}.a.tls.certresolver=le", f"{R}.a.middlewares=https-redirect"], "names https-redirect"),
+        ([f"{R}.a.rule=HostRegexp(`^a\\..+`)"], "neither a list of names"),
+        (["traefik.tcp.routers.a.rule=HostSNI(`a.test`)"], "needs tls"),
+        ([SITE, "traefik.frontend.auth.basic=hidden"], "has no equivalent"),
         ([f"{SITE} &&"], "is not a rule"),
         ([f"{R}.a.rule=Host(``)"], "is not a rule"),
         ([f"{R}.a.rule={'(' * 999}"], "levels of brackets"),
@@ -187,6 +248,83 @@ def test_options_stand_for_the_files_of_traefik():
     http = "port: 80, from_labels: {tls: cluster, middlewares: {m@file: {allow_from: 10.0.0.0/8}}}"
     (found,) = routes(f"{SITE} || Host(`b.test`)", f"{USES}@file", http=http)
     assert (found.tls.issuer, found.allow_from, found.hosts) == ("cluster", ["10.0.0.0/8"], ["a.test", "b.test"])
+
+
+@pytest.mark.parametrize("label", ["sticky=true", "sticky.cookie=true", "sticky.cookie.secure=true"])
+def test_every_spelling_of_sticky_sets_a_cookie(label):
+    assert project(SITE, f"{S}.s.loadbalancer.{label}").spec.services["web"].http.sticky_cookie == "sticky"
+
+
+def test_users_of_a_label_become_a_secret():
+    made = project(SITE, USES, f"{M}.m.basicauth.users=a:{{SHA}}{'A' * 27}=, b:{{SHA}}{'B' * 26}A=").spec
+    assert made.services["web"].http.routes[0].basic_auth.name == made.files[0].name == "shop_traefik-m"
+    assert [line[:2] for line in made.files[0].content.splitlines()] == [b"a:", b"b:"]
+
+
+def test_a_router_may_lead_to_another_service():
+    (found,) = routes(SITE, f"{R}.a.service=o", other=[f"{S}.o.loadbalancer.server.port=9"])
+    assert [(each.service, each.port) for each in found.backends] == [("other", 9)]
+
+
+def test_the_only_exposed_port_is_the_default():
+    text = (
+        f"services: {{web: {{image: a, expose: [81], labels: ['{SITE}'], x-fairway: {{http: {{from_labels: true}}}}}}}}"
+    )
+    assert parse(text, "compose.yaml", Path("/shop"), {}).spec.services["web"].http.port == 81
+
+
+@pytest.mark.parametrize(
+    ("pattern", "hosts"),
+    [
+        ("{any:.+}", []),
+        ("{name:[a-z]{1,9}}.a.test", ["*.a.test"]),
+        (r"^(www\.)?(a|b)\.test$$", ["www.a.test", "www.b.test", "a.test", "b.test"]),
+        (r"^(.+\.)?a\.test$$", ["*.a.test", "a.test"]),
+    ],
+)
+def test_host_regexp_gives_names_and_wildcards(pattern, hosts):
+    assert sorted(host for each in routes(f"{R}.a.rule=HostRegexp(`{pattern}`)") for host in each.hosts) == sorted(
+        hosts
+    )
+
+
+def test_a_wildcard_that_grew_does_not_hide_a_guard():
+    assert taken(routes(SITE, USES, LAN, f"{R}.b.rule=HostRegexp(`^[0-9]+[.]?x\\.test$$`)"), "/").allow_from
+
+
+def test_a_path_after_not_stays_closed_or_behind_its_guard():
+    guarded = f"{R}.b.rule=Host(`a.test`) && PathPrefix(`/admin`)", f"{R}.b.middlewares=m", LAN
+    found = routes(f"{SITE} && !(PathPrefix(`/admin`) || PathPrefix(`/metrics`))", *guarded)
+    assert all(taken(found, path).allow_from for path in ("/admin", "/admin/x", "/admin.php"))
+    assert [taken(found, path).respond.status for path in ("/", "/metrics", "/metrics.txt")] == [0, 404, 404]
+
+
+HTTPS = (f"{R}.b.rule=Host(`a.test`)", f"{R}.b.tls.certresolver=letsencrypt")
+ALWAYS = (f"{M}.m.redirectregex.regex=^http://(.*)", f"{M}.m.redirectregex.replacement=https://$$1")
+
+
+@pytest.mark.parametrize(
+    ("labels", "words"),
+    [
+        ([SITE], "without HTTPS, for a.test; for HTTPS, set x-fairway.http.from_labels.tls"),
+        ([f"{R}.a.rule=Path(`/`)"], "without HTTPS, for any host name"),
+        ([SITE, USES, f"{M}.m.redirectscheme.scheme=https"], "without HTTPS, for a.test"),
+        ([SITE, *HTTPS], "over plain HTTP too, for a.test"),
+        (["caddy=http://a.test", CADDY[1]], "without HTTPS, for a.test"),
+        ([SITE, USES, *ALWAYS, *HTTPS], ""),
+        (HTTPS, ""),
+    ],
+)
+def test_plain_http_gets_a_warning(labels, words):
+    assert [words in each for each in project(*labels).warnings] == [True] * bool(words)
+
+
+@pytest.mark.parametrize("label", [SITE, "traefik.tcp.routers.a.rule=x", "traefik.frontend.rule=x", CADDY[0]])
+def test_routers_that_nobody_reads_get_a_warning(label):
+    (warning,) = project(label, http="port: 80").warnings
+    assert warning.startswith("compose.yaml:7: ") and "web lacks x-fairway.http.from_labels" in warning
+    assert not project(label, http="port: 80, from_labels: false").warnings
+    assert not project(label, "traefik.enable=false", http="port: 80").warnings
 
 
 ROUTE = "kind: HTTPRoute\nmetadata: {name: a}\nspec:\n  hostnames: [a.test]\n  rules:\n  - backendRefs: [{name: web}]\n"

@@ -1,0 +1,43 @@
+"""Warns where labels lead to plain HTTP: the old proxy often had TLS, or a redirect to it, on a whole entry point."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from cli.compose.routes.arranging import Rule
+from cli.compose.routes.source import Source
+from proto.http_pb2 import Route
+from spec.http.patterns import redirect_of
+from spec.http.service import ANY_HOST
+
+
+def warn_of_plain_http(placed: Sequence[Rule], labels: Collection[Source]) -> None:
+    """`labels`: the rules that are meant."""
+    secured = {each.host for each in placed if each.tls}
+    found: dict[tuple[Source, bool], dict[str, None]] = {}
+    for rule in placed:
+        if rule.at not in labels or (rule.tls and not rule.keys["allow_http"]):
+            continue
+        if not _serves_nothing(rule) or rule.host not in {*secured, ANY_HOST}:
+            name = "any host name" if rule.host == ANY_HOST else rule.host
+            found.setdefault((rule.at, rule.host in secured), {})[name] = None
+    for (at, has_https), hosts in found.items():
+        if has_https:
+            at.warn(f"is served over plain HTTP too, for {', '.join(hosts)}; without a rule for HTTP, that redirects")
+        else:
+            at.warn(
+                f"is served over plain HTTP, without HTTPS, for {', '.join(hosts)}; "
+                "for HTTPS, set x-fairway.http.from_labels.tls and use no entry point for HTTP"
+            )
+
+
+def _serves_nothing(rule: Rule) -> bool:
+    keys = rule.effect[2]
+    if keys.keys() & {"redirect", "respond"}:
+        return True
+    start = f"http://{rule.host.replace('*', 'any')}{(rule.match.exact_path or rule.match.path).rstrip('/')}"
+    try:
+        route = Route(redirects=keys.get("redirects"))
+        return all(redirect_of(route, start + each) for each in ("/", "/a", "/a/b.c?d=e"))
+    except (ValueError, TypeError):  # the check of the route says what is wrong
+        return False

@@ -1,0 +1,101 @@
+"""Where a Traefik router takes requests, and where it sends them: entry points, TLS and load balancers. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from cli.compose.routes.arranging import Keys
+from cli.compose.routes.source import Labels, Source, listed
+from cli.compose.tree import Node
+from spec.http.fields import PORT
+from spec.http.routes import LETS_ENCRYPT
+from spec.kinds import one_of
+
+_SCHEMES = {"web": "http", "http": "http", "websecure": "https", "websecured": "https", "https": "https"}
+_BALANCER_WITHOUT_EFFECT = {
+    "healthcheck": "a task gets requests while the healthcheck of its service passes",
+    "responseforwarding": "the proxy passes on responses as they come",
+    "serverstransport": "Fairway does not read Traefik's files; see from_labels.backend_tls",
+    r"sticky\.cookie\.(secure|httponly|samesite|maxage)": "the cookie is HttpOnly, and ends with the browser's session",
+}
+
+
+def local(name: str) -> str:
+    return re.sub("@(docker|swarm)$", "", name.lower())
+
+
+def entry_schemes(points: Source, options: Source) -> set[str]:
+    """Raises Refused for an entry point that may be open to a private network only."""
+    own = {key.lower(): options["entrypoints"][key] for key in options.node.entries("entrypoints")}
+    found = set()
+    for name in listed(points):
+        given = own.get(name.lower())
+        if not (scheme := given.word("http", "https") if given else _SCHEMES.get(re.sub("[-_]", "", name.lower()))):
+            raise points.refusal(
+                f"names {name}, which may be private, while routes are public on ports 80 and 443; "
+                f"if that is right, set from_labels.entrypoints.{name} to http or https"
+            )
+        found.add(scheme)
+    return found
+
+
+def schemes(router: Labels, options: Source) -> list[Node | None]:
+    """`tls` of a route for HTTPS, None for HTTP."""
+    points, resolver = entry_schemes(router.take("entrypoints"), options), router.take("tls.certresolver")
+    tls = options["tls"].whole()
+    secure = {each == "https" for each in points} or {tls is not None}
+    domains = router.pass_over({r"tls\.domains\[\d+\]": "each host name gets a certificate of its own"})
+    if (named := router.take("tls.options")).text("default").partition("@")[0] != "default":
+        raise named.refusal("has no equivalent in Fairway's routes, and may require certificates of clients")
+    if router.take("tls").flag() or resolver or domains or named:
+        secure = {True}
+    if True in secure and tls is None:
+        if not resolver:
+            raise router.at.refusal("needs a certificate: set from_labels.tls to an issuer or a secret")
+        if resolver.text() != LETS_ENCRYPT:
+            resolver.warn(f"is taken as the issuer {LETS_ENCRYPT}; from_labels.tls chooses another")
+        tls = Node(LETS_ENCRYPT, resolver.node.place)
+    return [tls if each else None for each in sorted(secure)]
+
+
+def balancer(service: str, labels: Labels, options: Source, http: Keys) -> Keys:
+    """The keys of the routes that lead to it. `http` gets what holds for the whole Compose service."""
+    keys: Keys = {}
+    own = labels.below("loadbalancer")
+    with labels.strictly(), own.strictly():
+        if label := own.take("server.port"):
+            keys["port"] = label.parsed(PORT)
+            http.setdefault("port", label.node)
+        if not (label := own.take("passhostheader")).flag("true"):
+            label.warn(f"is false, so the service gets {service} as the host name, not the address of its task")
+            keys["rewrite"] = {"host": service}
+        own.take("strategy").word("wrr")
+        asked = [own.take("sticky").flag(), own.take("sticky.cookie").flag()]
+        asked.append(any(key.startswith("sticky.cookie.") for key in own.left))
+        cookie = own.take("sticky.cookie.name").text("sticky" if any(asked) else "") or None
+        own.pass_over(_BALANCER_WITHOUT_EFFECT)
+        if http.setdefault("sticky_cookie", cookie) != cookie:
+            labels.at.refusal("needs another sticky_cookie than the service's other ports, which all share one")
+        scheme = (label := own.take("server.scheme")).word("http", "h2c", "https")
+        if http.setdefault("protocol", "http" if scheme == "https" else scheme) != scheme:
+            keys["protocol"] = scheme
+        if scheme == "https":
+            keys["backend_tls"] = options["backend_tls"].whole() or {"verify": False}
+            if not options["backend_tls"]:
+                label.warn(
+                    "is https, and any certificate of the service is accepted; from_labels.backend_tls checks it"
+                )
+    return keys
+
+
+def chosen(router: Labels, own: Mapping[str, Keys], others: Mapping[str, Keys]) -> Keys:
+    """Of the load balancers of its Compose service, or of those that others define."""
+    if not (label := router.take("service")):
+        if len(own) > 1:
+            raise router.at.refusal(f"needs a label that names its service: {one_of(list(own))}")
+        return dict(next(iter(own.values()), {}))
+    known = {"noop@internal": {"respond": 404}, **others, **own}
+    if (name := local(label.text())) not in known:
+        raise label.refusal(f"names {name}, which the labels of this service do not define")
+    return dict(known[name])

@@ -1,0 +1,65 @@
+"""The routers in `traefik.tcp.*` labels as TCP routes. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+
+from cli.compose.routes.arranging import Keys, route_name
+from cli.compose.routes.source import Labels, Source, listed, node_of
+from cli.compose.routes.traefik_services import chosen, entry_schemes, local, schemes
+from cli.compose.tree import Node
+from spec.http.fields import PORT
+
+_HOST_SNI = r"\s*HostSNI\(\s*`[\w.-]+`(?:\s*,\s*`[\w.-]+`)*\s*\)\s*"
+_PUBLISH = "TCP routes take TLS on port 443 by host name; for other connections, publish a port"
+
+
+def tcp_routes(labels: Labels, options: Source) -> Iterator[Node]:
+    """`labels`: those below `traefik.tcp` of one service."""
+    with labels.strictly():
+        services = {name: _service(each) for name, each in labels.below("services").groups().items()}
+        middlewares = labels.below("middlewares").groups()
+        for name, router in labels.below("routers").groups().items():
+            with router.strictly():
+                yield _route(name, router, options, chosen(router, services, {}), middlewares)
+
+
+def _service(labels: Labels) -> Keys:
+    keys: Keys = {}
+    with labels.strictly():
+        keys["port"] = labels.need("loadbalancer.server.port").parsed(PORT)
+        version = labels.take("loadbalancer.proxyprotocol.version")
+        keys["tcp"] = {"proxy_protocol": version.word("1", "2") if version else None}
+    return keys
+
+
+def _route(name: str, router: Labels, options: Source, keys: Keys, middlewares: Mapping[str, Labels]) -> Node:
+    rule = router.need("rule")
+    if not re.fullmatch(rf"{_HOST_SNI}(?:\|\|{_HOST_SNI})*", rule.text()):
+        raise rule.refusal(f"must be HostSNI with host names: {_PUBLISH}")
+    if "respond" in keys:
+        raise rule.refusal("needs a service")
+    passes = router.take("tls.passthrough").flag()
+    if passes:
+        router.take("tls").flag()
+        router.pass_over({r"tls\.(certresolver|domains\[\d+\])": "the service ends TLS"})
+        secure = "https" in (entry_schemes(router.take("entrypoints"), options) or {"https"})
+    else:
+        secure = any(key.startswith("tls") for key in router.left)
+        keys["tls"] = schemes(router, options)[-1]
+    if not secure or not (passes or keys["tls"]):
+        raise rule.refusal(f"needs tls and an entry point for HTTPS: {_PUBLISH}")
+    if names := router.take("middlewares"):
+        keys["allow_from"] = _allowed(names, middlewares)
+    keys["tcp"] = {**keys.get("tcp", {}), "tls": "passthrough" if passes else "terminate"}
+    hosts = re.findall("`([^`]*)`", rule.text())
+    return node_of({"name": route_name(f"tcp-{name}"), "hosts": hosts, **keys}, rule.node.place)
+
+
+def _allowed(names: Source, middlewares: Mapping[str, Labels]) -> list[str]:
+    found = middlewares.get(local(names.text().strip()))
+    known = ({"ipallowlist.sourcerange"}, {"ipwhitelist.sourcerange"})
+    if found is None or found.left.keys() not in known or not listed(found.at):
+        raise names.refusal("must name one ipallowlist that the labels of this service define")
+    return listed(found.at)
