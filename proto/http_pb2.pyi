@@ -981,8 +981,11 @@ class Mesh(_message.Message):
     ALLOW_FIELD_NUMBER: _builtins.int
     RESTRICTED_FIELD_NUMBER: _builtins.int
     CALLS_FIELD_NUMBER: _builtins.int
+    TRANSPARENT_FIELD_NUMBER: _builtins.int
     restricted: _builtins.bool
     """`allow` was given: without rules, nobody may call"""
+    transparent: _builtins.bool
+    """its connections are carried whole, not as requests"""
     @_builtins.property
     def allow(self) -> _containers.RepeatedCompositeFieldContainer[Global___MeshRule]: ...
     @_builtins.property
@@ -995,10 +998,11 @@ class Mesh(_message.Message):
         allow: _abc.Iterable[Global___MeshRule] | None = ...,
         restricted: _builtins.bool = ...,
         calls: Global___Route | None = ...,
+        transparent: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "calls", b"calls", "restricted", b"restricted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "calls", b"calls", "restricted", b"restricted", "transparent", b"transparent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

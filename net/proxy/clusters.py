@@ -100,6 +100,16 @@ def addressed_task(parts: Parts, target: Frontend, caller: Frontend) -> str:
     return name
 
 
+def tunnelling(parts: Parts, cluster: str) -> str:
+    """The same tasks, by HTTP/2, in which either end of a tunnel can close alone. Tunnels share no connection, so a
+    stalled one holds up no other."""
+    name, alone = f"{cluster}/tunnel", {"http2_protocol_options": {"max_concurrent_streams": 1}}
+    made = parts.clusters[cluster]
+    options = made["typed_extension_protocol_options"][f"envoy.{_OPTIONS}"] | {"explicit_http_config": alone}
+    parts.clusters[name] = made | {"name": name, "typed_extension_protocol_options": {f"envoy.{_OPTIONS}": options}}
+    return name
+
+
 def local_task(parts: Parts, target: Frontend) -> str:
     """For calls that another proxy has sent to a task of this host."""
     name = f"mesh>{full_name(target)}"

@@ -19,6 +19,7 @@ from net.proxy.model import INGRESS, mesh_port, spiffe_id
 from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import Json, answer, extension, header_is, with_headers
 from net.proxy.table import MESH_LABEL, Entry
+from net.proxy.tunnels import ENDS_TUNNEL, outgoing_tunnels
 from proto.http_pb2 import MeshRule
 from proto.objects_pb2 import Frontend
 from spec.http.paths import LEAVING
@@ -47,7 +48,9 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
     if not local:
         return [], []
     addresses = parts.both_families(parts.desired.tunnel_address)
-    listeners = [listener(OUT, addresses, MESH_OUT_PORT, [_chain(parts, OUT)], listener_filters=[_ORIGINAL], **_PROBED)]
+    tunnels, choice = outgoing_tunnels(parts, local, members)
+    more: Json = {"default_filter_chain": _chain(parts, OUT), "listener_filters": [_ORIGINAL], **choice, **_PROBED}
+    listeners = [listener(OUT, addresses, MESH_OUT_PORT, tunnels, **more)]
     outgoing = [host for target in members if mesh_port(target) for host in _outgoing(parts, local, target)]
     tables = [_table(OUT, outgoing)]
     chain = _chain(parts, IN, forward_client_cert_details="SANITIZE_SET", set_current_client_cert_details={"uri": True})
@@ -115,7 +118,11 @@ def _incoming(parts: Parts, members: Sequence[Frontend], target: Frontend) -> Js
     # The caller's proxy has the timeouts.
     forward = {"cluster": local_task(parts, target), "timeout": "0s", "idle_timeout": "0s"}
     route = {"match": routes.EVERY_PATH, "route": forward, **per_route([allowing(policies)])}
-    return {"domains": parts.desired.members[target.service_id], "routes": [route]}
+    tunnel = route | {"match": {"connect_matcher": {}}, "route": forward | ENDS_TUNNEL}
+    return {
+        "domains": parts.desired.members[target.service_id],
+        "routes": [route, tunnel] if mesh.transparent else [route],
+    }
 
 
 def _is_named(rule: MeshRule, caller: Frontend, target: Frontend) -> bool:

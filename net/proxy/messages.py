@@ -19,7 +19,10 @@ _CASE = extension("http.header_formatters.preserve_case.v3.PreserveCaseFormatter
 _HTTP1 = {"header_key_format": {"stateful_formatter": _CASE}, "enable_trailers": True}
 # A slow client makes Envoy hold one stream's window. That of the connection is wide, since all clients share it.
 _WINDOWS = {"initial_stream_window_size": 1 << 20, "initial_connection_window_size": 1 << 30}
-TO_SERVERS: Json = {"http_protocol_options": _HTTP1, "http2_protocol_options": _WINDOWS}
+TO_SERVERS: Json = {
+    "http_protocol_options": _HTTP1 | {"allow_chunked_length": True},
+    "http2_protocol_options": _WINDOWS,
+}
 # After these, further requests would pass unseen. Clients only offer them, and go on without.
 _MORE_HTTP = [{"prefix": each, "ignore_case": True} for each in ("TLS/", "HTTP/", "h2")]
 # Envoy upgrades only to protocols that it has a name for, so all have this one until their filters are chosen.

@@ -35,6 +35,7 @@ _RULE = Checked(
 )
 MESH = Table(
     Field("allow", "allow", Parts(_RULE, count_max=64, short="from"), "Allowed calls; default: all of members"),
+    Field("transparent", "transparent", Flag(), "Carry connections to the service without reading them"),
     *(Field(each.key, f"calls.{each.target}", each.kind) for each in CALLS),
 )
 
@@ -52,6 +53,8 @@ class _Mesh(Part):
     def check(self, value: Any, at: At) -> None:
         if {field.name for field, _ in value.calls.ListFields()} - {each.target for each in CALLS}:
             at.refuse("has settings that only routes can have")
+        if value.transparent and (value.calls.ListFields() or any(each.methods or each.paths for each in value.allow)):
+            at["transparent"].refuse("cannot be combined with keys for requests, such as timeout, methods or paths")
         super().check(value, at)
 
 

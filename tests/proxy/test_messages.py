@@ -172,6 +172,12 @@ def test_a_reader_that_pauses_gets_the_end(lone):
         assert len(exchange(connection, b"")["padding"]) == size
 
 
+def test_an_answer_may_have_both_chunks_and_a_length(way, lone):
+    text = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 9\r\n\r\n2\r\nab\r\n0\r\n\r\n"
+    with lone.backend(answering(text), OWN_PORT):
+        assert exchange(way(OWN_PORT)(), request("GET /")).body == b"ab"
+
+
 def test_a_broken_answer_ends_the_connection(way, lone):
     with lone.backend(answering(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nabc"), OWN_PORT):
         answer = exchange(way(OWN_PORT)(), request("GET /"))

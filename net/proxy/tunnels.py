@@ -1,0 +1,67 @@
+"""Calls to a transparent member of the mesh: each connection passes whole, in a CONNECT between the proxies. Pure.
+
+Which chain a connection takes is kept apart from the chains, so that tasks can come and go without closing any.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+
+from net.proxy.clusters import ADDRESS, addressed_task, cluster_of, tunnelling
+from net.proxy.parts import Lacking, Parts
+from net.proxy.syntax import Json, extension, typed
+from net.proxy.tcp import CONNECT_ATTEMPTS_MAX
+from proto.objects_pb2 import Frontend
+
+ENDS_TUNNEL = {"upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config": {}}]}  # of the callee's route
+
+
+def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[Frontend]) -> tuple[list[Json], Json]:
+    """Filter chains, and the fields of their listener that choose among them."""
+    chains: list[Json] = []
+    chosen: dict[str, dict[str, Json]] = {}  # by the address that is called, and that of the caller
+    for target in (each for each in members if each.http.mesh.transparent):
+        for caller in (each for each in local if parts.desired.reaches(each, target)):
+            sources = parts.both_families(*parts.desired.members[caller.service_id])
+            with contextlib.suppress(Lacking):
+                for address, chain in _chains(parts, target, caller).items():
+                    chains.append(chain)
+                    name = {"@type": "type.googleapis.com/google.protobuf.StringValue", "value": chain["name"]}
+                    taken = {key: {"action": {"name": "chain", "typed_config": name}} for key in sources}
+                    for each in parts.both_families(address):
+                        chosen.setdefault(each, {}).update(taken)
+    by_target = {address: {"matcher": _by("SourceIPInput", taken)} for address, taken in chosen.items() if taken}
+    return (chains, {"filter_chain_matcher": _by("DestinationIPInput", by_target)}) if by_target else ([], {})
+
+
+def _chains(parts: Parts, target: Frontend, caller: Frontend) -> dict[str, Json]:
+    """By the address that is called."""
+    any_task, one_task = (
+        tunnelling(parts, each)
+        for each in (cluster_of(parts, target, 0, caller), addressed_task(parts, target, caller))
+    )
+    found = {target.vip: _chain(any_task, any_task)} if target.vip else {}
+    for each in parts.desired.endpoints.get(target.service_id, ()):
+        task = {"filter_metadata": {"envoy.lb": {ADDRESS: each.address}}}
+        found[each.address] = _chain(f"{one_task}/{each.address}", one_task, metadata_match=task)
+    return found
+
+
+def _chain(name: str, cluster: str, **more: object) -> Json:
+    proxy = extension(
+        "filters.network.tcp_proxy.v3.TcpProxy",
+        stat_prefix="tunnel",
+        cluster=cluster,
+        tunneling_config={"hostname": "task:1"},  # the other proxy goes by the address of the connection
+        idle_timeout="0s",
+        max_connect_attempts=CONNECT_ATTEMPTS_MAX,
+        hash_policy=[{"source_ip": {}}],
+        **more,
+    )
+    return {"name": name, "filters": [proxy]}
+
+
+def _by(kind: str, cases: Json) -> Json:
+    source = {"name": kind, "typed_config": typed(f"extensions.matching.common_inputs.network.v3.{kind}")}
+    return {"matcher_tree": {"input": source, "exact_match_map": {"map": cases}}}
