@@ -91,6 +91,14 @@ async def _stay_with_http1(*_: object) -> None:
     """hypercorn has no setting against upgrades to HTTP/2, and a malformed one hangs its connection."""
 
 
+class _Connection(TCPServer):
+    """Ends when the client has closed its side. hypercorn would keep the socket for the rest of KEEP_ALIVE_S."""
+
+    async def _read_data(self) -> None:
+        await super()._read_data()
+        await self.context.terminated.set()
+
+
 async def serve(site: Site, files: Files, listener: socket.socket, tls: ssl.SSLContext | None = None) -> None:
     """Until cancelled. Takes the socket over."""
     H11Protocol._check_protocol = _stay_with_http1  # type: ignore[assignment,method-assign]
@@ -101,7 +109,7 @@ async def serve(site: Site, files: Files, listener: socket.socket, tls: ssl.SSLC
     config.h11_max_incomplete_size = HEADER_BYTES_MAX
     config.websocket_max_message_size = websocket.MESSAGE_BYTES_MAX
     config.websocket_ping_interval = PING_INTERVAL_S
-    app, context = ASGIWrapper(cast("Any", Gateway(site, files))), WorkerContext(None)
+    app = ASGIWrapper(cast("Any", Gateway(site, files)))
     connections = trio.CapacityLimiter(CONNECTIONS_MAX)
 
     async def connected(plain: trio.SocketStream) -> None:
@@ -111,7 +119,7 @@ async def serve(site: Site, files: Files, listener: socket.socket, tls: ssl.SSLC
         stream: Any = trio.SSLStream(plain, tls, server_side=True, https_compatible=True) if tls else plain
         try:
             async with connections:
-                await TCPServer(app, config, context, ConnectionState({}), stream).run()
+                await _Connection(app, config, WorkerContext(None), ConnectionState({}), stream).run()
         except* Exception:
             logger.debug("a connection has failed", exc_info=True)
 
