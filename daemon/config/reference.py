@@ -20,6 +20,7 @@ _SECTIONS = (
     "containerd",
     "network",
     "proxy",
+    "metrics",
     "storage images logs",
     "resources",
     "garbage",
