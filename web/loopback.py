@@ -12,7 +12,9 @@ import sys
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.parse import urlencode
 
+from proto.rules.metadata import ALL_TENANTS
 from web import pages
 from web.failure import invalid
 from web.request import Request
@@ -36,11 +38,18 @@ class _Link:
 
 class LoopbackSite(Site):
     def __init__(
-        self, port: int, context: str, upstream: Callable[[], Upstream], with_token: Callable[[str], Connection]
+        self,
+        port: int,
+        context: str,
+        upstream: Callable[[], Upstream],
+        with_token: Callable[[str], Connection],
+        tenant: str = "",
     ) -> None:
+        """`tenant`: the one that links open with."""
         super().__init__(Sessions(SESSION_S_MAX, SESSION_S_MAX), with_token)
         self.cookie_name = f"fairway-{port}"
         self._port, self._context, self._upstream = port, context, upstream
+        self._first_view = f"/?{urlencode({'tenant': tenant})}" if tenant not in ("", ALL_TENANTS) else "/"
         self._links: dict[str, _Link] = {}
 
     def new_link(self, user_ids: Collection[int] = ()) -> str:
@@ -61,7 +70,7 @@ class LoopbackSite(Site):
     async def sign_in(self, request: Request) -> bool:
         if request.method != "GET" or request.path not in (_LINK, pages.SIGN_IN):
             return False
-        code, then = request.query.get("code", ""), pages.next_path(request.query.get("next", ""))
+        code, then = request.query.get("code", ""), pages.next_path(request.query.get("next", self._first_view))
         link = self._links.get(code)
         if request.path == pages.SIGN_IN:
             await pages.show(request, pages.link_needed())

@@ -8,6 +8,7 @@ import json
 import os
 import struct
 import threading
+from http.client import HTTPConnection
 from socket import SHUT_WR, create_connection
 
 import grpc
@@ -18,6 +19,7 @@ from websockets.sync.client import connect
 from proto import control_pb2 as control
 from proto.host_pb2 import ExecInput, ExecOutput, LogChunk
 from proto.rules.metadata import MISSING_RIGHT, REFUSAL_CODE, REVOKED, TENANT, TOO_FAST
+from proto.tenants_api_pb2 import CheckTenantsReply
 from tests.cli.control_server import stream_of
 from tests.gateway.conftest import API, browser, running_ui
 from web.files import FOLDER
@@ -287,6 +289,23 @@ def test_a_broken_request_ends_only_its_own_connection(server, ui, page, sent):
         while connection.recv(4096):
             pass
     assert page.post(f"{API}GetCaller", json={}).status_code == 200
+
+
+def test_an_idle_connection_ends_when_the_client_closes_its_side(page):
+    with contextlib.closing(HTTPConnection("127.0.0.1", page.base_url.port, timeout=30)) as connection:
+        connection.request("GET", "/")
+        assert connection.getresponse().read()
+        connection.sock.shutdown(SHUT_WR)
+        assert connection.sock.recv(1) == b""
+
+
+def test_the_link_opens_the_tenant_that_was_asked_for(server):
+    server.on("CheckTenants", CheckTenantsReply())
+    with (
+        running_ui("--tenant", "red", FAIRWAY_SOCKET=str(server.socket)) as ui,
+        contextlib.closing(browser(ui.origin)) as page,
+    ):
+        assert page.get(ui.first_link).headers["location"].startswith("/?tenant=red#key=")
 
 
 def test_files_are_served_with_their_policies(page):

@@ -43,7 +43,8 @@ def serve(options: argparse.Namespace) -> int:
             own: Cluster = unused.pop() if unused else cluster.successor(failed=False)
             return Upstream(ClusterConnection(own), cluster.tenant)
 
-        site = LoopbackSite(listener.getsockname()[1], cluster.target.context, upstream, partial(with_token, voters))
+        port = listener.getsockname()[1]
+        site = LoopbackSite(port, cluster.target.context, upstream, partial(with_token, voters), cluster.tenant)
         trio.run(_serve, site, listener, caller, not options.no_browser)
     return EXIT_OK
 

@@ -10,7 +10,9 @@ export function useTenant(): string {
 /** `home`: the list to go to when the choice changes. */
 export function TenantChoice({ home }: { home: string }) {
   const tenant = useTenant();
-  const { data } = useQuery((signal) => control.listTenants({}, { signal }), [], { kinds: ["tenant"] });
+  const { data } = useQuery((signal) => control.listTenants({ withoutUsage: true }, { signal }), [], {
+    kinds: ["tenant"],
+  });
   const names = new Set(data?.tenants.map((view) => view.tenant?.meta?.name ?? ""));
   if (names.size < 2 && tenant === ALL_TENANTS) return null;
   if (tenant !== ALL_TENANTS) names.add(tenant);
