@@ -61,10 +61,19 @@ volumes:
   files: {driver: image, x-fairway: {size: 300m, filesystem: btrfs}}
   cache: {driver: memory, driver_opts: {size: 8m}}
 """
+MESHED = """
+name: shop
+services:
+  front:
+    image: static-web:1
+    init: true
+    deploy: {mode: global}
+    x-fairway: {http: {port: 8000, mesh: true, routes: [{path: /}]}}
+"""
 TABLES = ("apps", "services", "volumes", "networks", "task_files", "tenants", "leases")
 TABLES_SINCE_0_3 = ("certificates", "maintenances", "schedules", "webhooks")
 FIRST_VERSIONS = ["0.1.0", pytest.param("0.2.0", marks=pytest.mark.release)]
-VERSIONS_SINCE_0_3 = ["0.3.0", pytest.param("0.4.0", marks=pytest.mark.release)]
+VERSIONS_SINCE_0_3 = ("0.3.0", "0.4.0", "0.5.0")
 LAST_WITHOUT_ACCOUNTS = "0.4.0"
 NEED_LEVEL_6 = (
     "auth token create ci --role viewer",
@@ -75,6 +84,10 @@ NEED_LEVEL_6 = (
     "tenant create shop",
     "rm site --tenant shop",
 )
+
+
+def since_0_3(by_default: str) -> list[object]:
+    return [pytest.param(each, marks=() if each == by_default else pytest.mark.release) for each in VERSIONS_SINCE_0_3]
 
 
 @pytest.fixture
@@ -186,7 +199,7 @@ def test_state_and_client_of_a_release_work_after_an_upgrade(one_host: Released)
     check_upgrade_keeps_state(one_host, TABLES)
 
 
-@pytest.mark.parametrize("version", VERSIONS_SINCE_0_3)
+@pytest.mark.parametrize("version", since_0_3(by_default="0.3.0"))
 def test_volume_drivers_routes_and_maintenance_of_a_release_work_after_an_upgrade(
     one_host: Released, version: str
 ) -> None:
@@ -274,7 +287,7 @@ def test_hosts_of_a_release_and_of_this_version_work_together_whoever_leads(thre
     check_mixed_hosts(three_hosts)
 
 
-@pytest.mark.parametrize("version", VERSIONS_SINCE_0_3)
+@pytest.mark.parametrize("version", since_0_3(by_default="0.5.0"))
 def test_a_volume_with_a_copy_keeps_its_task_and_data_through_a_rolling_upgrade(
     three_hosts: Released, version: str
 ) -> None:
@@ -298,3 +311,32 @@ def test_a_volume_with_a_copy_keeps_its_task_and_data_through_a_rolling_upgrade(
     cluster.wait(lambda: cluster.ready("db/s", 1, "host-1"), "it runs again")
     assert cluster.home("db/data") == copy
     assert cluster.sh("db", "cat /data/file").split() == ["old", "new"]
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("version", ["0.5.0"])
+def test_a_route_into_the_mesh_fails_no_request_in_an_upgrade_and_metrics_begin(three_hosts: Released) -> None:
+    cluster = three_hosts
+    deploy_by_old_client(cluster, MESHED)
+    url, client = f"http://{cluster.lab.address('host-2')}/", cluster.lab.client()
+    curl = ["curl", "-sSf", "--noproxy", "*"]
+    cluster.wait(lambda: bool(cluster.lab.run_in(client, [*curl, *[url] * 9, "--fail-early"])), "the route is served")
+    running = cluster.running()
+    with steady_load(cluster, url, rate=50) as finish:
+        cluster.upgrade_all()
+        (authority := cluster.folder / "ca.pem").write_text(cluster.fairway("metrics", "--print", "ca").stdout)
+        token = cluster.fairway("auth", "token", "create", "scraper", "--role", "viewer", "-q").stdout.strip()
+        for host in cluster.lab.hosts():
+            scrape = [
+                *curl,
+                "--cacert",
+                str(authority),
+                "--oauth2-bearer",
+                token,
+                "https://metrics.fairway:7446/metrics",
+            ]
+            scrape += ["--connect-to", f"::{cluster.lab.address(host)}:"]
+            cluster.wait(lambda s=scrape: "fairway_task_cpu" in cluster.lab.run_in(client, s).stdout, "it has metrics")
+        result = finish()
+    assert result["failed"] == 0, result["reasons"]
+    assert cluster.running() == running
