@@ -6,18 +6,20 @@ import json
 
 import pytest
 
-from daemon import webhooks
 from daemon.audit.calls import RECORD_BYTES_MAX
 from daemon.audit.describing import describe_objects, describe_request
 from daemon.audit.folding import REFUSALS_MAX, REPEATS_MAX, Folding
 from daemon.audit.index import Entry
 from daemon.audit.masking import safe_command, safe_text
 from daemon.audit.retention_plan import to_delete
+from daemon.webhooks.formats import Envelope, request_for
+from daemon.webhooks.message import Message
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.audit_pb2 import AuditRecord
 from proto.rules.callers import Scope
+from proto.webhooks_pb2 import Webhook
 from spec.audit import record_line
 
 
@@ -89,7 +91,7 @@ def test_a_callers_text_stays_text() -> None:
     text = "x\n2026-01-01 user/bob allowed \x1b[2J\x1b[31m\u202e <!channel> @all [a](b)"
     record = AuditRecord(actor="user/eve", action="exec", target=text, command=[text], details={"path": text})
     assert record_line(record).isprintable()
-    body = json.loads(webhooks.content("c", [], 1, [record]))
+    body = json.loads(request_for(Message(records=[record]), Envelope(Webhook(), "", "c", 1)).body)
     assert not any(markup in body["text"] for markup in ("\n", "\x1b", "<", "@all", "]("))
     assert body["audit"][0]["command"] == [text]
 

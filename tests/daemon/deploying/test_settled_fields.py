@@ -26,6 +26,7 @@ WITHOUT_A_ROW = {
         for probe in ("start", "live", "ready")
         for end in ("min", "max")
     ),
+    *("services.alerts.rules.memory_percent", "services.alerts.rules.memory_bytes"),  # the row `memory` sets either
     *("networks.external", "networks.ipv6_disabled", "networks.ipv6_wanted_line"),
     *("volumes.external", "volumes.seeded", "volumes.storage.driver", "volumes.storage.parameters"),
 }

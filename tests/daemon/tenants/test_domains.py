@@ -47,7 +47,9 @@ def virtual_hosts(model):
     """Host name -> names of its routes, in Envoy."""
     (table,) = plan(proxy_of(model), ProxySettings(Path("/nowhere"), Path("/nowhere"), 65_534)).tables
     return {
-        name: [route.get("name", "to HTTPS") for route in each["routes"]]
+        name: [
+            "to HTTPS" if route.get("redirect", {}).get("https_redirect") else route["name"] for route in each["routes"]
+        ]
         for each in table["virtual_hosts"]
         for name in each["domains"]
     }

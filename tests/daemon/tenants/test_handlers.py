@@ -28,8 +28,22 @@ EXCEPTIONS = {
     "cluster.py": "remove_node is shared with a host that leaves; it commits with the Call as its author",
     "maintenance.py": "for admins of the cluster, whose view is the whole store",
     "rotation.py": "the same",
+    "alerts.py": "runs the leader's own plan at once; nothing of the request goes into it",
+    "history.py": "words a refusal",
+    "summaries.py": "admits the caller to the audit log by the rule of ListAudit",
+    "views.py": "reads the keys of an index; the tasks come from the view",
+    "webhooks.py": "narrows the visible webhooks for a limited caller",
 }
-ALLOWED = {"cluster.py": {"leading.writer"}, "maintenance.py": {"whole"}, "rotation.py": {"whole"}}
+ALLOWED = {
+    "cluster.py": {"leading.writer"},
+    "maintenance.py": {"whole"},
+    "rotation.py": {"whole"},
+    "alerts.py": {"call.leading().writer"},
+    "history.py": {"call.access.rights"},
+    "summaries.py": {"call.access_now().rights"},
+    "views.py": {"whole"},
+    "webhooks.py": {"call.access.rights", "call.access.rights.is_admin"},
+}
 
 
 def ways_past(path: Path) -> set[str]:
