@@ -104,9 +104,9 @@ def destinations(rule: UrlPattern) -> Destinations:
 def _is_in_path(pattern: str, group: int) -> bool:
     """Whether the group begins behind the slash that ends the host name."""
     slashes = 2 if sees_path_only(pattern) else 0
-    for token in re.findall(r"\\.|\[\^?\]?(?:\\.|[^\]])*\]|\(\?(?!P?<)|.", pattern):
-        slashes += token in ("/", r"\/")
-        group -= token == "("
+    for piece in re.findall(r"\\.|\[\^?\]?(?:\\.|[^\]])*\]|\(\?(?!P?<)|.", pattern):
+        slashes += piece in ("/", r"\/")
+        group -= piece == "("
         if not group:
             return slashes > 2 or sees_path_only(pattern)
     return False

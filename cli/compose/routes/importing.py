@@ -67,7 +67,8 @@ def with_routes(read: Model) -> Model:
     if secrets:  # their content stays out of the tree, as that of a variable does
         defined = {name: node_of({"environment": name}, each.place) for name, each in secrets.items()}
         tree = tree.with_entries({"secrets": Node(tree.entries("secrets") | defined, tree.place)})
-    values = {**read.values, **{("secrets", name): each.value for name, each in secrets.items()}}
+    values = dict(read.values)
+    values.update((("secrets", name), each.value) for name, each in secrets.items())
     return replace(read, tree=tree, values=values, warnings=read.findings.warnings)
 
 

@@ -37,7 +37,8 @@ def hosts_of(given: str) -> list[tuple[str, str]]:
 
 
 def _alternatives(pattern: str) -> list[str]:
-    found, left = [], [pattern]
+    found: list[str] = []
+    left = [pattern]
     while left:
         if len(found) + len(left) > NAMES_MAX:
             raise ValueError(f"has a HostRegexp with more than {NAMES_MAX} alternatives")
