@@ -31,19 +31,47 @@ _ABOUT_THE_REQUEST = {
     # As nginx tells it. Services that know both believe these first.
     "x-real-ip": syntax.CLIENT_ADDRESS,
     "x-original-method": "%REQ(:method)%",
+    "x-original-uri": "%REQ(:path)%",
     "x-original-url": "%REQ(x-forwarded-proto)%://%REQ(:authority)%%REQ(:path)%",
 }
-# Envoy's filter asks with the method of the request, takes only 200 for a yes, and only the last of a repeated header.
-_ASK_WITH_GET = 'function envoy_on_request(it) it:headers():replace(":method", "GET") end\n'
+# Envoy reports its own failure to a gRPC request with status 200, which its filter takes for a yes. So the question
+# has no Content-Type until it is on its way, and never that of gRPC.
+_CONTENT_TYPE = "x-fairway-content-type"
+# The filter asks with the method of the request, takes only 200 for a yes, and only the last of a repeated header.
+_ASK_WITH_GET = 'headers:replace(":method", "GET")'
+_QUESTION = """\
+function envoy_on_request(it)
+  local headers = it:headers()
+  local kind = headers:get("{name}") or ""
+  headers:remove("{name}")
+  if kind ~= "" and not kind:lower():find("^application/grpc") then headers:replace("content-type", kind) end
+  {more}
+end
+"""
 _ANY_2XX = """\
 function envoy_on_response(it)
   local headers, repeated = it:headers(), {}
   if headers:get(":status"):sub(1, 1) ~= "2" then return end
+  if (headers:get("grpc-status") or "0") ~= "0" then return headers:replace(":status", "503") end
   headers:replace(":status", "200")
   for name in pairs(headers) do
     if name ~= "set-cookie" and headers:getNumValues(name) > 1 then repeated[name] = headers:get(name) end
   end
   for name, joined in pairs(repeated) do headers:replace(name, joined) end
+end
+"""
+# Of any other, such as "a.test:1@b.test", the login service may read another name than the routes did.
+_HOST = r"(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]*)?"
+# Envoy knows one spelling, and finds it anywhere in the header. A service must not read a token that it passed over.
+_ONE_BEARER = """\
+function envoy_on_request(it)
+  local value = it:headers():get("authorization") or ""
+  local lower = value:lower()
+  if lower:find("^bearer +[%w._=-]+$") then
+    it:headers():replace("authorization", "Bearer " .. value:match("%S+$"))
+  elseif lower:find("bearer%s") then
+    it:headers():remove("authorization")
+  end
 end
 """
 # Nobody has its private key: it is a digest.
@@ -60,6 +88,7 @@ def authentication(parts: Parts, entry: Entry) -> Iterator[Json]:
     if route.HasField("jwt_auth"):
         yield from _jwt(parts, entry.service.tenant, route.jwt_auth)
     if route.HasField("external_auth"):
+        yield _plain_hosts_only()
         yield _external(parts, entry.service, route.external_auth)
 
 
@@ -67,7 +96,14 @@ def _without(names: Sequence[str]) -> Json:
     steps = [
         {"remove_on_match": {"key_matcher": _name(each)}} if header_prefix(each) else {"remove": each} for each in names
     ]
-    return http_filter("header_mutation.v3.HeaderMutation", mutations={"request_mutations": steps})
+    both = {"request_mutations": steps, "request_trailers_mutations": steps}
+    return http_filter("header_mutation.v3.HeaderMutation", mutations=both)
+
+
+def _plain_hosts_only() -> Json:
+    host = {"header": {"name": ":authority", "string_match": syntax.pattern(_HOST)}}
+    policy = {"permissions": [host], "principals": [{"any": True}]}
+    return http_filter("rbac.v3.RBAC", rules={"policies": {"host": policy}})
 
 
 def _name(name: str) -> Json:
@@ -131,7 +167,7 @@ def _checker(parts: Parts, name: str) -> str:
 
 def _external(parts: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
     cluster = _for_questions(parts, cluster_of(parts, parts.sibling(service, auth.service), auth.port), auth.method)
-    asked = syntax.asking(cluster, AUTH_MS_MAX, _ABOUT_THE_REQUEST)
+    asked = syntax.asking(cluster, AUTH_MS_MAX, _ABOUT_THE_REQUEST | {_CONTENT_TYPE: "%REQ(content-type)%"})
     passed = some(
         allowed_upstream_headers=_names(auth.headers), allowed_client_headers_on_success=_names(["set-cookie"])
     )
@@ -139,7 +175,7 @@ def _external(parts: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
         "ext_authz.v3.ExtAuthz",
         http_service=asked | some(path_override=auth.path, authorization_response=passed),
         allowed_headers={"patterns": [syntax.pattern(".+")]},
-        disallowed_headers=_names(["connection", "upgrade", "expect", "transfer-encoding"]),
+        disallowed_headers=_names(["connection", "upgrade", "expect", "transfer-encoding", "content-type"]),
         status_on_error={"code": 503},
     )
 
@@ -147,7 +183,8 @@ def _external(parts: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
 def _for_questions(parts: Parts, cluster: str, method: str) -> str:
     """A copy of the cluster, since routes to the same service must get its answers unchanged."""
     name, plain = f"{cluster}/auth{method}", parts.clusters[cluster]
-    script = http_filter("lua.v3.Lua", default_source_code={"inline_string": (method and _ASK_WITH_GET) + _ANY_2XX})
+    question = _QUESTION.format(name=_CONTENT_TYPE, more=method and _ASK_WITH_GET)
+    script = http_filter("lua.v3.Lua", default_source_code={"inline_string": question + _ANY_2XX})
     filters = [script, http_filter("upstream_codec.v3.UpstreamCodec")]
     options = plain["typed_extension_protocol_options"][f"envoy.{_OPTIONS}"] | {"http_filters": filters}
     parts.clusters[name] = plain | {"name": name, "typed_extension_protocol_options": {f"envoy.{_OPTIONS}": options}}
@@ -166,4 +203,5 @@ def _jwt(parts: Parts, tenant: str, auth: http.JwtAuth) -> Iterator[Json]:
         claim_to_headers=[{"header_name": name, "claim_name": claim} for name, claim in sorted(auth.claims.items())],
     )
     rule = {"match": {"prefix": ""}, "requires": {"provider_name": "route"}}
+    yield syntax.script("bearer", _ONE_BEARER)
     yield http_filter("jwt_authn.v3.JwtAuthentication", providers={"route": provider}, rules=[rule])

@@ -35,6 +35,8 @@ def drop_lookalikes(route: Route, vouched: Iterable[str]) -> Json:
     """A filter in place of DROP_UNDERSCORES. It removes what a server could take for a header that the proxy sets,
     removes or counts by. A name may end in *."""
     names = {"x-forwarded-*", "x-real-ip", *vouched, route.rate_limit.by.partition(":")[2]}
+    if route.HasField("external_auth"):
+        names.add("x-original-*")
     for changes in (route.request_headers, *(each.request_headers for each in route.backends)):
         names.update(changes.set, changes.remove)
     found = []

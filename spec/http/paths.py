@@ -58,7 +58,7 @@ def normal_path(path: str) -> str:
 
 def normalized(routes: Sequence[Route]) -> list[Spelling]:
     """Of all routes of a host name."""
-    found = [*_jumps(routes), *_misspellings(routes)]
+    found = [*_jumps(routes), *_misspellings(routes), *_climbs_past_logins(routes)]
     open_site = _takes_every_path(routes) and not any(map(_may_refuse, routes))
     for route in routes:
         near = f"{_loosely(_stem(route))}.*"
@@ -74,10 +74,10 @@ def normalized(routes: Sequence[Route]) -> list[Spelling]:
 def refused(routes: Sequence[Route]) -> list[Spelling]:
     """After they were normalized."""
     if len(routes) < 2 or not any(map(_guards, routes)):
-        return [] if _takes_every_path(routes) else list(_jumps(routes))
+        return [*(() if _takes_every_path(routes) else _jumps(routes)), *_climbs_past_logins(routes)]
     patterns = (each for each in routes if each.path_pattern)
     found = [Spelling((_ambiguous_for(each), f"{_loosely(_stem(each))}.*")) for each in patterns]
-    return list(dict.fromkeys([*_jumps(routes), *_misspellings(routes), *found]))
+    return list(dict.fromkeys([*_jumps(routes), *_misspellings(routes), *_climbs_past_logins(routes), *found]))
 
 
 def decided_as(routes: Sequence[Route], path: str) -> str | None:
@@ -126,6 +126,13 @@ def _jumps(routes: Sequence[Route]) -> Iterator[Spelling]:
     elif firsts:
         named = "|".join(map(_letters, firsts))
         yield Spelling((f"{_JUMPING}|{_UNPRINTABLE}", f"[^?]*(?:{named}|[^!-~]).*"))
+
+
+def _climbs_past_logins(routes: Sequence[Route]) -> Iterator[Spelling]:
+    """A login service may let everybody into /free, and take /free/..%2Fadmin for a path below it."""
+    asking = (each for each in routes if each.external_auth.service and each.pass_path != Route.PASS_PATH_AS_SENT)
+    for stem in sorted(set(map(_stem, asking))):
+        yield Spelling((_CLIMBING, f"{_loosely(stem)}.*"))
 
 
 def _rewrites_path(route: Route) -> bool:

@@ -114,3 +114,16 @@ def test_a_failure_is_named_and_quotes_no_answer(fetch):
         with pytest.raises(Refused, match=said) as refused:
             attempt()
         assert "private" not in refused.value.message
+
+
+def test_the_service_gets_no_bearer_token_that_was_not_checked(lone):
+    lone.serve({"auth": {"jwt": "keys"}}, secrets={"keys": json.dumps({"keys": [RSA.as_dict(private=False)]})})
+    good, forged = jwt.encode({"alg": "RS256"}, {}, RSA), jwt.encode({"alg": "ES256"}, {}, EC)
+    for scheme in ("Bearer ", "bearer ", "BEARER  "):
+        assert lone.get("/", headers={"Authorization": scheme + good})["headers"]["authorization"] == f"Bearer {good}"
+    for value in (f"bearer {forged}", f"Bearer\t{forged}", f"Bearer {good} {forged}", f"a {forged} Bearer {good}"):
+        for path in ("/", f"/?access_token={good}"):
+            reply = lone.get(path, headers={"Authorization": value})
+            assert reply.status == 401 or "authorization" not in reply["headers"], value
+    reply = lone.get(f"/?access_token={good}", headers={"Authorization": "Basic bearerA="})
+    assert reply["headers"]["authorization"] == "Basic bearerA="
