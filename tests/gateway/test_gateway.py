@@ -302,7 +302,7 @@ def test_an_idle_connection_ends_when_the_client_closes_its_side(page):
 def test_the_link_opens_the_tenant_that_was_asked_for(server):
     server.on("CheckTenants", CheckTenantsReply())
     with (
-        running_ui("--tenant", "red", FAIRWAY_SOCKET=str(server.socket)) as ui,
+        running_ui("--no-browser", "--tenant", "red", FAIRWAY_SOCKET=str(server.socket)) as ui,
         contextlib.closing(browser(ui.origin)) as page,
     ):
         assert page.get(ui.first_link).headers["location"].startswith("/?tenant=red#key=")
