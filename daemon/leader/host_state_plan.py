@@ -59,6 +59,13 @@ class HostStates:
         state.put.extend(self._own.get(node_id, {}).values())
         return state
 
+    def has_withdrawn_task(self, node_id: str) -> bool:
+        """Whether a task that has started on the host is without a ready endpoint."""
+        tasks = (item.task for item in self._own.get(node_id, {}).values())
+        started = (task for task in tasks if task.status.state >= objects.TASK_STATE_RUNNING)
+        endpoints = (self._common.get(f"endpoint/{task.meta.id}") for task in started)
+        return any(item is None or not item.endpoint.ready for item in endpoints)
+
     def advance(self, batch: ChangeBatch) -> Deltas:
         """Takes a batch in; only what differs from what hosts know already. The store must stand at the
         batch's revision or beyond: derived items are made of what it holds now."""

@@ -22,6 +22,7 @@ from daemon.leader.host_state_plan import HostStates
 from daemon.leader.liveness_plan import host_is_up
 from daemon.leader.load_weights import Loads
 from daemon.leader.report_plan import plan_some
+from daemon.leader.revisions import Revisions
 from daemon.leader.writer import Writer
 from daemon.rpc import pulses
 from daemon.rpc.errors import removal
@@ -35,7 +36,6 @@ from spec.alerts import SYMPTOMS_MAX
 logger = logging.getLogger(__name__)
 
 BATCH_WAIT_S = 0.004
-REVISION_KEPT_S = 0.5
 REPORTS_WAITING_MAX = 4_096
 CHANGES_AT_ONCE_MAX = 1_024
 CHANGES_PENDING_MAX = 256  # of one session, before it gets the complete state instead
@@ -84,7 +84,10 @@ class Sessions:
         self.symptoms: dict[str, list[Symptom]] = {}  # by node id, of the hosts that have told this leader
         self.too_old: dict[str, str] = {}  # node id -> why its build is kept out, in words
         self._over = False
-        self._all_stand_at = (float("-inf"), 0)  # when `cluster_network_revision` was last worked out, and to what
+        self._behind = Revisions()  # of hosts that are up, and have not applied all that there is for them
+        self._waiting: set[str] = set()  # hosts with a task that may wait for its withdrawal
+        for node in writer.store.table(objects.Node):
+            self._note_progress(node.meta.id)
         self._reports_in, self._reports_out = trio.open_memory_channel[Reported](REPORTS_WAITING_MAX)
 
     @property
@@ -116,6 +119,7 @@ class Sessions:
             session.pending.append(self._states.complete(node_id))
             session.notify()
             self._sessions[node_id] = session
+            self._note_progress(node_id)
             try:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._send_instructions, session, send)
@@ -124,6 +128,7 @@ class Sessions:
             finally:
                 if self._sessions.get(node_id) is session:
                     del self._sessions[node_id]
+                    self._note_progress(node_id)
 
     def answer_pulse(self, data: bytes) -> bytes | None:
         """None, and it counts for nothing, unless host and leader have each taken in all that the other has sent."""
@@ -139,10 +144,8 @@ class Sessions:
         ):
             return None
         session.pulse_number = pulse.number
-        now_s = self.last_heard_s[session.node_id] = self._clock()
-        if now_s - self._all_stand_at[0] > REVISION_KEPT_S:  # it takes a walk through all hosts
-            self.cluster_network_revision()
-        answer = pulses.Answer(pulse.number, self._all_stand_at[1], self._now_unix_ms())
+        self.last_heard_s[session.node_id] = self._clock()
+        answer = pulses.Answer(pulse.number, self.cluster_network_revision(), self._now_unix_ms())
         return pulses.write_answer(session.pulse_key, answer)
 
     def require_member(self, node_id: str) -> None:
@@ -167,9 +170,13 @@ class Sessions:
 
     def cluster_network_revision(self) -> int:
         """The revision at which the balancers of every host that is up stand at least."""
-        up = (node.meta.id for node in self._store.table(objects.Node) if host_is_up(node))
-        self._all_stand_at = self._clock(), min((self._network_revision(node_id) for node_id in up), default=0)
-        return self._all_stand_at[1]
+        return self._behind.lowest(self._states.revision)
+
+    def _note_progress(self, node_id: str) -> None:
+        node, session = self._store.get(objects.Node, node_id), self._sessions.get(node_id)
+        reported = self._network_revisions.get(node_id, 0)
+        behind = session is None or bool(session.pending) or reported < session.sent_revision
+        self._behind.put(node_id, reported if behind and node is not None and host_is_up(node) else None)
 
     def network_revisions(self) -> dict[str, int]:
         """Where each host in session stands, by node id."""
@@ -194,8 +201,9 @@ class Sessions:
             if report.network_revision != self._network_revisions.get(session.node_id):
                 before = self.cluster_network_revision()
                 self._network_revisions[session.node_id] = report.network_revision
+                self._note_progress(session.node_id)
                 if self.cluster_network_revision() != before:
-                    self._notify_all()
+                    self._notify_waiting()
             if _says_something(report):
                 await self._reports_in.send(Reported(session, report))
             else:
@@ -213,9 +221,12 @@ class Sessions:
             raise Refused(problem, Kind.NOT_POSSIBLE)
         self.too_old.pop(node_id, None)
 
-    def _notify_all(self) -> None:
-        for session in self._sessions.values():
-            session.notify()
+    def _notify_waiting(self) -> None:
+        """The others hear of it with their next heartbeat."""
+        for node_id in list(self._waiting):
+            session = self._sessions.get(node_id)
+            if session is not None:
+                session.notify()
 
     async def _send_instructions(self, session: Session, send: Send) -> None:
         while True:
@@ -228,7 +239,12 @@ class Sessions:
                 instruction.state.CopyFrom(pending[0] if len(pending) == 1 else merge(pending))
                 session.sent_revision = max(session.sent_revision, instruction.state.revision)
             # After that: what this host is only now sent it does not stand at.
+            self._note_progress(session.node_id)
             instruction.cluster_network_revision = self.cluster_network_revision()
+            if instruction.cluster_network_revision >= session.sent_revision:
+                self._waiting.discard(session.node_id)
+            elif pending and self._states.has_withdrawn_task(session.node_id):
+                self._waiting.add(session.node_id)
             instruction.leader_unix_ms = self._now_unix_ms()
             if not session.instruction_count:
                 instruction.pulse_key = session.pulse_key
@@ -244,7 +260,12 @@ class Sessions:
             for session in self._sessions.values():
                 session.pending = [self._states.complete(session.node_id)]
                 session.notify()
+            for node_id in {*self._network_revisions, *(node.meta.id for node in self._store.table(objects.Node))}:
+                self._note_progress(node_id)
         else:
+            for change in batch.changes:
+                if change.table == "nodes":
+                    self._note_progress(change.id)
             deltas = self._states.advance(batch)
             for session in list(self._sessions.values()):
                 self._add(session, deltas.common)
@@ -257,6 +278,8 @@ class Sessions:
         if not state.put and not state.removed_keys:
             return
         session.pending.append(state)
+        if len(session.pending) == 1:
+            self._note_progress(session.node_id)
         if len(session.pending) > CHANGES_PENDING_MAX:
             session.pending = [self._states.complete(session.node_id)]
         session.notify()

@@ -26,6 +26,7 @@ class Told:
     reports: trio.MemorySendChannel[HostReport]
     instructions: list[HostInstruction] = field(default_factory=list)
     changed: trio.Event = field(default_factory=trio.Event)
+    revision: int = 0
 
     async def take(self, instruction: HostInstruction) -> None:
         self.instructions.append(instruction)
@@ -33,6 +34,7 @@ class Told:
         self.changed = trio.Event()
 
     async def stands_at(self, revision: int) -> None:
+        self.revision = revision
         await self.reports.send(HostReport(network_revision=revision))
 
     async def told_state(self, revision: int) -> HostInstruction:
@@ -44,7 +46,9 @@ class Told:
             await self.changed.wait()
 
     async def told_all_stand_at(self, revision: int) -> None:
+        """At the latest in the answer to a heartbeat."""
         while all(each.cluster_network_revision < revision for each in self.instructions):
+            await self.stands_at(self.revision)
             await self.changed.wait()
 
 
