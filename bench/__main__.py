@@ -30,6 +30,7 @@ from bench import (
 from bench.ingress import measure as ingress
 from bench.observe import measure as observe
 from bench.raft import measure as raft
+from bench.scale import measure as scale
 from bench.table import Report
 from bench.volume import measure as volume
 from lab.layout import LabError
@@ -69,9 +70,16 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "volume": ("starts with volumes; fio in a task beside the bare file system", volume.measure),
     "tenants": ("a deploy while another tenant floods the API, beside the same deploy alone", tenants.measure),
     "observe": (f"monitoring beside its peers; parts: {', '.join(observe.PARTS)}", observe.measure),
+    "scale": ("the leader's CPU for each kind of change, with 50, 250 and 1,000 simulated hosts", scale.measure),
     "idle": ("memory and CPU of fairwayd, idle and with 50 tasks, beside dockerd", idle.measure),
 }
 SIDES = ("fairway", "swarm", "containerd", "runc", "etcd", "dnsmasq", "unbound", "haproxy", "nginx", "caddy", "envoy")
+
+
+def _hosts(text: str) -> int:
+    if not text.isdigit() or not 2 <= int(text) <= scale.HOSTS_MAX:
+        raise argparse.ArgumentTypeError(f"give a number from 2 to {scale.HOSTS_MAX}")
+    return int(text)
 
 
 def main() -> int:
@@ -84,7 +92,13 @@ def main() -> int:
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the result there")
     parser.add_argument("--bar", action="store_true", help="exit with 1 where a bar is missed")
     parser.add_argument("--only", choices=SIDES, action="append", help="measure these sides only; may be repeated")
+    of_scale = parser.add_argument_group("scale")
+    of_scale.add_argument("--hosts", type=_hosts, action="append", metavar="N", help="this size; may be repeated")
+    of_scale.add_argument("--row", choices=scale.ROWS, action="append", help="only this row; may be repeated")
+    of_scale.add_argument("--profile", type=Path, metavar="FOLDER", help="write a profile of the leader for each row")
     arguments = parser.parse_args()
+    if (arguments.hosts or arguments.row or arguments.profile) and arguments.name != "scale":
+        parser.error("only scale has --hosts, --row and --profile")
     if arguments.all and (arguments.name or arguments.only):
         parser.error("--all chooses benchmarks and sides by itself: leave out NAME and --only")
     if arguments.part and arguments.name != "observe":
@@ -99,6 +113,8 @@ def main() -> int:
             report = goals.measure()
         elif arguments.part:
             report = observe.PARTS[arguments.part]()
+        elif arguments.name == "scale":
+            report = scale.measure((), arguments.hosts or (), arguments.row or (), arguments.profile)
         else:
             report = BENCHMARKS[arguments.name][1](arguments.only or list(SIDES))
     except LabError as error:

@@ -50,6 +50,17 @@ def cpu_seconds(pids: Sequence[int]) -> float:
     return sum(user_and_kernel_seconds(pids))
 
 
+def exact_cpu_seconds(pid: int) -> float:
+    """As `cpu_seconds`, to the nanosecond: by the process's CPU clock (clock_getcpuclockid(3))."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def peak_mb(pid: int) -> float:
+    """The largest resident size that the process has had."""
+    lines = Path(f"/proc/{pid}/status").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) * 1024 / 1e6
+
+
 def user_and_kernel_seconds(pids: Sequence[int]) -> tuple[float, float]:
     user = kernel = 0
     for pid in pids:

@@ -62,9 +62,13 @@ class Report:
             peer = f"{row.peer_name} {shown(row.peer)}"
             what = f"{row.ratio_name}: {ratio}" if row.ratio_name else ratio
             lines.append([row.what, row.unit, shown(row.fairway), "|", peer, what, row.bar, verdict])
-        widths = [max(len(line[column]) for line in lines) for column in range(len(heading))]
-        table = ["  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)) for line in lines]
-        return "\n".join([self.title, "", *(line.rstrip() for line in table), "", *self.notes])
+        return "\n".join([self.title, "", *aligned(lines), "", *self.notes])
+
+
+def aligned(lines: Sequence[Sequence[str]]) -> list[str]:
+    """The cells of each line, in columns."""
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    return ["  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip() for line in lines]
 
 
 def shown(values: Sequence[float]) -> str:

@@ -1,0 +1,1 @@
+"""The cost of a change for the leader, by the size of the cluster."""

@@ -1,0 +1,172 @@
+"""The cluster under measurement: three real voters and a real worker, all cordoned, and simulated hosts."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import secrets
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import grpc
+
+from bench.fairway_side import IMAGE
+from bench.programs import ROOT, output_of
+from bench.scale.fleet import ADDRESSES
+from lab import formation
+from lab.cluster import Lab
+from lab.host import FAIRWAYD_CONFIG, program_folder, tail
+from lab.images import ARCHITECTURE, base_root
+from lab.layout import LabError
+from lab.oci_archive import ImageSettings, archive
+from proto import control_pb2 as control
+from proto import control_pb2_grpc as control_grpc
+from proto import objects_pb2 as objects
+
+VOTERS = ("host-1", "host-2", "host-3")
+WORKER = "host-4"
+CALL_SECONDS_MAX = 120.0
+WAIT_SECONDS_MAX = 300.0
+POLL_SECONDS = 0.1
+QUIET_SECONDS = 0.5
+HELD_SECONDS_PER_HOST, HELD_SECONDS_MAX = 0.001, 2.0  # by the leader, of a change that is for all hosts
+
+Counters = dict[str, Any]  # of the fleet; one that was never counted is 0
+
+
+class Cluster:
+    def __init__(self, lab: Lab, fleet: subprocess.Popen[str], channels: dict[str, grpc.Channel]) -> None:
+        self.lab = lab
+        self.tasks = 0  # that should be ready
+        self._fleet = fleet
+        self._channels = channels
+        request = control.CreateTokenRequest(role=objects.NODE_ROLE_WORKER)
+        self._token = self.control().CreateToken(request, timeout=CALL_SECONDS_MAX).text
+
+    def leader(self, without: str = "") -> str:
+        """The host that leads, as the first voter says that knows; empty where none does. `without` is not asked."""
+        for voter in VOTERS:
+            with contextlib.suppress(grpc.RpcError):
+                if voter != without and (leader_id := self._status(voter).leader_id):
+                    return self._names[leader_id]
+        return ""
+
+    def _status(self, host: str) -> control.LocalStatusReply:
+        return control_grpc.LocalStub(self._channels[host]).Status(control.LocalStatusRequest(), timeout=5)
+
+    def learn_names(self) -> None:
+        self._names = {self._status(voter).node_id: voter for voter in VOTERS}
+
+    def control(self, host: str = VOTERS[0]) -> control_grpc.ControlStub:
+        return control_grpc.ControlStub(self._channels[host])
+
+    def pid(self, host: str) -> int:
+        """Of its fairwayd; 0 while none runs."""
+        return self.lab.process_ids(host).get("fairwayd", 0)
+
+    def fleet(self, *command: object) -> Counters:
+        assert self._fleet.stdin is not None and self._fleet.stdout is not None
+        self._fleet.stdin.write(json.dumps(command or ["count"]) + "\n")
+        self._fleet.stdin.flush()
+        if not (answer := self._fleet.stdout.readline()):
+            raise LabError("the process of the simulated hosts has ended")
+        return defaultdict(int, json.loads(answer))
+
+    def join(self, count: int) -> None:
+        self.fleet("join", count, self.lab.address(self.leader()), self._token)
+
+    def deploy(self, name: str, replicas: Sequence[int]) -> None:
+        """An app with a service for each of `replicas`."""
+        app = control.AppSpec(name=name, tenant="default")
+        for number, count in enumerate(replicas):
+            spec = app.services[f"service-{number}"]
+            spec.replicas, spec.container.image = count, IMAGE
+            spec.ports.add(protocol="tcp", target=80)
+            spec.networks.append("default")
+        self.control(self.leader()).DeployApp(control.DeployAppRequest(app=app), timeout=CALL_SECONDS_MAX)
+        self.tasks += sum(replicas)
+
+    def remove(self, name: str, replicas: Sequence[int]) -> None:
+        self.control(self.leader()).RemoveApp(control.RemoveAppRequest(app=name), timeout=CALL_SECONDS_MAX)
+        self.tasks -= sum(replicas)
+
+    def settle(self, also: Callable[[Counters], bool] = lambda _: True, wholly: bool = True) -> None:
+        """Until all hosts are in session, all tasks are ready, and no host was told of a change for a moment.
+        `wholly`: for so long that the leader holds none back."""
+        held_s = min(self.fleet()["hosts"] * HELD_SECONDS_PER_HOST, HELD_SECONDS_MAX) + QUIET_SECONDS if wholly else 0
+        self.wait(
+            lambda now: (
+                (now["connected"], now["ready"]) == (now["hosts"], self.tasks)
+                and now["quiet_s"] >= QUIET_SECONDS + held_s
+                and also(now)
+            )
+        )
+
+    def wait(self, condition: Callable[[Counters], bool]) -> None:
+        deadline, tell_at = time.monotonic() + WAIT_SECONDS_MAX, time.monotonic() + 10
+        while not condition(now := self.fleet()):
+            state = f"{now['connected']} of {now['hosts']} hosts in session, {now['ready']} of {self.tasks} tasks ready"
+            if time.monotonic() > deadline:
+                log = tail(self.lab.paths.log(self.leader() or VOTERS[0], "fairwayd"), 5)
+                raise LabError(f"after {WAIT_SECONDS_MAX:.0f} s: {state}. The leader's log ends with:\n{log}")
+            if time.monotonic() > tell_at:
+                print(f"  {state}, {now['sessions']} sessions opened", file=sys.stderr, flush=True)
+                tell_at += 10
+            time.sleep(POLL_SECONDS)
+
+
+@contextlib.contextmanager
+def running_cluster(profiled: bool) -> Iterator[Cluster]:
+    module = "bench.scale.profiled" if profiled else "daemon.main"
+    daemon = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-P", "-m", module, "--config", FAIRWAYD_CONFIG]
+    with contextlib.ExitStack() as stack:
+        lab = stack.enter_context(Lab.make(f"bench-{secrets.token_hex(3)}", len(VOTERS) + 1, daemon_command=daemon))
+        client = lab.client()
+        command = [sys.executable, "-m", "bench.scale.fleet"]
+        fleet = stack.enter_context(
+            lab.popen(client, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT, text=True)
+        )
+        stack.callback(fleet.kill)
+        for host in lab.hosts():
+            lab.run_in(host, ["ip", "route", "add", str(ADDRESSES), "via", lab.address(client)])
+        channels = {host: stack.enter_context(_channel(lab, host)) for host in lab.hosts()}
+        _form(lab)
+        cluster = Cluster(lab, fleet, channels)
+        cluster.learn_names()
+        for host in lab.hosts():
+            cordon = control.UpdateNodeRequest(node=host, availability=objects.AVAILABILITY_CORDONED)
+            if host == WORKER:
+                cordon.set_labels["endpoints"] = "all"
+            cluster.control().UpdateNode(cordon, timeout=CALL_SECONDS_MAX)
+        _load_image(lab)
+        yield cluster
+
+
+def _channel(lab: Lab, host: str) -> grpc.Channel:
+    options = [("grpc.max_reconnect_backoff_ms", 200), ("grpc.max_receive_message_length", -1)]
+    return grpc.insecure_channel(f"unix:{lab.socket(host)}", options)
+
+
+def _form(lab: Lab) -> None:
+    for host in lab.hosts():
+        formation.wait_for_daemon(lab.socket(host), host, lambda: None)
+    first, *others = lab.hosts()
+    _, voter_token, worker_token = formation.initialise(lab.socket(first), lab.name, first, lab.address(first))
+    for host in others:
+        token = voter_token if host in VOTERS else worker_token
+        formation.join(lab.socket(host), host, lab.address(host), lab.address(first), token)
+    formation.wait_until_ready(lab.socket(first), len(lab.hosts()))
+
+
+def _load_image(lab: Lab) -> None:
+    with tempfile.NamedTemporaryFile(prefix="fairway-bench-", suffix=".tar") as file:
+        Path(file.name).write_bytes(archive(ImageSettings(IMAGE, ("sh",), architecture=ARCHITECTURE), base_root()))
+        environment = {**os.environ, "FAIRWAY_SOCKET": str(lab.socket(VOTERS[0]))}
+        output_of([str(program_folder() / "fairway"), "image", "load", file.name], "`fairway image load`", environment)

@@ -1,0 +1,113 @@
+"""Many simulated workers in one process, in the network of a lab's client: `python -m bench.scale.fleet`.
+
+It reads one command a line, as a JSON list, and answers each with its counters:
+
+    ["join", N, VOTER, TOKEN]   N more hosts join, and then open their sessions
+    ["lose", N]                 N hosts lose power        ["crash"]   a running task exits with 1
+    ["count"]                   only the counters
+"""
+
+from __future__ import annotations
+
+import gc
+import ipaddress
+import json
+import os
+import random
+import resource
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from typing import Any
+
+import trio
+
+from bench.scale.datagrams import Datagrams
+from bench.scale.host import Host, Shared, spread_beats
+from lab.layout import SWITCH_ADDRESS
+from proto.process import grpc_trio
+
+ADDRESSES = ipaddress.ip_network("10.98.0.0/16")
+JOINS_AT_ONCE = 8
+
+
+class Fleet:
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+        self._shared = Shared(Datagrams())
+        self._hosts: list[Host] = []  # that have power
+        self._numbered = 0
+        self._random = random.Random(1)
+
+    async def join(self, count: int, voter: str, token: str) -> None:
+        numbers = range(self._numbered + 1, self._numbered + count + 1)
+        self._numbered += count
+        new = [Host(f"simulated-{number}", str(ADDRESSES[number]), self._shared) for number in numbers]
+        waiting = iter(new)
+
+        async def join_in_turn() -> None:
+            for host in waiting:
+                await host.join(voter, token)
+                self._hosts.append(host)
+                self._nursery.start_soon(host.run)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(JOINS_AT_ONCE):
+                nursery.start_soon(join_in_turn)
+
+    async def lose(self, count: int) -> None:
+        lost = self._random.sample(self._hosts, count)
+        _ip([f"route add blackhole {host.address()} table local" for host in lost])
+        for host in lost:
+            host.power.cancel()
+            self._hosts.remove(host)
+
+    async def crash(self) -> None:
+        host = self._random.choice([host for host in self._hosts if host.ready])
+        host.crash(self._random.choice(sorted(host.ready)))
+
+    async def count(self) -> None:
+        pass
+
+    def counters(self) -> dict[str, Any]:
+        leaders = [host.connection.leader for host in self._hosts if host.connection.connected]
+        return {
+            **self._shared.counts,
+            "hosts": len(self._hosts),
+            "connected": len(leaders),
+            "leaders": sorted({leader.address for leader in leaders if leader}),
+            "ready": sum(len(host.ready) for host in self._hosts),
+            "quiet_s": trio.current_time() - self._shared.changed_s,
+            "cpu_s": time.process_time(),
+        }
+
+
+def _ip(lines: Sequence[str]) -> None:
+    subprocess.run(["ip", "-batch", "-"], input="\n".join(lines) + "\n", text=True, check=True, timeout=60)
+
+
+async def _serve() -> None:
+    async with trio.open_nursery() as nursery, trio.lowlevel.FdStream(os.dup(0)) as commands:
+        fleet = Fleet(nursery)
+        async for line in commands:  # the next one is sent only after the answer
+            name, *arguments = json.loads(line)
+            await getattr(fleet, name)(*arguments)
+            print(json.dumps(fleet.counters()), flush=True)
+        os._exit(0)  # thousands of channels take long to close
+
+
+def main() -> None:
+    routes = subprocess.run(["ip", "route"], capture_output=True, text=True, check=True).stdout
+    if f"default via {SWITCH_ADDRESS} " not in routes:
+        sys.exit("simulated hosts run only in the client of a lab: use `./run bench scale`")
+    _ip([f"route replace local {ADDRESSES} dev lo"])
+    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    gc.set_threshold(50_000, 50, 1_000)  # a full collection would stop all hosts at once
+    spread_beats()
+    grpc_trio.run(_serve)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,229 @@
+"""A worker without containers or a network. Its join, session, pulses and reports are the daemon's own code."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import random
+from collections import Counter
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, cast
+
+import grpc
+import trio
+
+from bench.scale.datagrams import Datagrams
+from bench.scale.instructions import read_instruction
+from daemon.agent.reports import Reports
+from daemon.agent.session.connection import Leader, LeaderConnection
+from daemon.agent.session.lines import Line, RemoteLine
+from daemon.assembly.leader_link import SILENCE_HEARTBEATS_MAX
+from daemon.config.sections import Config
+from daemon.host.description import fairway_version
+from daemon.identity import keys, tokens
+from daemon.joining import join_client
+from daemon.rpc.peers import Peers
+from proto import objects_pb2 as objects
+from proto.formats.authorities import bundle_of
+from proto.host_pb2 import HostInstruction, HostReport, HostState, JoinRequest
+from proto.process import beat
+from proto.process.clock import unix_ms
+from proto.process.sockets import Sockets
+from raft.features import FEATURE_LEVEL
+
+START_S = 0.2  # of a container
+CONFIG = Config()
+_PHASE_S = contextvars.ContextVar("phase_s", default=0.0)
+
+
+def spread_beats() -> None:
+    """Gives each host's beat a phase of its own, as the clocks of real hosts have."""
+    due = beat.due
+
+    def shifted(period_s: float) -> float:
+        if period_s <= 0:
+            return due(period_s)
+        at_s = due(period_s) + _PHASE_S.get() % period_s
+        return at_s - period_s if at_s - period_s * 1.1 > trio.current_time() else at_s
+
+    beat.due = shifted
+
+
+@dataclass
+class Shared:
+    """What all hosts of the process have in common."""
+
+    datagrams: Datagrams
+    counts: Counter[str] = field(default_factory=Counter)
+    changed_s: float = 0.0  # when a host was last told of a change, on trio's clock
+
+
+@dataclass
+class _Sender:
+    """In place of the host's ProbeSocket."""
+
+    tell: Any
+
+
+class Host:
+    """The `SessionHost` of a simulated worker."""
+
+    def __init__(self, name: str, address: str, shared: Shared) -> None:
+        self.name, self._address, self._shared = name, address, shared
+        self.power = trio.CancelScope()
+        self.ready: set[str] = set()  # task ids
+        self._reports = Reports()
+        self._statuses: dict[str, objects.TaskStatus] = {}
+        self._stopping: dict[str, int] = {}  # task id -> revision of its withdrawal
+        self._images: set[str] = set()
+        self._description = objects.NodeDescription(
+            hostname=name,
+            operating_system="Debian GNU/Linux 12 (bookworm)",
+            kernel="6.1.0",
+            architecture="amd64",
+            containerd_version="1.6.20",
+            fairway_version=fairway_version(),
+            cpu_millis=8000,
+            memory_bytes=32 << 30,
+            cgroup_version="v2",
+            feature_level=FEATURE_LEVEL,
+            addresses=[address],
+            permissions=objects.HostPermissions(),
+        )
+        self._reports.description(self._description)
+        self._reports.conditions("network", [])
+
+    async def join(self, voter: str, token_text: str) -> None:
+        """Raises Refused."""
+        key, token = keys.new_private_key(), tokens.parse(token_text)
+        request = JoinRequest(
+            token_id=token.token_id,
+            token_secret=token.secret,
+            certificate_request_pem=keys.certificate_request_pem(key),
+            name=self.name,
+            address=self._address,
+            api_port=CONFIG.api.port,
+            raft_port=CONFIG.raft.port,
+            join_port=CONFIG.join.port,
+            description=self._description,
+        )
+        reply, greeting = await join_client.ask(
+            voter, CONFIG.join.port, [token.ca_sha256], request, unix_ms(), Sockets()
+        )
+        pems = bundle_of(greeting), keys.private_key_pem(key), reply.certificate_pem
+        self._peers = Peers(lambda: grpc.ssl_channel_credentials(*pems))
+        voters = [Leader(node.meta.id, node.address, node.api_port) for node in reply.nodes]
+        heartbeat_ms = CONFIG.timing.heartbeat_ms
+        self.connection = LeaderConnection(
+            self,
+            reply.node_id,
+            self._peers,
+            self._open_line,
+            lambda: None,
+            lambda: voters,
+            trio.sleep_forever,
+            heartbeat_ms,
+            SILENCE_HEARTBEATS_MAX * heartbeat_ms,
+        )
+
+    async def run(self) -> None:
+        """Until `power` is cancelled."""
+        _PHASE_S.set(random.uniform(0, 3600))
+        with self.power:
+            await self.connection.run()
+        await self._peers.close()
+
+    def crash(self, task_id: str) -> None:
+        self._set(task_id, objects.TASK_STATE_FAILED)
+
+    def _open_line(self, to: Leader) -> Line:
+        self._shared.counts["sessions"] += 1
+        channel = self._peers.channel(to.node_id, to.address, to.api_port)
+        session = channel.stream_stream("/fairway.v1.Host/Session", self._written, self._read)
+        sender = _Sender(partial(self._shared.datagrams.tell, self._address))
+        return RemoteLine(session(), cast(Any, sender), to.address)
+
+    def _written(self, report: HostReport) -> bytes:
+        self._shared.counts["reports"] += 1
+        return report.SerializeToString()
+
+    def _read(self, data: bytes) -> HostInstruction:
+        self._shared.counts["instructions"] += 1
+        self._shared.counts["bytes"] += len(data)
+        return read_instruction(data)
+
+    # ---- SessionHost ---------------------------------------------------------------------------------
+
+    def first_report(self) -> HostReport:
+        return self._reports.first(self._address)
+
+    def address(self) -> str:
+        return self._address
+
+    def next_report(self) -> HostReport:
+        return self._reports.next()
+
+    async def wait_report(self) -> None:
+        await self._reports.wait()
+
+    async def instructed(self, instruction: HostInstruction) -> None:
+        if instruction.HasField("state"):
+            self._apply(instruction.state)
+        for task_id, revision in list(self._stopping.items()):
+            if revision <= instruction.cluster_network_revision:
+                self._set(task_id, objects.TASK_STATE_EXITED)
+
+    def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:
+        pass
+
+    def removed(self) -> None:
+        self.power.cancel()
+
+    # ---- tasks ---------------------------------------------------------------------------------------
+
+    def _apply(self, state: HostState) -> None:
+        self._shared.changed_s = trio.current_time()
+        self._shared.counts["complete_states"] += state.complete
+        tasks = [item.task for item in state.put if item.HasField("task")]
+        removed = {key.removeprefix("task/") for key in state.removed_keys}
+        if state.complete:
+            removed = self._statuses.keys() - {task.meta.id for task in tasks}
+        for task_id in removed & self._statuses.keys():
+            self._set(task_id, objects.TASK_STATE_EXITED)
+            del self._statuses[task_id]
+            self._reports.forget_task(task_id)
+        for task in tasks:
+            self._follow(task, state.revision)
+        self._images |= {item.image.manifest_digest for item in state.put if item.HasField("image")}
+        self._reports.images(sorted(self._images))
+        self._reports.network(state.revision)
+
+    def _follow(self, task: objects.Task, revision: int) -> None:
+        task_id, wanted = task.meta.id, task.desired == objects.DESIRED_STATE_RUNNING
+        if task_id not in self._statuses:
+            self._statuses[task_id] = objects.TaskStatus()
+            if wanted:
+                self._shared.counts["tasks_started"] += 1
+                self._set(task_id, objects.TASK_STATE_PREPARING)
+                asyncio.get_running_loop().call_later(START_S, self._set, task_id, objects.TASK_STATE_RUNNING)
+            else:
+                self._set(task_id, objects.TASK_STATE_EXITED)
+        elif not wanted and self._statuses[task_id].state < objects.TASK_STATE_STOPPING:
+            self._stopping[task_id] = revision
+            self._set(task_id, objects.TASK_STATE_STOPPING)
+
+    def _set(self, task_id: str, state: objects.TaskState.ValueType) -> None:
+        status = self._statuses.get(task_id)
+        if status is None or state <= status.state:
+            return
+        status.state, status.ready = state, state == objects.TASK_STATE_RUNNING
+        if status.ready:
+            status.started_unix_ms, status.pid = unix_ms(), 4242
+            self.ready.add(task_id)
+        else:
+            self.ready.discard(task_id)
+        if gone := state >= objects.TASK_STATE_EXITED:
+            status.exit_code, status.finished_unix_ms = int(state == objects.TASK_STATE_FAILED), unix_ms()
+            self._stopping.pop(task_id, None)
+        self._reports.task(task_id, status, gone, unix_ms())

@@ -1,0 +1,51 @@
+"""Reads an instruction as a host without a network needs it: of its items, only tasks and images.
+
+Thousands of hosts in one process cannot each decode every node and endpoint. Declared as a single message, the repeated
+field of items is merged by protobuf's parser, so that Python never sees the others.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+
+from proto import objects_pb2 as objects
+from proto.host_pb2 import HostInstruction, HostItem, HostState
+
+_Field = descriptor_pb2.FieldDescriptorProto
+_KEPT = ("task", "image")
+
+
+def _merged_instruction() -> Any:
+    file = descriptor_pb2.FileDescriptorProto(name="merged.proto", syntax="proto3")
+    items = file.message_type.add(name="Items")
+    for each in HostItem.DESCRIPTOR.fields:
+        if each.type in (_Field.TYPE_MESSAGE, _Field.TYPE_STRING):
+            label = _Field.LABEL_REPEATED if each.name in _KEPT else _Field.LABEL_OPTIONAL
+            items.field.add(name=each.name, number=each.number, type=_Field.TYPE_BYTES, label=label)
+    for name, real, field, inner in (
+        ("State", HostState, "put", ".Items"),
+        ("All", HostInstruction, "state", ".State"),
+    ):
+        number = real.DESCRIPTOR.fields_by_name[field].number
+        file.message_type.add(name=name).field.add(name=field, number=number, type=_Field.TYPE_MESSAGE, type_name=inner)
+    pool = descriptor_pool.DescriptorPool()
+    pool.Add(file)
+    return message_factory.GetMessageClass(pool.FindMessageTypeByName("All"))
+
+
+_Merged = _merged_instruction()
+
+
+def read_instruction(data: bytes) -> HostInstruction:
+    merged = _Merged.FromString(data)
+    if not merged.state.HasField("put"):
+        return HostInstruction.FromString(data)
+    tasks = [objects.Task.FromString(each) for each in merged.state.put.task]
+    images = [objects.Image.FromString(each) for each in merged.state.put.image]
+    merged.state.ClearField("put")
+    instruction = HostInstruction.FromString(merged.SerializeToString())
+    instruction.state.put.extend(HostItem(key=f"task/{each.meta.id}", task=each) for each in tasks)
+    instruction.state.put.extend(HostItem(key=f"image/{each.meta.id}", image=each) for each in images)
+    return instruction

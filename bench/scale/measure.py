@@ -1,0 +1,156 @@
+"""`./run bench scale`: the leader's CPU for each kind of change, at several sizes, beside the targets."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from bench.programs import output_of
+from bench.scale.cluster import running_cluster
+from bench.scale.rows import SMALL_APP, TASKS_PER_HOST, Cost, Rows
+from bench.table import Report, Row, aligned
+from lab.layout import LabError
+
+SIZES = (50, 250, 1_000)
+HOSTS_MAX = 50_000
+BASE_SIZE, STARVED_SIZE = 50, 1_000
+TARGET_SIZES = (1_000, 5_000)
+GROWTH_MAX = 2.0
+SERVICE_HOSTS, FEW_SERVICES, MANY_SERVICES = 10, 10, 1_000
+WORKER_HOSTS, WORKER_CHANGE_MS_MAX = 5_000, 10.0
+
+
+@dataclass(frozen=True)
+class Quantity:
+    words: str
+    unit: str
+    targets: tuple[float, float]  # at TARGET_SIZES
+
+
+QUANTITIES = {
+    "restart": Quantity("one task restarts", "s", (0.03, 0.05)),
+    "deploy": Quantity("deploy of 100 tasks", "s", (0.5, 1)),
+    "join": Quantity("a host joins", "s", (0.2, 0.5)),
+    "loss": Quantity("a tenth of the hosts is lost", "s", (5, 30)),
+    "leader": Quantity("change of leader", "s", (10, 45)),
+    "idle": Quantity("idle, a second", "s", (0.05, 0.2)),
+    "memory": Quantity("memory", "MB", (500, 1_500)),
+}
+ROWS = (*QUANTITIES, "starved", "services", "worker")
+_IN_TURN = ("restart", "deploy", "join", "leader", "loss")
+
+
+@dataclass
+class ScaleReport(Report):
+    figures: dict[int, dict[str, float]] = field(default_factory=dict)  # by hosts, then by key of QUANTITIES
+    costs: dict[int, dict[str, Cost]] = field(default_factory=dict)
+    worker: dict[str, float] = field(default_factory=dict)
+
+    def check(self, what: str, unit: str, value: float | None, limit: float) -> None:
+        """`value` None: it could not be measured."""
+        values, met = ([], None) if value is None else ([value], value <= limit)
+        self.rows.append(Row(what, unit, values, "", [], "", None, f"at most {limit:g}", met))
+
+    def to_json(self) -> str:
+        costs = {size: {name: dataclasses.asdict(each) for name, each in of.items()} for size, of in self.costs.items()}
+        more = {"figures": self.figures, "costs": costs, "worker": self.worker}
+        return json.dumps(json.loads(super().to_json()) | more, indent=2) + "\n"
+
+    def text(self) -> str:
+        heading = ["", *(f"{size:,} hosts" for size in self.figures), *(f"target, {size:,}" for size in TARGET_SIZES)]
+        table = [heading]
+        for name, quantity in QUANTITIES.items():
+            cells = [_shown(figures.get(name)) for figures in self.figures.values()]
+            table.append([f"{quantity.words}, {quantity.unit}", *cells, *(f"{each:g}" for each in quantity.targets)])
+        verdicts = {True: "met", False: "MISSED", None: "not measured"}
+        bars = [[row.what, _shown(*row.fairway), row.unit, row.bar, verdicts[row.met]] for row in self.rows]
+        parts = [[self.title], aligned(table) if self.figures else [], aligned(bars), self.notes]
+        return "\n\n".join("\n".join(part) for part in parts if part)
+
+
+def _shown(value: float | None = None) -> str:
+    return "-" if value is None else f"{value:.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def measure(
+    _sides: Sequence[str] = (), sizes: Sequence[int] = (), rows: Sequence[str] = (), profiles: Path | None = None
+) -> Report:
+    """By default all rows at SIZES, and the leader is starved only from STARVED_SIZE on."""
+    report = ScaleReport("scale", f"CPU of the leader of three voters, with {TASKS_PER_HOST} tasks on each host")
+    wanted = set(rows or ROWS)
+    for size in sorted(sizes or SIZES) if wanted - {"services", "worker"} else ():
+        _measure_size(report, size, wanted - ({"starved"} if not rows and size < STARVED_SIZE else set()), profiles)
+    if "services" in wanted:
+        _measure_services(report, profiles)
+    if "worker" in wanted:
+        _measure_worker(report, max(sizes) if sizes and rows else WORKER_HOSTS)
+    report.notes.append("The leader's CPU for a change is without what it takes while idle. Memory is a voter's peak.")
+    if profiles:
+        report.notes.append(f"Profiles are in {profiles}. The profiler makes all figures several times too high.")
+    return report
+
+
+def _measure_size(report: ScaleReport, size: int, wanted: set[str], profiles: Path | None) -> None:
+    costs, figures = report.costs.setdefault(size, {}), report.figures.setdefault(size, {})
+    try:
+        with running_cluster(bool(profiles)) as cluster:
+            rows = Rows(cluster, profiles)
+            costs["fill"], costs["idle"] = rows.fill(size), rows.idle()
+            for name in (*_IN_TURN, "starved"):
+                if name in wanted:
+                    costs[name] = getattr(rows, name)()
+                if name != "starved":
+                    figures["memory"] = max(figures.get("memory", 0), rows.memory_mb())
+    except LabError as error:
+        report.notes.append(f"At {size:,} hosts: {error}")
+        report.check(f"the run at {size:,} hosts", "", None, 0)
+    figures |= {name: cost.leader_s for name, cost in costs.items() if name in QUANTITIES}
+    _check_size(report, size, wanted)
+
+
+def _check_size(report: ScaleReport, size: int, wanted: set[str]) -> None:
+    """A size is held to the targets of the next one that has some."""
+    figures, costs = report.figures[size], report.costs[size]
+    column = int(size > TARGET_SIZES[0])
+    for name, quantity in QUANTITIES.items():
+        if name in wanted and size >= TARGET_SIZES[0]:
+            report.check(
+                f"{quantity.words}, {size:,} hosts", quantity.unit, figures.get(name), quantity.targets[column]
+            )
+    if size == TARGET_SIZES[0] and "restart" in figures and (base := report.figures.get(BASE_SIZE, {}).get("restart")):
+        report.check(f"a restart, {size:,} hosts / {BASE_SIZE}", "", figures["restart"] / base, GROWTH_MAX)
+    for name, words in (("leader", "a change of leader"), ("starved", "a starved leader")):
+        if name in wanted:
+            replaced = costs[name].tasks_started if name in costs else None
+            report.check(f"replaced after {words}, {size:,} hosts", "tasks", replaced, 0)
+    if "starved" in costs:
+        report.notes.append(f"{size:,} hosts were back {costs['starved'].elapsed_s:.0f} s after the starvation ended.")
+
+
+def _measure_services(report: ScaleReport, profiles: Path | None) -> None:
+    """Services of one task, five to an app."""
+    found = []
+    with running_cluster(bool(profiles)) as cluster:
+        rows = Rows(cluster, profiles)
+        cluster.join(SERVICE_HOSTS)
+        for count in (FEW_SERVICES, MANY_SERVICES):
+            rows.add_apps([SMALL_APP] * ((count - cluster.tasks) // len(SMALL_APP)))
+            rows.idle()
+            found.append((rows.restart().leader_s, rows.deploy(SMALL_APP).leader_s))
+    for words, few, many in zip(("a restart", "one more app"), *found, strict=True):
+        report.check(
+            f"{words}, {MANY_SERVICES:,} services / {FEW_SERVICES}", "", many / few if few else None, GROWTH_MAX
+        )
+        report.notes.append(f"{words.capitalize()}: {few:.3f} s with {FEW_SERVICES} services, {many:.3f} s with more.")
+
+
+def _measure_worker(report: ScaleReport, hosts: int) -> None:
+    command = ["unshare", "--net", sys.executable, "-m", "bench.scale.worker", str(hosts)]
+    report.worker = json.loads(output_of(command, "the worker"))
+    what = f"a worker that knows {hosts * TASKS_PER_HOST:,} tasks: an endpoint changes"
+    report.check(what, "ms", report.worker["endpoint_ms"], WORKER_CHANGE_MS_MAX)
+    report.notes.append("That worker: " + ", ".join(f"{name} {value:.3g}" for name, value in report.worker.items()))

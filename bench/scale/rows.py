@@ -1,0 +1,196 @@
+"""What is done to the cluster for each row of the table, and how its cost is taken."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pstats
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from bench.process_cost import exact_cpu_seconds, peak_mb
+from bench.programs import wait
+from bench.scale import profiled
+from bench.scale.cluster import VOTERS, WORKER, Cluster, Counters
+
+TASKS_PER_HOST = 10
+APP = (50, 20, 10, 10, 10)  # replicas of its services
+SMALL_APP = (1, 1, 1, 1, 1)
+APPS_UNDER_WAY_MAX = 5  # while the cluster is filled
+IDLE_SECONDS = 10.0  # the period of the daemon's slowest common beat
+RESTARTS, DEPLOYS, JOINS = 10, 3, 3
+STARVED_SECONDS, STARVED_SHARE, STARVED_PERIOD_SECONDS = 60.0, 0.02, 0.1
+RECOVERED_SECONDS = 15.0  # without a new session: a late verdict on a host would come within this time
+PROFILE_LINES = 35
+
+
+@dataclass
+class Cost:
+    """Of doing something once. CPU seconds are without what the idle process takes in the same time."""
+
+    leader_s: float = 0.0
+    worker_s: float = 0.0
+    fleet_s: float = 0.0  # idle included
+    elapsed_s: float = 0.0
+    instructions: float = 0.0
+    reports: float = 0.0
+    bytes: float = 0.0
+    sessions: float = 0.0
+    tasks_started: float = 0.0
+
+
+class Rows:
+    """`profiles`: the folder for a profile of the leader for each row."""
+
+    def __init__(self, cluster: Cluster, profiles: Path | None) -> None:
+        self._cluster = cluster
+        self._profiles = profiles
+        self._idle = Cost()
+        self._apps = 0
+
+    def fill(self, hosts: int) -> Cost:
+        cluster = self._cluster
+        with self._measured("fill") as cost:
+            cluster.join(hosts)
+            cluster.settle()
+            apps, rest = divmod(hosts * TASKS_PER_HOST, sum(APP))
+            self.add_apps([APP] * apps + [(rest,)] * bool(rest))
+        return cost
+
+    def add_apps(self, apps: list[tuple[int, ...]]) -> None:
+        cluster = self._cluster
+        for replicas in apps:
+            cluster.wait(lambda now: cluster.tasks - now["ready"] < APPS_UNDER_WAY_MAX * sum(APP))
+            self._apps += 1
+            cluster.deploy(f"app-{self._apps}", replicas)
+        cluster.settle()
+
+    def idle(self) -> Cost:
+        """Of a second. The other rows subtract it."""
+        self._idle = Cost()
+        with self._measured("idle", IDLE_SECONDS) as cost:
+            time.sleep(IDLE_SECONDS)
+        self._idle = cost
+        return cost
+
+    def restart(self) -> Cost:
+        with self._measured("restart", RESTARTS) as cost:
+            for _ in range(RESTARTS):
+                self._cluster.fleet("crash")
+                self._cluster.settle(wholly=False)
+            self._cluster.settle()
+        return cost
+
+    def deploy(self, replicas: tuple[int, ...] = APP) -> Cost:
+        names = [f"more-{self._apps}-{number}" for number in range(DEPLOYS)]
+        with self._measured("deploy", DEPLOYS) as cost:
+            for name in names:
+                self._cluster.deploy(name, replicas)
+                self._cluster.settle()
+        for name in names:
+            self._cluster.remove(name, replicas)
+        self._cluster.settle()
+        return cost
+
+    def join(self) -> Cost:
+        with self._measured("join", JOINS) as cost:
+            for _ in range(JOINS):
+                self._cluster.join(1)
+                self._cluster.settle()
+        return cost
+
+    def loss(self) -> Cost:
+        with self._measured("loss") as cost:
+            self._cluster.fleet("lose", max(self._cluster.fleet()["hosts"] // 10, 1))
+            self._cluster.settle()
+        return cost
+
+    def leader(self) -> Cost:
+        """The leader's daemon is killed, and starts again as systemd would have it."""
+        cluster = self._cluster
+        with self._measured("leader") as cost:
+            before = cluster.fleet()
+            cluster.lab.restart_daemon(cluster.leader())
+            cluster.settle(lambda now: now["sessions"] >= before["sessions"] + now["hosts"])
+        self._wait_recovered()
+        cost.tasks_started = cluster.fleet()["tasks_started"] - before["tasks_started"]
+        return cost
+
+    def starved(self) -> Cost:
+        """Of the recovery. Whichever voter leads gets STARVED_SHARE of the time to run."""
+        cluster, before = self._cluster, self._cluster.fleet()
+        end_s, victim = time.monotonic() + STARVED_SECONDS, cluster.leader()
+        while time.monotonic() < end_s:
+            _starve_for_a_second(cluster.pid(victim))
+            victim = cluster.leader(without=victim) or victim
+        with self._measured("starved") as cost:
+            cluster.settle()
+        self._wait_recovered()
+        cost.tasks_started = cluster.fleet()["tasks_started"] - before["tasks_started"]
+        return cost
+
+    def memory_mb(self) -> float:
+        """The most that a voter has held."""
+        return max(peak_mb(self._cluster.pid(voter)) for voter in VOTERS)
+
+    def _wait_recovered(self) -> None:
+        sessions, since_s = -1, 0.0
+
+        def calm(now: Counters) -> bool:
+            nonlocal sessions, since_s
+            if now["sessions"] != sessions:
+                sessions, since_s = now["sessions"], time.monotonic()
+            return time.monotonic() - since_s >= RECOVERED_SECONDS
+
+        self._cluster.settle(calm)
+
+    @contextlib.contextmanager
+    def _measured(self, name: str, times: float = 1) -> Iterator[Cost]:
+        """The leader is the voter that leads at the end."""
+        cluster, cost = self._cluster, Cost()
+        pids = [cluster.pid(host) for host in (*VOTERS, WORKER)]
+        for pid in pids[:-1] if self._profiles else ():
+            os.kill(pid, signal.SIGUSR1)
+        before, began_s = cluster.fleet(), time.monotonic()
+        cpu_before = {pid: exact_cpu_seconds(pid) for pid in pids}
+        yield cost
+        elapsed_s, leader, after = time.monotonic() - began_s, cluster.leader(), cluster.fleet()
+
+        def used_s(host: str, idle_s: float) -> float:
+            pid = cluster.pid(host)
+            return max(exact_cpu_seconds(pid) - cpu_before.get(pid, 0.0) - idle_s * elapsed_s, 0.0) / times
+
+        cost.leader_s, cost.worker_s = used_s(leader, self._idle.leader_s), used_s(WORKER, self._idle.worker_s)
+        cost.fleet_s, cost.elapsed_s = (after["cpu_s"] - before["cpu_s"]) / times, elapsed_s / times
+        for counter in ("instructions", "reports", "bytes", "sessions", "tasks_started"):
+            setattr(cost, counter, (after[counter] - before[counter]) / times)
+        figures = ", ".join(f"{key} {value:,.3f}".removesuffix(".000") for key, value in vars(cost).items())
+        print(f"{after['hosts']} hosts, {name}: {figures}", file=sys.stderr, flush=True)
+        if self._profiles and cluster.pid(leader) in pids:
+            self._keep_profile(leader, self._profiles / f"{name}-{after['hosts']}-hosts-{cluster.tasks}-tasks")
+
+    def _keep_profile(self, leader: str, stem: Path) -> None:
+        file = self._cluster.lab.paths.log(leader, "fairwayd").with_name(profiled.FILE.name)
+        os.kill(self._cluster.pid(leader), signal.SIGUSR2)
+        wait(file.exists, "the leader writes its profile")
+        stem.parent.mkdir(parents=True, exist_ok=True)
+        stem.with_suffix(".prof").write_bytes(file.read_bytes())
+        with stem.with_suffix(".txt").open("w") as text:
+            stats = pstats.Stats(str(file), stream=text)
+            stats.sort_stats("tottime").print_stats(PROFILE_LINES)
+            stats.sort_stats("cumulative").print_stats(r"/(daemon|raft|net|spec)/", 2 * PROFILE_LINES)
+        file.unlink()
+
+
+def _starve_for_a_second(pid: int) -> None:
+    for _ in range(round(1 / STARVED_PERIOD_SECONDS)):
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            time.sleep(STARVED_PERIOD_SECONDS * (1 - STARVED_SHARE))
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        time.sleep(STARVED_PERIOD_SECONDS * STARVED_SHARE)
