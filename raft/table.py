@@ -7,16 +7,21 @@ until somebody walks through it, as the leader's planners do; from then on it ke
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterable, Iterator
+import weakref
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import Any, Generic, TypeVar, cast
 
 from google.protobuf.message import Message
 
+from raft.derived import Changed, Derived, Groups, Matching
 from raft.schema import Key, Kind
 
 M = TypeVar("M", bound=Message)
+D = TypeVar("D", bound=Derived)
 
 PARSED_MAX = 1024  # objects in a table, from which on it packs
+DERIVED_MAX = 64  # of a table; beyond, the oldest is dropped
+CHANGED_BEYOND_SIZE_MAX = 4096  # objects that are noted for a reader, more than the table has
 
 
 class Table(Generic[M]):
@@ -29,6 +34,8 @@ class Table(Generic[M]):
         self._unique: dict[str, dict[Key, str]] = {name: {} for name in kind.unique}
         self._has_packed = False
         self._walked = threading.Event()  # shared with its copies: to pack what another one keeps parsed saves nothing
+        self._followers: list[weakref.ref[Changed[M]]] = []
+        self._derived: dict[Hashable, tuple[Any, Changed[M]]] = {}
 
     def copied(self) -> Table[M]:
         """A table of the same objects, which changes by itself from now on."""
@@ -72,6 +79,61 @@ class Table(Generic[M]):
         holder = self._unique[name].get(key)
         return None if holder is None else self.get(holder)
 
+    def by_id(self) -> dict[str, M]:
+        """All objects; far quicker than a walk."""
+        if self._has_packed:
+            self._unpack()
+        return self._objects.copy()
+
+    def ids_by(self, index: str, key: Key) -> list[str]:
+        """Of the objects that `by` finds."""
+        return list(self._indexes[index].get(key, ()))
+
+    # ---- derived from it (raft/derived.py) ----------------------------------------------------
+    # The function that is passed names what is kept, so it must be the same one each time: no lambda, no partial. It
+    # must depend on nothing but the object.
+
+    def where(self, matches: Callable[[M], object]) -> list[M]:
+        """All objects that match."""
+        return list(self.derived(Matching, matches).found.values())
+
+    def grouped(self, keys_of: Callable[[M], Iterable[Key]], key: Key) -> list[M]:
+        """As `by`, with an index of the caller's own."""
+        return list(map(self._objects.__getitem__, self.derived(Groups, keys_of).ids.get(key, ())))
+
+    def group_keys(self, keys_of: Callable[[M], Iterable[Key]]) -> list[Key]:
+        """Those under which `grouped` finds something."""
+        return list(self.derived(Groups, keys_of).ids)
+
+    def derived(self, make: Callable[..., D], *arguments: Hashable) -> D:
+        """`make(*arguments)`, told of every object as it is now. The first call walks the table."""
+        key = (make, *arguments)
+        known = self._derived.get(key)
+        if known is None or known[1].lost:
+            made = make(*arguments)
+            for identifier, stored in self.by_id().items():
+                made.change(identifier, None, stored)
+            if known is None and len(self._derived) >= DERIVED_MAX:
+                del self._derived[next(iter(self._derived))]
+            self._derived[key] = (made, self.follow())
+            return made
+        kept: D = known[0]
+        if known[1].before:
+            known[1].lost = True  # if it fails halfway
+            for identifier, before in known[1].take().items():
+                kept.change(identifier, before, self._objects.get(identifier))
+            known[1].lost = False
+        return kept
+
+    def follow(self) -> Changed[M]:
+        """Notes what is written from now on, as long as the caller keeps it."""
+        if self._has_packed:
+            self._unpack()
+        self._walked.set()
+        changed = Changed[M]()
+        self._followers.append(weakref.ref(changed))
+        return changed
+
     # ---- only for the store -------------------------------------------------------------------
 
     def holder(self, name: str, key: Key) -> str | None:
@@ -97,7 +159,21 @@ class Table(Generic[M]):
                 self._objects[identifier] = after
             if keyed:
                 self._link(identifier, after)
+        if self._followers:
+            self._note(identifier, before)
         return before
+
+    def _note(self, identifier: str, before: M | None) -> None:
+        noted_max = len(self._objects) + CHANGED_BEYOND_SIZE_MAX
+        for follower in tuple(self._followers):
+            changed = follower()
+            if changed is None:
+                self._followers.remove(follower)
+            elif len(noted := changed.before) < noted_max:
+                noted[identifier] = noted.pop(identifier, before)
+            else:
+                changed.before, changed.lost = {}, True
+                self._followers.remove(follower)
 
     def _unpack(self) -> None:
         self._walked.set()

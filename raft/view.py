@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from raft.schema import Key
+from raft.schema import Key, meta_of
 from raft.store import Store, Table
 
 M = TypeVar("M", bound=Message)
@@ -70,6 +70,21 @@ class _TableView(Table[M]):
 
     def unique(self, name: str, key: Key) -> M | None:
         return self._one(self._table.unique(name, key))
+
+    def by_id(self) -> dict[str, M]:
+        return {meta_of(each).id: each for each in self}
+
+    def ids_by(self, index: str, key: Key) -> list[str]:
+        return [meta_of(each).id for each in self.by(index, key)]
+
+    def where(self, matches: Callable[[M], object]) -> list[M]:
+        return self._shown(self._table.where(matches))
+
+    def grouped(self, keys_of: Callable[[M], Iterable[Key]], key: Key) -> list[M]:
+        return self._shown(self._table.grouped(keys_of, key))
+
+    def group_keys(self, keys_of: Callable[[M], Iterable[Key]]) -> list[Key]:
+        return [key for key in self._table.group_keys(keys_of) if self.grouped(keys_of, key)]
 
     def _one(self, stored: M | None) -> M | None:
         return None if stored is None else self._show(stored)

@@ -50,8 +50,8 @@ def changes_to(*tables: str) -> Callable[[ChangeBatch], bool]:
 
 
 def any_of(kind: type[M], matches: Callable[[M], bool]) -> Callable[[Store], bool]:
-    """For `Loop.needed`."""
-    return lambda store: any(map(matches, store.table(kind)))
+    """For `Loop.needed`; `matches` is as for `Table.where`."""
+    return lambda store: bool(store.table(kind).where(matches))
 
 
 @dataclass(frozen=True)
