@@ -65,6 +65,7 @@ class Host:
     keys: tuple[tuple[int, bytes], ...] = ()  # (epoch, public key) that it receives by
     other_addresses: tuple[str, ...] = ()  # of its interfaces: its packets may come from them
     daemon_ports: tuple[int, ...] = ()  # TCP, at which its fairwayd serves
+    partial: bool = False  # it knows only the endpoints that it needs: an address that it does not know may be a task's
 
 
 @dataclass(frozen=True, slots=True)

@@ -91,6 +91,26 @@ Global___LogStream: _TypeAlias = LogStream  # noqa: Y015
 class HostReport(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class DigestsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     SEQUENCE_FIELD_NUMBER: _builtins.int
     NETWORK_REVISION_FIELD_NUMBER: _builtins.int
     TASKS_FIELD_NUMBER: _builtins.int
@@ -110,6 +130,7 @@ class HostReport(_message.Message):
     VOLUMES_DISCARDED_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     FINDS_FIELD_NUMBER: _builtins.int
+    DIGESTS_FIELD_NUMBER: _builtins.int
     SYMPTOMS_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """counts up within a session, from 1"""
@@ -170,6 +191,10 @@ class HostReport(_message.Message):
         """the same"""
 
     @_builtins.property
+    def digests(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """in the first report: of the parts that the host has, as leaders have told them"""
+
+    @_builtins.property
     def symptoms(self) -> _alerts_pb2.Symptoms:
         """once they are known: in the first report, and when they changed"""
 
@@ -195,11 +220,12 @@ class HostReport(_message.Message):
         volumes_discarded: _abc.Iterable[_builtins.str] | None = ...,
         volumes: _abc.Iterable[_storage_pb2.VolumeReport] | None = ...,
         finds: _abc.Iterable[_storage_pb2.VolumeFind] | None = ...,
+        digests: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         symptoms: _alerts_pb2.Symptoms | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "encryption", b"encryption", "life", b"life", "symptoms", b"symptoms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "encryption", b"encryption", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "finds", b"finds", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "symptoms", b"symptoms", "tasks", b"tasks", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "digests", b"digests", "encryption", b"encryption", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "finds", b"finds", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "symptoms", b"symptoms", "tasks", b"tasks", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -339,15 +365,36 @@ Global___TaskReport: _TypeAlias = TaskReport  # noqa: Y015
 class HostInstruction(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ServiceRevisionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ACKNOWLEDGED_SEQUENCE_FIELD_NUMBER: _builtins.int
     CLUSTER_NETWORK_REVISION_FIELD_NUMBER: _builtins.int
     STATE_FIELD_NUMBER: _builtins.int
     LEADER_UNIX_MS_FIELD_NUMBER: _builtins.int
     PULSE_KEY_FIELD_NUMBER: _builtins.int
+    SERVICE_REVISIONS_FIELD_NUMBER: _builtins.int
     acknowledged_sequence: _builtins.int
     """reports up to this one are durable"""
     cluster_network_revision: _builtins.int
-    """every host that is up stands at least here"""
+    """every host that is up has applied the withdrawals of this host's tasks up to here"""
     leader_unix_ms: _builtins.int
     """the leader's clock as it was sent; 0: an older leader, which does not tell"""
     pulse_key: _builtins.bytes
@@ -355,6 +402,10 @@ class HostInstruction(_message.Message):
     @_builtins.property
     def state(self) -> Global___HostState:
         """absent in a plain heartbeat answer"""
+
+    @_builtins.property
+    def service_revisions(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """by service id: the same as `cluster_network_revision`, where it is higher"""
 
     def __init__(
         self,
@@ -364,35 +415,86 @@ class HostInstruction(_message.Message):
         state: Global___HostState | None = ...,
         leader_unix_ms: _builtins.int = ...,
         pulse_key: _builtins.bytes = ...,
+        service_revisions: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged_sequence", b"acknowledged_sequence", "cluster_network_revision", b"cluster_network_revision", "leader_unix_ms", b"leader_unix_ms", "pulse_key", b"pulse_key", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged_sequence", b"acknowledged_sequence", "cluster_network_revision", b"cluster_network_revision", "leader_unix_ms", b"leader_unix_ms", "pulse_key", b"pulse_key", "service_revisions", b"service_revisions", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___HostInstruction: _TypeAlias = HostInstruction  # noqa: Y015
 
 @_typing.final
+class SerialisedState(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATE_FIELD_NUMBER: _builtins.int
+    state: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        state: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SerialisedState: _TypeAlias = SerialisedState  # noqa: Y015
+
+@_typing.final
 class HostState(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class DigestsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     COMPLETE_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     PUT_FIELD_NUMBER: _builtins.int
     REMOVED_KEYS_FIELD_NUMBER: _builtins.int
     NAMES_LOGS_FIELD_NUMBER: _builtins.int
+    RESUMED_FIELD_NUMBER: _builtins.int
+    DIGESTS_FIELD_NUMBER: _builtins.int
+    UNCONFIRMED_FIELD_NUMBER: _builtins.int
     complete: _builtins.bool
     """true: replaces all that was known; false: changes only"""
     revision: _builtins.int
     """of the store"""
     names_logs: _builtins.bool
     """in a complete state: every task of the host that is remembered has an item "log/ID" """
+    resumed: _builtins.bool
+    """in a complete state: the host keeps those of its parts that `digests` does not name"""
+    unconfirmed: _builtins.bool
+    """nobody waits for this change: the host need not report its revision"""
     @_builtins.property
     def put(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostItem]: ...
     @_builtins.property
     def removed_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """"task/ID", "frontend/ID", ..."""
+
+    @_builtins.property
+    def digests(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """of the parts that it changes (daemon/host/parts.py); 0: the part is empty now"""
 
     def __init__(
         self,
@@ -402,10 +504,13 @@ class HostState(_message.Message):
         put: _abc.Iterable[Global___HostItem] | None = ...,
         removed_keys: _abc.Iterable[_builtins.str] | None = ...,
         names_logs: _builtins.bool = ...,
+        resumed: _builtins.bool = ...,
+        digests: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        unconfirmed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "names_logs", b"names_logs", "put", b"put", "removed_keys", b"removed_keys", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "digests", b"digests", "names_logs", b"names_logs", "put", b"put", "removed_keys", b"removed_keys", "resumed", b"resumed", "revision", b"revision", "unconfirmed", b"unconfirmed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -416,6 +521,7 @@ class HostItem(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     KEY_FIELD_NUMBER: _builtins.int
+    PARTIAL_FIELD_NUMBER: _builtins.int
     CLUSTER_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     FRONTEND_FIELD_NUMBER: _builtins.int
@@ -433,6 +539,8 @@ class HostItem(_message.Message):
     ALERTS_FIELD_NUMBER: _builtins.int
     TENANT_FIELD_NUMBER: _builtins.int
     key: _builtins.str
+    partial: _builtins.bool
+    """of a node: it is told only the endpoints that it needs"""
     @_builtins.property
     def cluster(self) -> _nodes_pb2.Cluster:
         """without its sealed key"""
@@ -483,6 +591,7 @@ class HostItem(_message.Message):
         self,
         *,
         key: _builtins.str = ...,
+        partial: _builtins.bool = ...,
         cluster: _nodes_pb2.Cluster | None = ...,
         node: _nodes_pb2.Node | None = ...,
         frontend: _objects_pb2.Frontend | None = ...,
@@ -502,7 +611,7 @@ class HostItem(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "key_set", b"key_set", "network", b"network", "node", b"node", "policy", b"policy", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "key", b"key", "key_set", b"key_set", "network", b"network", "node", b"node", "policy", b"policy", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "key", b"key", "key_set", b"key_set", "network", b"network", "node", b"node", "partial", b"partial", "policy", b"policy", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_item: _TypeAlias = _typing.Literal["cluster", "node", "frontend", "endpoint", "network", "task", "volume", "image", "policy", "floating", "certificate", "fault", "key_set", "revocation", "alerts", "tenant"]  # noqa: Y015
     _WhichOneofArgType_item: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015

@@ -21,6 +21,7 @@ from daemon.agent.session.lines import Line, RemoteLine
 from daemon.assembly.leader_link import SILENCE_HEARTBEATS_MAX
 from daemon.config.sections import Config
 from daemon.host.description import fairway_version
+from daemon.host.parts import follow_digests
 from daemon.identity import keys, tokens
 from daemon.joining import join_client
 from daemon.rpc.peers import Peers
@@ -77,6 +78,7 @@ class Host:
         self._statuses: dict[str, objects.TaskStatus] = {}
         self._stopping: dict[str, int] = {}  # task id -> revision of its withdrawal
         self._images: set[str] = set()
+        self._digests: dict[str, int] = {}
         self._description = objects.NodeDescription(
             hostname=name,
             operating_system="Debian GNU/Linux 12 (bookworm)",
@@ -156,7 +158,9 @@ class Host:
     # ---- SessionHost ---------------------------------------------------------------------------------
 
     def first_report(self) -> HostReport:
-        return self._reports.first(self._address)
+        report = self._reports.first(self._address)
+        report.digests.update(self._digests)
+        return report
 
     def address(self) -> str:
         return self._address
@@ -184,7 +188,8 @@ class Host:
 
     def _apply(self, state: HostState) -> None:
         self._shared.changed_s = trio.current_time()
-        self._shared.counts["complete_states"] += state.complete
+        self._shared.counts["complete_states"] += state.complete and not state.resumed
+        follow_digests(self._digests, state)
         tasks = [item.task for item in state.put if item.HasField("task")]
         removed = {key.removeprefix("task/") for key in state.removed_keys}
         if state.complete:
@@ -197,6 +202,8 @@ class Host:
             self._follow(task, state.revision)
         self._images |= {item.image.manifest_digest for item in state.put if item.HasField("image")}
         self._reports.images(sorted(self._images))
+        if not state.unconfirmed:
+            self._reports.confirm(state.revision)
         self._reports.network(state.revision)
 
     def _follow(self, task: objects.Task, revision: int) -> None:

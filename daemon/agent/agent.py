@@ -95,6 +95,7 @@ class Agent:
         self._saved_counts = False
         self._told_s = trio.current_time()  # when the view was last told
         self._cluster_network_revision = 0
+        self._service_revisions: dict[str, int] = {}
         self._withdrawals_changed = trio.Event()
         self._unsaved = trio.Event()
         self._nursery: trio.Nursery | None = None
@@ -104,7 +105,9 @@ class Agent:
 
     def first_report(self) -> HostReport:
         """See SessionHost."""
-        return self._reports.first(self._address())
+        report = self._reports.first(self._address())
+        report.digests.update(self.view.digests)
+        return report
 
     def address(self) -> str:
         """See SessionHost."""
@@ -122,10 +125,14 @@ class Agent:
         """See SessionHost."""
         if instruction.HasField("state"):
             self._refuse_older(instruction.state)
-            self._view_changed(self.view.apply(instruction.state))
+            kinds = self.view.apply(instruction.state)
+            if not instruction.state.unconfirmed:
+                self._reports.confirm(instruction.state.revision)
+            self._view_changed(ALL_KINDS | kinds if instruction.state.complete else kinds)
             self._unsaved.set()
-        if instruction.cluster_network_revision != self._cluster_network_revision:
-            self._cluster_network_revision = instruction.cluster_network_revision
+        revisions = instruction.cluster_network_revision, dict(instruction.service_revisions)
+        if revisions != (self._cluster_network_revision, self._service_revisions):
+            self._cluster_network_revision, self._service_revisions = revisions
             self._note_withdrawals()
 
     def _refuse_older(self, state: HostState) -> None:
@@ -154,7 +161,9 @@ class Agent:
         if self._leaving:
             return True  # the others have dropped this host, and none of them tells it anything any more
         revision = self.view.withdrawn_at(task_id)
-        return revision is not None and self._cluster_network_revision >= revision
+        runner = self._runners.get(task_id)
+        of_service = self._service_revisions.get(runner.task.service_id, 0) if runner is not None else 0
+        return revision is not None and max(self._cluster_network_revision, of_service) >= revision
 
     def withdrawals_changed(self) -> trio.Event:
         """Set when `withdrawn` may answer otherwise than before."""

@@ -38,7 +38,7 @@ class NetworkView:
     def desired(self, view: HostView) -> model.DesiredNetwork | None:
         """None while the cluster or this host's own node is not known."""
         clusters = self._all(view, "cluster", lambda item: _config(item.cluster, self._metadata_service))
-        hosts = self._all(view, "node", lambda item: _host(item.node))
+        hosts = self._all(view, "node", lambda item: _host(item.node, item.partial))
         local = next((host for host in hosts if host.node_id == self._node_id), None)
         if not clusters or local is None:
             return None
@@ -117,7 +117,7 @@ def _config(cluster: objects.Cluster, metadata_service: bool) -> model.NetworkCo
     )
 
 
-def _host(node: objects.Node) -> model.Host | None:
+def _host(node: objects.Node, partial: bool) -> model.Host | None:
     """None where it has no place in the network, or none that can be read: the others' goes on without it."""
     address = _readable(node.address)
     if not node.network.block or not address:
@@ -134,6 +134,7 @@ def _host(node: objects.Node) -> model.Host | None:
         keys=tuple((key.epoch, key.public_key) for key in node.network.keys),
         other_addresses=tuple(each for each in map(_readable, node.description.addresses) if each not in ("", address)),
         daemon_ports=tuple(filter(None, (node.api_port, node.raft_port, node.join_port, _closed_metrics_port(node)))),
+        partial=partial,
     )
 
 

@@ -22,6 +22,7 @@ class Reports:
         self.network_revision = 0
         self.proxy_revision: int | None = None  # None: there is no proxy
         self._kernel_revision = 0
+        self._asked_revision = self._confirmed_revision = 0
         self._tasks: dict[str, TaskReport] = {}
         self._unsent: set[str] = set()
         self._images: list[str] = []
@@ -175,8 +176,15 @@ class Reports:
         """The same of the proxy. The leader hears of the one that is behind."""
         self.proxy_revision = revision
         revision = self._kernel_revision if revision is None else min(revision, self._kernel_revision)
-        if revision != self.network_revision:
-            self.network_revision = revision
+        self.network_revision = revision
+        self.confirm(self._asked_revision)
+
+    def confirm(self, revision: int) -> None:
+        """The leader waits for this revision. It hears of no later one, unless it asks."""
+        self._asked_revision = revision
+        stands, confirmed = self.network_revision, self._confirmed_revision
+        if stands < confirmed or confirmed < min(stands, revision):
+            self._confirmed_revision = stands
             self._news.set()
 
     async def wait(self) -> None:
@@ -185,8 +193,9 @@ class Reports:
 
     def first(self, address: str) -> HostReport:
         """Everything, for the start of a session."""
+        self._confirmed_revision = self.network_revision
         report = HostReport(
-            network_revision=self.network_revision,
+            network_revision=self._confirmed_revision,
             tasks=self._tasks.values(),
             images=self._images,
             images_changed=True,
@@ -211,7 +220,7 @@ class Reports:
     def next(self) -> HostReport:
         """What is new since the last report of this session."""
         report = HostReport(
-            network_revision=self.network_revision,
+            network_revision=self._confirmed_revision,
             tasks=[self._tasks[task_id] for task_id in sorted(self._unsent)],
             images_changed=self._images_unsent,
             conditions=self._all_conditions() if self._conditions_unsent else (),

@@ -137,6 +137,8 @@ class ContainerHost:
                 await self._create(request, progress)
         else:
             await self._create(request, progress)
+            with trio.move_on_after(ADMISSION_S_USUAL):  # the endpoints that it needs may have come with the task
+                await self._admitted(task)
         if task.spec.container.attached:
             progress("waits for its client to attach")
             await self._attachments.wait_attached(task.meta.id)

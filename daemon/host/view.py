@@ -13,6 +13,7 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
+from daemon.host.parts import OWN, follow_digests, kind_of, part_of
 from proto.alerts_pb2 import AlertRule
 from proto.host_pb2 import HostItem, HostState
 from proto.objects_pb2 import Cluster, Frontend, Image, Node, Task, TaskStatus, Volume
@@ -29,6 +30,7 @@ class HostView:
         self.revision = 0
         self.complete = False  # a leader's complete state was seen since this daemon started
         self.names_logs = False  # and it names all logs that are to be kept: an older leader's does not
+        self.digests: dict[str, int] = {}  # of its parts, for the next session (parts.py)
         self.status_watchers: list[Callable[[Task, TaskStatus], None]] = []  # get a task as it was, and its new status
         self._items: dict[str, dict[str, HostItem]] = {}  # kind -> key -> item
         self._versions: dict[str, int] = {}  # kind -> counts its changes
@@ -39,20 +41,30 @@ class HostView:
         touched = set()
         told = {item.key for item in state.put}.union(state.removed_keys)
         if state.complete:
-            touched = set(self._items)
-            self._items = {}
+            touched = self._drop_replaced(state)
             self.complete = True
             self.names_logs = state.names_logs
+        follow_digests(self.digests, state)
         for item in state.put:
             self._put(item)
-            touched.add(_kind(item.key))
+            touched.add(kind_of(item.key))
         for key in state.removed_keys:
-            self._items.get(_kind(key), {}).pop(key, None)
-            touched.add(_kind(key))
+            self._items.get(kind_of(key), {}).pop(key, None)
+            touched.add(kind_of(key))
         for kind in touched:
             self._versions[kind] = self.version(kind) + 1
         self.revision = max(state.revision, self.revision) if not state.complete else state.revision
         self._note_withdrawn(None if state.complete else told)
+        return touched
+
+    def _drop_replaced(self, state: HostState) -> set[str]:
+        """Before a complete state; returns the kinds of what was dropped."""
+        replaced, touched = {OWN, *state.digests}, set()
+        for kind, items in self._items.items():
+            kept = {key: item for key, item in items.items() if part_of(item) not in replaced} if state.resumed else {}
+            if len(kept) < len(items) or not state.resumed:
+                self._items[kind] = kept
+                touched.add(kind)
         return touched
 
     def _note_withdrawn(self, told: set[str] | None) -> None:
@@ -99,10 +111,10 @@ class HostView:
         return self._versions.get(kind, 0)
 
     def _get(self, key: str) -> HostItem | None:
-        return self._items.get(_kind(key), {}).get(key)
+        return self._items.get(kind_of(key), {}).get(key)
 
     def _put(self, item: HostItem) -> None:
-        self._items.setdefault(_kind(item.key), {})[item.key] = item
+        self._items.setdefault(kind_of(item.key), {})[item.key] = item
 
     @property
     def cluster(self) -> Cluster | None:
@@ -169,16 +181,14 @@ class HostView:
     def to_state(self) -> HostState:
         """All of it as one complete state."""
         put = (item for items in self._items.values() for item in items.values())
-        return HostState(complete=True, revision=self.revision, put=put, names_logs=self.names_logs)
+        return HostState(
+            complete=True, revision=self.revision, put=put, names_logs=self.names_logs, digests=self.digests
+        )
 
     def restore(self, state: HostState) -> None:
         """Starts from a state that was saved; a leader's complete state is still awaited."""
         self.apply(state)
         self.complete = False
-
-
-def _kind(key: str) -> str:
-    return key.partition("/")[0]
 
 
 def save(view: HostState, path: Path) -> None:
@@ -195,25 +205,3 @@ def load(path: Path) -> HostState | None:
     except (DecodeError, OSError) as error:
         logger.warning("the saved state %s is of no use (%s); waiting for the leader's", path, error)
         return None
-
-
-def merge(states: Iterable[HostState]) -> HostState:
-    """One state that does what `states` do one after the other."""
-    merged = HostState()
-    put: dict[str, HostItem] = {}
-    removed: set[str] = set()
-    for state in states:
-        if state.complete:
-            merged.complete = True
-            merged.names_logs = state.names_logs
-            put, removed = {}, set()
-        for item in state.put:
-            put[item.key] = item
-            removed.discard(item.key)
-        for key in state.removed_keys:
-            put.pop(key, None)
-            removed.add(key)
-        merged.revision = max(merged.revision, state.revision)
-    merged.put.extend(put.values())
-    merged.removed_keys.extend(sorted(removed))
-    return merged

@@ -1,20 +1,20 @@
 """What each host has to know of the cluster, complete or as changes. Pure.
 
-The common part (cluster, nodes, frontends, endpoints, networks, policies, images) is computed once for all hosts; a
-host's own part is the tasks that it has not reported gone, the names of those whose logs it is to keep, and the volumes
-that it holds. Items are compared
-with those sent before: a change of the store that hosts have no use for wakes up nobody.
+The common part (cluster, nodes, frontends, endpoints, networks, policies, images) is computed once for all hosts, and
+distribution/ decides who gets which endpoints. A host's own part is the tasks that it has not reported gone, the names
+of those whose logs it is to keep, and the volumes that it holds. Items are compared with those sent before:
+a change of the store that hosts have no use for wakes up nobody.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import cast
 
 from google.protobuf.message import Message
 
-from daemon.state.endpoints import endpoint_of, endpoints_on, frontend_of
+from daemon.state.endpoints import ENDPOINTS_LABEL, endpoint_of, frontend_of, is_partial, partial_by_default
 from daemon.state.leases import FLOATING_PREFIX
 from daemon.state.reasons import ZONE_LABEL
 from daemon.state.tasks import gone, resumable
@@ -33,10 +33,11 @@ class Deltas:
 
     common: HostState
     per_node: dict[str, HostState] = field(default_factory=dict)
+    before: dict[str, HostItem] = field(default_factory=dict)  # the common items that were replaced or removed
 
 
 class HostStates:
-    """Follows `store` by change batches; a batch with resync needs a new object."""
+    """Follows `store` by change batches."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -44,45 +45,52 @@ class HostStates:
         self._common: dict[str, HostItem] = {}
         self._own: dict[str, dict[str, HostItem]] = {}  # by node id
         self._holder: dict[str, str] = {}  # key of an own item -> node id
-        for key, item in _all_common(store):
-            self._common[key] = item
-        for task in store.table(objects.Task):
-            for own in _task_items(task.meta.id, task):
-                self._set_own(*own)
-        for volume in store.table(objects.Volume):
-            for own in _volume_items(volume):
-                self._set_own(*own)
+        self._partial = partial_by_default(store)
+        self._common.update(_all_common(store))
+        for own in _all_own(store):
+            self._set_own(*own)
+
+    def common_items(self) -> Iterable[HostItem]:
+        return self._common.values()
+
+    def common_item(self, key: str) -> HostItem | None:
+        return self._common.get(key)
+
+    def own_items(self, node_id: str) -> Iterable[HostItem]:
+        return self._own.get(node_id, {}).values()
+
+    def own_item(self, node_id: str, key: str) -> HostItem | None:
+        return self._own.get(node_id, {}).get(key)
 
     def complete(self, node_id: str) -> HostState:
-        """All that one host has to know."""
+        """All that one host may have to know: with every endpoint."""
         state = HostState(complete=True, revision=self.revision, put=self._common.values(), names_logs=True)
-        state.put.extend(self._own.get(node_id, {}).values())
+        state.put.extend(self.own_items(node_id))
         return state
-
-    def has_withdrawn_task(self, node_id: str) -> bool:
-        """Whether a task that has started on the host is without a ready endpoint."""
-        tasks = (item.task for item in self._own.get(node_id, {}).values())
-        started = (task for task in tasks if task.status.state >= objects.TASK_STATE_RUNNING)
-        endpoints = (self._common.get(f"endpoint/{task.meta.id}") for task in started)
-        return any(item is None or not item.endpoint.ready for item in endpoints)
 
     def advance(self, batch: ChangeBatch) -> Deltas:
         """Takes a batch in; only what differs from what hosts know already. The store must stand at the
         batch's revision or beyond: derived items are made of what it holds now."""
         self.revision = max(self.revision, batch.revision)
-        common = HostState(revision=self.revision)
-        per_node: dict[str, HostState] = {}
-        for key, item in self._derived(batch):
-            self._set_common(common, key, item)
-        for change in batch.changes:
-            for key, item, node_id in self._own_of(change):
-                for concerned, put in self._set_own(key, item, node_id):
-                    state = per_node.setdefault(concerned, HostState(revision=self.revision))
-                    if put is None:
-                        state.removed_keys.append(key)
-                    else:
-                        state.put.append(put)
-        return Deltas(common, per_node)
+        deltas = Deltas(HostState(revision=self.revision))
+        for key, item in self._derived(batch).items():
+            self._set_common(deltas, key, item)
+        for own in self._owned(batch):
+            for node_id, put in self._set_own(*own):
+                state = deltas.per_node.setdefault(node_id, HostState(revision=self.revision))
+                if put is None:
+                    state.removed_keys.append(own[0])
+                else:
+                    state.put.append(put)
+        return deltas
+
+    def _owned(self, batch: ChangeBatch) -> Iterable[OwnItem]:
+        """Own items that a batch may have changed, each once."""
+        if batch.resync:
+            found = [*((key, None, "") for key in self._holder), *_all_own(self._store)]
+        else:
+            found = [own for change in batch.changes for own in self._own_of(change)]
+        return {own[0]: own for own in found}.values()
 
     def _own_of(self, change: Change) -> list[OwnItem]:
         """Own items that a change may have changed."""
@@ -95,12 +103,18 @@ class HostStates:
             return [*((key, None, "") for key in sorted(left)), *now]
         return []
 
-    def _derived(self, batch: ChangeBatch) -> Iterator[tuple[str, HostItem | None]]:
+    def _derived(self, batch: ChangeBatch) -> dict[str, HostItem | None]:
         """Common items that a batch may have changed; None where there is none any more."""
         seen: dict[str, HostItem | None] = {}
+        before, self._partial = self._partial, partial_by_default(self._store)
+        if batch.resync:
+            seen.update(dict.fromkeys(self._common))
+            seen.update(_all_common(self._store))
+        elif before != self._partial:
+            seen.update((item.key, item) for item in _node_items(self._store))
         for change in batch.changes:
             seen.update(self._common_of(change))
-        yield from seen.items()
+        return seen
 
     def _common_of(self, change: Change) -> dict[str, HostItem | None]:
         store, identifier = self._store, change.id
@@ -136,22 +150,26 @@ class HostStates:
         return items
 
     def _common_of_node(self, change: Change) -> dict[str, HostItem | None]:
-        items: dict[str, HostItem | None] = {f"node/{change.id}": _node_item(self._store.get(objects.Node, change.id))}
+        node = self._store.get(objects.Node, change.id)
+        items = {f"node/{change.id}": _node_item(node, self._partial) if node is not None else None}
         before, after = cast(objects.Node | None, change.before), cast(objects.Node | None, change.after)
         if before is None or after is None or _as_endpoints_see(before) != _as_endpoints_see(after):
-            for task_id, _ in endpoints_on(self._store, change.id):
-                items[f"endpoint/{task_id}"] = _endpoint_item(self._store, task_id)
+            for task in self._store.table(objects.Task).by("node", change.id):
+                items[f"endpoint/{task.meta.id}"] = _endpoint_item(self._store, task.meta.id)
         return items
 
-    def _set_common(self, state: HostState, key: str, item: HostItem | None) -> None:
+    def _set_common(self, deltas: Deltas, key: str, item: HostItem | None) -> None:
         before = self._common.get(key)
+        if before == item:
+            return
+        if before is not None:
+            deltas.before[key] = before
         if item is None:
-            if before is not None:
-                del self._common[key]
-                state.removed_keys.append(key)
-        elif before is None or before != item:
+            del self._common[key]
+            deltas.common.removed_keys.append(key)
+        else:
             self._common[key] = item
-            state.put.append(item)
+            deltas.common.put.append(item)
 
     def _set_own(self, key: str, item: HostItem | None, node_id: str) -> list[tuple[str, HostItem | None]]:
         """Puts an own item where it belongs; (node id, item or None for removal) of each host concerned."""
@@ -190,7 +208,7 @@ def _all_common(store: Store) -> Iterator[tuple[str, HostItem]]:
     items: list[HostItem | None] = [
         _plain_item(kind, each) for kind in KINDS if kind.for_hosts for each in store.table(kind.message)
     ]
-    items += [_node_item(node) for node in store.table(objects.Node)]
+    items += _node_items(store)
     items += [_tenant_item(tenant) for tenant in store.table(objects.Tenant)]
     items += [_frontend_item(store, service) for service in store.table(objects.Service)]
     items += [_alerts_item(service) for service in store.table(objects.Service)]
@@ -201,6 +219,13 @@ def _all_common(store: Store) -> Iterator[tuple[str, HostItem]]:
     for item in items:
         if item is not None:
             yield item.key, item
+
+
+def _all_own(store: Store) -> Iterator[OwnItem]:
+    for task in store.table(objects.Task):
+        yield from _task_items(task.meta.id, task)
+    for volume in store.table(objects.Volume):
+        yield from _volume_items(volume)
 
 
 def _plain_items(table: str, identifier: str, store: Store) -> dict[str, HostItem | None]:
@@ -218,14 +243,19 @@ def _plain_item(kind: Kind, stored: Message) -> HostItem:
     return item
 
 
-def _node_item(node: objects.Node | None) -> HostItem | None:
+def _node_items(store: Store) -> list[HostItem]:
+    by_default = partial_by_default(store)
+    return [_node_item(node, by_default) for node in store.table(objects.Node)]
+
+
+def _node_item(node: objects.Node, partial_default: bool | None) -> HostItem:
     """Where the node is and what it is called. Not its state: that changes often and hosts do not need it."""
-    if node is None:
-        return None
-    labels = {name: node.meta.labels[name] for name in (ZONE_LABEL, INGRESS_LABEL) if name in node.meta.labels}
+    told = (ZONE_LABEL, INGRESS_LABEL, ENDPOINTS_LABEL)
+    labels = {name: node.meta.labels[name] for name in told if name in node.meta.labels}
     metrics_port = node.description.metrics_port if node.description.HasField("metrics_port") else None
     return HostItem(
         key=f"node/{node.meta.id}",
+        partial=is_partial(node, partial_default),
         node=objects.Node(
             meta=objects.Meta(id=node.meta.id, name=node.meta.name, tenant=node.meta.tenant, labels=labels),
             role=node.role,

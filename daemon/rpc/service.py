@@ -164,8 +164,8 @@ def _answer(error: Exception) -> Exception:
     return error
 
 
-def _serialise(message: Message) -> bytes:
-    return message.SerializeToString()
+def _serialise(message: Message | bytes) -> bytes:
+    return message if isinstance(message, bytes) else message.SerializeToString()
 
 
 async def _run(

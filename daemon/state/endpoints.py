@@ -16,8 +16,29 @@ from daemon.state.services import gets_traffic, network_of, wanted_of
 from daemon.state.tasks import wanted
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Canary
+from raft.cluster_level import level_of
+from raft.features import MONITORING_LEVEL
 from raft.store import Store
 from spec.templates import TemplateError
+
+ENDPOINTS_LABEL, ALL, NEEDED = "endpoints", "all", "needed"  # of a node: which ones it is told
+ALL_ENDPOINTS_HOSTS_MAX = 32  # in a larger cluster, only voters are told all by default
+
+
+def partial_by_default(store: Store) -> bool | None:
+    """Whether workers are told only the endpoints that they need; None while no host may be: older builds take an
+    address that they do not know for nobody's, and ask any host for names."""
+    if level_of(store) < MONITORING_LEVEL:
+        return None
+    return len(store.table(objects.Node)) > ALL_ENDPOINTS_HOSTS_MAX
+
+
+def is_partial(node: objects.Node, by_default: bool | None) -> bool:
+    """Whether a host is told only the endpoints that it needs."""
+    label = node.meta.labels.get(ENDPOINTS_LABEL)
+    if by_default is None or label == ALL:
+        return False
+    return label == NEEDED or (by_default and not node.voter)
 
 
 def endpoint_of(store: Store, task: objects.Task) -> objects.Endpoint | None:
@@ -132,9 +153,3 @@ def frontends(store: Store) -> Iterator[objects.Frontend]:
         frontend = frontend_of(store, service)
         if frontend is not None:
             yield frontend
-
-
-def endpoints_on(store: Store, node_id: str) -> Iterator[tuple[str, objects.Endpoint | None]]:
-    """(task id, endpoint or None) of all tasks of one node: what to look at again when its state changes."""
-    for task in store.table(objects.Task).by("node", node_id):
-        yield task.meta.id, endpoint_of(store, task)

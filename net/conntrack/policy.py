@@ -31,6 +31,7 @@ class Parties:
         self._hosts = {each.tunnel_address for each in (desired.local, *desired.hosts)}
         # What comes from this host itself passes no chain of `forward`, whatever address it has.
         self._hosts |= {desired.local.address, *desired.local.other_addresses}
+        self._partial = desired.local.partial
         self._services = policies.frontends
         self._world = World(policies.policies, index.networks, desired.config.trusted_cidrs)
         self._judged: dict[tuple[str, str, str, int, int], bool] = {}  # most connections differ in a client's port only
@@ -58,14 +59,17 @@ class Parties:
         return not self._world.verdict(Connection(source, target, protocol, entry.port, ipv6, published)).allowed
 
     def _party(self, address: str) -> Party | None:
-        """None: a task that is not known any more."""
+        """None: a task that is not known any more. A host with a partial view stops knowing a task together with the
+        policy that let it in: there, an unknown task is one that no network or rule names."""
         ours = ipv4_of(self._prefix, address) if ":" in address else address
         if ours in self._tasks:
             service_id, networks = self._tasks[ours]
             return Party(TASK, ours, ours, self._services.get(service_id), networks)
         if ours in self._hosts or address in self._hosts or ipaddress.ip_address(address).is_loopback:
             return Party(HOST, address, address)
-        return None if self._is_ours(address, self._pool) else Party(OUTSIDE, address, address)
+        if not self._is_ours(address, self._pool):
+            return Party(OUTSIDE, address, address)
+        return Party(TASK, ours or address, address) if self._partial else None
 
     def _is_ours(self, address: str, pool: ipaddress.IPv4Network) -> bool:
         ours = ipv4_of(self._prefix, address) if ":" in address else address

@@ -10,9 +10,9 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Collection, Iterable
 
-from net.addresses import ipv6_of
+from net.addresses import ipv4_of, ipv6_of
 from net.conntrack.connections import Connections
-from net.conntrack.entries import listing
+from net.conntrack.entries import Entry, listing, read_entries
 from net.differences import CONNTRACK, Difference
 from net.errors import KernelRefused
 from net.model import DesiredNetwork
@@ -40,7 +40,8 @@ class ConnectionsSweep:
             return []
         try:
             with Netlink(PROTOCOL_NETFILTER) as netlink:
-                answerers = answering(netlink.dump(listing()))
+                listed = netlink.dump(listing())
+                answerers = accountable(read_entries(listed), desired) if desired.local.partial else answering(listed)
         except KernelRefused:
             return []
         orphans = nobodys(answerers, desired)
@@ -68,6 +69,18 @@ def answering(answers: Iterable[Answer]) -> set[str]:
             if source is not None:
                 found.add(source)
     return {unpack_address(each) for each in found}
+
+
+def accountable(entries: Iterable[Entry], desired: DesiredNetwork) -> set[str]:
+    """As `answering`, for a host with a partial view. It knows its own tasks, and those that it balances to; pure."""
+    block = ipaddress.IPv4Network(desired.local.block)
+
+    def is_local(address: str) -> bool:
+        ours = ipv4_of(desired.config.ipv6_prefix, address) if ":" in address else address
+        return bool(ours) and ipaddress.IPv4Address(ours) in block
+
+    balanced = {(each.answers, each.asked != each.answers) for each in entries}
+    return {address for address, translated in balanced if translated or is_local(address)}
 
 
 def nobodys(addresses: Collection[str], desired: DesiredNetwork) -> set[str]:

@@ -54,7 +54,7 @@ class NameIndex:
         self._local: dict[str, LocalTask] = {}  # by address
         self._reach = PolicyReach()
         self._docker = DockerNames()
-        self._strict = False
+        self._strict = self._partial = False
         self._isolated: frozenset[str] = frozenset()  # tenants
 
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> None:
@@ -62,6 +62,7 @@ class NameIndex:
         self._index = index
         self._domain = desired.config.dns_domain.strip(".").lower()
         self._ipv6_prefix, self._strict = desired.config.ipv6_prefix, desired.config.strict
+        self._partial = desired.local.partial
         if change.settings or change.hosts:
             pools = (desired.config.host_pool, desired.config.vip_pool, desired.config.ipv6_prefix)
             self._pools = tuple(ipaddress.ip_network(pool) for pool in pools if pool)
@@ -121,7 +122,8 @@ class NameIndex:
         endpoint = self._by_address.get(ours)
         service_id = endpoint.service_id if endpoint else self._by_vip.get(ours, "")
         if service_id not in self._tenant_of:
-            return not (isolated_tenant or endpoint or ours in self._hosts)
+            # In a partial view, an unknown address may be that of an isolated tenant's task.
+            return not (isolated_tenant or endpoint or ours in self._hosts or self._partial)
         tenant = self._tenant_of[service_id]
         return service_id in reach or isolated_tenant == (tenant if tenant in self._isolated else "")
 

@@ -228,11 +228,13 @@ class RulesetPlan:
 
 
 def dns_peers(desired: DesiredNetwork) -> list[Host]:
-    """The hosts whose name servers stand in for this one's: the next ones in the ring of ordinals."""
+    """The hosts whose name servers stand in for this one's: the next ones in the ring of ordinals that know all
+    endpoints. Any other would answer only for names outside the cluster."""
     others = sorted(
         (host for host in desired.hosts if host.node_id != desired.local.node_id),
         key=lambda host: host.ordinal,
     )
+    others = [host for host in others if not host.partial] or others
     after = [host for host in others if host.ordinal > desired.local.ordinal]
     before = [host for host in others if host.ordinal <= desired.local.ordinal]
     return (after + before)[:DNS_PEERS_MAX]

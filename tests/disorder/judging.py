@@ -246,6 +246,7 @@ def _traffic(sight: Sight, stored: Stored) -> Iterator[str]:
     for task in stored.all(objects.Task):
         if serving(task) and task.address and gets_traffic(by_id.get(task.service_id), task):
             ready[task.service_id].add(task.address)
+    ready.update((service_id, set()) for service_id in sight.spared)
     vips = {service.vip: service for service in stored.all(objects.Service) if service.vip}
     for vip in sorted(sight.backends.keys() - vips.keys()):
         yield f"the balancer knows {vip}, which no service has"

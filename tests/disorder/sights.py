@@ -41,6 +41,7 @@ class Sight:
     # Kind of thing -> ids of tasks that have one.
     tasks: dict[str, set[str]] = field(default_factory=dict)
     veths: int = 0
+    spared: set[str] = field(default_factory=set)  # ids of services whose endpoints the host need not know
     strangers: list[str] = field(default_factory=list)  # things that belong to no task, in words
     volumes: set[str] = field(default_factory=set)  # ids
     backends: dict[str, set[str]] = field(default_factory=dict)  # VIP -> addresses

@@ -28,7 +28,7 @@ class MembershipApi:
 
     async def session(self, receive: Receive, caller: Caller, send: Send) -> None:
         node_id = require_node(caller)
-        await require_voter(self._voter).leading().sessions.serve(node_id, receive, send)
+        await require_voter(self._voter).leading().sessions.serve_serialised(node_id, receive, send)
 
     async def find_leader(self, _request: host.FindLeaderRequest, caller: Caller) -> host.FindLeaderReply:
         node_id = require_node(caller)

@@ -74,6 +74,7 @@ class World:
     async def instructed(self, instruction: HostInstruction) -> None:
         self.all_stand_at = instruction.cluster_network_revision
         if instruction.HasField("state"):
+            self.reports.confirm(instruction.state.revision)
             self.reports.network(instruction.state.revision)
 
     def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:

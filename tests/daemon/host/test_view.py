@@ -40,31 +40,14 @@ def test_a_task_is_withdrawn_from_the_revision_without_a_ready_endpoint() -> Non
 
 def test_a_task_that_was_ready_for_a_moment_is_withdrawn_from_the_end_of_it() -> None:
     """Another host may have been told in between, and sends to it until it stands at the later revision."""
-    ready, not_ready = HostState(revision=8, put=[endpoint_item("a", True)]), endpoint_item("a", False)
+    not_ready = endpoint_item("a", False)
     for later in (HostState(revision=9, put=[not_ready]), HostState(revision=9, removed_keys=["endpoint/a"])):
         view = HostView()
         view.apply(HostState(complete=True, revision=5, put=[task_item("a")]))
-        view.apply(host_view.merge([ready, later]))
+        view.apply(later)  # merged with the change that made it ready
         assert view.withdrawn_at("a") == 9
     view.apply(HostState(complete=True, revision=12, put=[task_item("a"), not_ready]))
     assert view.withdrawn_at("a") == 12
-
-
-def test_merged_changes_do_what_they_do_one_after_the_other() -> None:
-    states = [
-        HostState(complete=True, revision=1, put=[task_item("a"), task_item("b")]),
-        HostState(revision=2, removed_keys=["task/a"], put=[task_item("c")]),
-        HostState(revision=3, put=[task_item("a")], removed_keys=["task/b"]),
-    ]
-    one_by_one, at_once = HostView(), HostView()
-    for state in states:
-        one_by_one.apply(state)
-    at_once.apply(host_view.merge(states))
-    assert {task.meta.id for task in at_once.tasks} == {task.meta.id for task in one_by_one.tasks} == {"a", "c"}
-    assert at_once.revision == one_by_one.revision == 3
-    changes = host_view.merge(states[1:])
-    assert not changes.complete
-    assert list(changes.removed_keys) == ["task/b"]
 
 
 def test_the_copy_on_disk_waits_for_a_leader(tmp_path: Path) -> None:

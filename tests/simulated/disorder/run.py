@@ -17,6 +17,7 @@ import grpc
 import trio
 from google.protobuf.message import Message
 
+from daemon.state.endpoints import ENDPOINTS_LABEL, NEEDED
 from proto import control_pb2 as control
 from proto.process.side_loops import innermost
 from tests.churn.operator import CALL_SECONDS_MAX, POLL_SECONDS, RETRIED, code_of
@@ -198,11 +199,12 @@ def run(seed: int, seconds: float = SECONDS, *, show: bool = False) -> Result:
     """Whatever goes wrong is the result's `problem`. `show`: with the story."""
     result, cluster, disorder = Result(seed), None, None
     hosts, workers = random.Random(seed).choice(SIZES)
+    labels = {ENDPOINTS_LABEL: NEEDED} if seed % 2 else None  # as in a large cluster
     memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
     try:
         with contextlib.ExitStack() as stack:
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="fairway-", dir=memory))
-            cluster = stack.enter_context(simulated_cluster(seed, Path(folder), hosts, workers))
+            cluster = stack.enter_context(simulated_cluster(seed, Path(folder), hosts, workers, labels))
             try:
                 cluster.load_image()
                 disorder = Disorder(cluster)

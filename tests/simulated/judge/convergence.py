@@ -71,6 +71,7 @@ def _sight(record: Record, host: Host, store: stored.Stored, *, strict: bool) ->
         },
         strangers=[f"{each} has a hold, a mount or secrets" for each in sorted(host.disks.leftovers() - known)],
         veths=len(attached),
+        spared=_spared(host, store, mine),
         volumes=host.disks.stored() - kept if strict else set(),
         names={name: set(host.kernel.resolve(name) or ()) for name in names if strict},
         backends={
@@ -79,6 +80,20 @@ def _sight(record: Record, host: Host, store: stored.Stored, *, strict: bool) ->
             if frontend.vip
         },
     )
+
+
+def _spared(host: Host, store: stored.Stored, mine: list[objects.Task]) -> set[str]:
+    """Services that a host with a partial view does not know and has no use for. Policies and routes are left out."""
+    applied = host.kernel.applied
+    if applied is None or not applied.local.partial:
+        return set()
+    networks = {each for task in mine for each in task.networks}
+    needed = {task.service_id for task in store.all(objects.Task) if task.address and networks & {*task.networks}}
+    needed |= {each.service_id for each in applied.endpoints}
+    for service in store.all(objects.Service):
+        if any(port.published and port.mode != port.MODE_HOST for port in service.spec.ports):
+            needed.add(service.meta.id)
+    return {service.meta.id for service in store.all(objects.Service)} - needed
 
 
 def _floating(record: Record, store: stored.Stored) -> list[str]:

@@ -254,14 +254,15 @@ class Cluster:
 
 @contextlib.contextmanager
 def simulated_cluster(
-    seed: int, folder: Path, hosts: int = 3, workers: int = 0, **settings: object
+    seed: int, folder: Path, hosts: int = 3, workers: int = 0, labels: dict[str, str] | None = None, **settings: object
 ) -> Iterator[Cluster]:
-    """Steady, with `hosts` that may vote and then `workers`. An error leaves it with the end of the story as a note."""
+    """Steady, with `hosts` that may vote and then `workers`; all but the first have `labels`. An error leaves it with
+    the end of the story as a note."""
     with simulated(seed) as simulation, logged(simulation) as log:
         cluster = Cluster(simulation, folder, log, **settings)
         try:
             for number in range(hosts + workers):
-                cluster.add_host(worker=number >= hosts)
+                cluster.add_host(worker=number >= hosts, labels=labels if number else None)
             cluster.wait_steady()
             yield cluster
             cluster.judge.finish()

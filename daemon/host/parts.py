@@ -1,0 +1,40 @@
+"""The parts into which a host's state is divided, so that a new session sends only those that differ. Pure.
+
+Leaders and hosts of all builds must agree on `part_of`: it never changes.
+"""
+
+from __future__ import annotations
+
+import zlib
+
+from proto.host_pb2 import HostItem, HostState
+
+COMMON_PARTS = tuple(str(number) for number in range(256))
+OWN = ""  # the part without a digest: each session begins with all of it
+OWN_KINDS = frozenset({"task", "log", "volume", "copy"})
+
+
+def kind_of(key: str) -> str:
+    return key.partition("/")[0]
+
+
+def part_of(item: HostItem) -> str:
+    kind = kind_of(item.key)
+    if kind == "endpoint":
+        return endpoints_part(item.endpoint.service_id)
+    return OWN if kind in OWN_KINDS else COMMON_PARTS[zlib.crc32(item.key.encode()) % len(COMMON_PARTS)]
+
+
+def endpoints_part(service_id: str) -> str:
+    return f"e{service_id}"
+
+
+def follow_digests(digests: dict[str, int], state: HostState) -> None:
+    """Keeps `digests` at what the leader last said of each part."""
+    if state.complete and not state.resumed:
+        digests.clear()
+    for part, digest in state.digests.items():
+        if digest:
+            digests[part] = digest
+        else:
+            digests.pop(part, None)

@@ -1,0 +1,1 @@
+"""How the leader gets to each host what it has to know: docs/development/distribution.md."""

@@ -1,0 +1,222 @@
+"""Why a host needs the endpoints of a service: each reason is a channel (scopes.py). Pure.
+
+These rules may give a host more than it needs, never less. They do not ask whether a policy allows a connection, only
+whether it names both ends: the caller's host must balance it, and the target's must recognise the caller.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from typing import TypeVar
+
+from daemon.host.policies import policy_of_service, policy_value
+from daemon.leader.distribution.scopes import Channel
+from daemon.state.endpoints import ENDPOINTS_LABEL, NEEDED
+from daemon.state.routes import serves_ingress
+from net.firewall.policy import matches
+from net.model import Frontend
+from net.policy import Policy, Selector
+from proto import objects_pb2 as objects
+from proto.host_pb2 import HostItem
+from spec.http.service import targets_of
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+PUBLIC: Channel = ("public", "")  # every host subscribes to it
+EVERYTHING: Channel = ("everything", "")  # every service is offered on it
+ROUTES: Channel = ("routes", "")
+_SELECTED, _PEER = "selected", "peer"  # the two sides of a policy
+_Place = tuple[str, str]  # tenant and app; without an app: the whole tenant
+
+
+def service_channel(service_id: str) -> Channel:
+    return ("service", service_id)
+
+
+def of_node(item: HostItem) -> frozenset[Channel]:
+    if not item.partial:
+        return frozenset({PUBLIC, EVERYTHING})
+    return frozenset({PUBLIC, ROUTES} if serves_ingress(item.node) else {PUBLIC})
+
+
+@dataclass(frozen=True)
+class _Service:
+    """All of a service that its channels depend on."""
+
+    named: Frontend  # as selectors see it
+    published: bool
+    routes_to: frozenset[str]  # names within its app
+
+
+@dataclass(frozen=True)
+class _Sides:
+    """Of a policy."""
+
+    selectors: tuple[tuple[str, Selector], ...]  # each with its side
+    ingress: bool
+
+
+class Channels:
+    """Follows services and policies. Services count while they are being removed: their tasks still run."""
+
+    def __init__(self) -> None:
+        self._services: dict[str, _Service] = {}
+        self._policies: dict[str, _Sides] = {}  # a service's own under the id of the service
+        self._services_at: dict[_Place, set[str]] = {}
+        self._policies_at: dict[_Place, set[str]] = {}  # by the places of their selectors
+        self._members: dict[Channel, set[str]] = {}  # of a side of a policy
+        self._sides: dict[str, set[Channel]] = {}  # by service id
+        self._public: set[str] = set()  # policies that every host enforces, at a published port
+        self._routed: dict[tuple[str, str, str], set[str]] = {}  # tenant, app, name -> services with routes to it
+
+    def known_ids(self) -> set[str]:
+        return self._services.keys() | self._policies.keys()
+
+    def offered(self, service_id: str, networks: Iterable[str]) -> frozenset[Channel]:
+        """`networks`: of its endpoints."""
+        sides = self._sides.get(service_id, ())
+        channels = {EVERYTHING, service_channel(service_id), *sides, *(("network", each) for each in networks)}
+        if any(side == _PEER and policy_id in self._public for side, policy_id in sides):
+            channels.add(PUBLIC)
+        if (service := self._services.get(service_id)) is not None:
+            channels.add(("vip", service.named.vip))
+            if service.published:
+                channels.add(PUBLIC)
+            if (service.named.tenant, service.named.app, service.named.service) in self._routed:
+                channels.add(ROUTES)
+        return frozenset(channels)
+
+    def of_task(self, task: objects.Task, node: objects.Node) -> frozenset[Channel]:
+        container = task.spec.container
+        channels = {service_channel(task.service_id), *(("network", each) for each in task.networks)}
+        channels.update(("vip", each) for each in container.dns_servers)  # its host asks them in its place
+        for side, policy_id in self._sides.get(task.service_id, ()):
+            channels.add((_PEER if side == _SELECTED else _SELECTED, policy_id))
+        if container.host_network and node.meta.labels.get(ENDPOINTS_LABEL) != NEEDED:
+            channels.add(EVERYTHING)
+        return frozenset(channels)
+
+    def set_service(self, service_id: str, service: objects.Service | None) -> set[str]:
+        """The services whose channels, or whose tasks' channels, may be others now."""
+        own = None
+        if service is not None and service.spec.HasField("policy"):
+            own = policy_of_service(
+                service.spec.policy, service_id, service.meta.tenant, service.app, service.meta.name
+            )
+        return self._set_service(service_id, _service(service)) | self._set_policy(service_id, _sides(own))
+
+    def set_policy(self, policy_id: str, policy: objects.Policy | None) -> set[str]:
+        """As `set_service`."""
+        return self._set_policy(policy_id, _sides(policy_value(policy) if policy is not None else None))
+
+    def _set_service(self, service_id: str, after: _Service | None) -> set[str]:
+        before = self._services.get(service_id)
+        if before == after:
+            return set()
+        touched, sides = {service_id}, set(self._sides.get(service_id, ()))
+        for channel in sides:
+            self._tie(service_id, channel, present=False)
+        if before is not None:
+            touched |= self._index(service_id, before, present=False)
+            del self._services[service_id]
+        if after is not None:
+            self._services[service_id] = after
+            touched |= self._index(service_id, after, present=True)
+            for policy_id in _at(self._policies_at, _places(after.named)):
+                for side, selector in self._policies[policy_id].selectors:
+                    if matches(selector, after.named):
+                        self._tie(service_id, (side, policy_id), present=True)
+        for side, policy_id in sides.union(self._sides.get(service_id, ())):
+            if side == _SELECTED:
+                touched.update(self._note_public(policy_id))
+        return touched
+
+    def _index(self, service_id: str, service: _Service, *, present: bool) -> set[str]:
+        """Returns the services that its routes may lead to."""
+        tenant, app = service.named.tenant, service.named.app
+        for place in _places(service.named):
+            _enter(self._services_at, place, service_id, present=present)
+        for name in service.routes_to:
+            _enter(self._routed, (tenant, app, name), service_id, present=present)
+        of_app = self._services_at.get((tenant, app), ()) if service.routes_to else ()
+        return {each for each in of_app if self._services[each].named.service in service.routes_to}
+
+    def _set_policy(self, policy_id: str, after: _Sides | None) -> set[str]:
+        before = self._policies.get(policy_id)
+        if before == after:
+            return set()
+        touched = set()
+        if before is not None:
+            del self._policies[policy_id]
+            for side, selector in before.selectors:
+                _enter(self._policies_at, (selector.tenant, selector.app), policy_id, present=False)
+                for service_id in list(self._members.get((side, policy_id), ())):
+                    self._tie(service_id, (side, policy_id), present=False)
+                    touched.add(service_id)
+        if after is not None:
+            self._policies[policy_id] = after
+            for side, selector in after.selectors:
+                _enter(self._policies_at, (selector.tenant, selector.app), policy_id, present=True)
+                for service_id in self._services_at.get((selector.tenant, selector.app), ()):
+                    if matches(selector, self._services[service_id].named):
+                        self._tie(service_id, (side, policy_id), present=True)
+                        touched.add(service_id)
+        return touched.union(self._note_public(policy_id))
+
+    def _tie(self, service_id: str, channel: Channel, *, present: bool) -> None:
+        _enter(self._members, channel, service_id, present=present)
+        _enter(self._sides, service_id, channel, present=present)
+
+    def _note_public(self, policy_id: str) -> Collection[str]:
+        """Its peers, if that has changed."""
+        selected = self._members.get((_SELECTED, policy_id), ())
+        public = any(self._services[each].published for each in selected) and self._policies[policy_id].ingress
+        if public == (policy_id in self._public):
+            return ()
+        self._public ^= {policy_id}
+        return self._members.get((_PEER, policy_id), ())
+
+
+def _service(service: objects.Service | None) -> _Service | None:
+    if service is None:
+        return None
+    meta, routes = service.meta, service.spec.http.routes
+    named = Frontend(
+        service_id=meta.id,
+        service=meta.name,
+        app=service.app,
+        tenant=meta.tenant,
+        vip=service.vip,
+        labels=tuple(sorted(meta.labels.items())),
+    )
+    targets = {name for route in routes for _, name, _ in targets_of(route, meta.name)}
+    published = any(port.published and port.mode != objects.PortSpec.MODE_HOST for port in service.spec.ports)
+    return _Service(named, published, frozenset(targets | {meta.name} if routes else ()))
+
+
+def _sides(policy: Policy | None) -> _Sides | None:
+    """None where it names no services as peers."""
+    if policy is None:
+        return None
+    rules = (*(policy.ingress or ()), *(policy.egress or ()))
+    peers = [(_PEER, peer.services) for rule in rules for peer in rule.peers if peer.services is not None]
+    return _Sides(((_SELECTED, policy.selects), *peers), bool(policy.ingress)) if peers else None
+
+
+def _places(service: Frontend) -> tuple[_Place, _Place]:
+    return (service.tenant, service.app), (service.tenant, "")
+
+
+def _at(index: dict[_Place, set[str]], places: Iterable[_Place]) -> set[str]:
+    return {each for place in places for each in index.get(place, ())}
+
+
+def _enter(index: dict[K, set[V]], key: K, member: V, *, present: bool) -> None:
+    if present:
+        index.setdefault(key, set()).add(member)
+    elif key in index:
+        index[key].discard(member)
+        if not index[key]:
+            del index[key]

@@ -1,0 +1,105 @@
+"""Which hosts have yet to confirm which changes, and so up to which revision a matter is settled. Pure.
+
+A matter is the id of a service, for the withdrawal of its endpoints, or COMMON. Only hosts that are up are waited for,
+with or without a session: the balancers of a host go on working while its daemon is away.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+
+COMMON = "/common"  # what all hosts are told
+ANY = "/any"  # holds up every matter: it is not known what the host knows
+WAITS_OF_HOST_MAX = 1_024  # more become one, for any matter
+
+
+@dataclass(eq=False, slots=True)
+class _Wait:
+    """Its matters are settled only up to `settled` until all of `hosts` stand at `revision`."""
+
+    settled: int
+    revision: int
+    matters: Collection[str]
+    hosts: set[str]
+
+
+class Confirmations:
+    """`advanced` collects the matters that may be settled further than before; its reader empties it."""
+
+    def __init__(self, revision: int) -> None:
+        self.revision = revision  # the newest
+        self.advanced: set[str] = set()
+        self._confirmed: dict[str, int] = {}  # by node id
+        self._waits: dict[str, deque[_Wait]] = {}  # of each host that is up, oldest first
+        self._open: dict[str, Counter[int]] = {}  # matter -> number of waits, by their `settled`
+
+    def settled(self, matter: str) -> int:
+        """Every host that is up has applied all changes of the matter up to this revision."""
+        return min(min(self._open.get(each) or (self.revision,)) for each in (matter, ANY))
+
+    def is_calm(self) -> bool:
+        return not self._open
+
+    def standing(self, node_id: str) -> int:
+        """The same as `settled`, of one host and all matters."""
+        if node_id not in self._waits:
+            return self._confirmed.get(node_id, 0)
+        return min((wait.settled for wait in self._waits[node_id]), default=self.revision)
+
+    def expect(self, matters: Collection[str], node_ids: Iterable[str], settled: int | None = None) -> None:
+        """These hosts are sent a change at the newest revision."""
+        hosts = {each for each in node_ids if each in self._waits and self._confirmed.get(each, 0) < self.revision}
+        if not hosts:
+            return
+        wait = _Wait(self.revision - 1 if settled is None else settled, self.revision, matters, hosts)
+        for matter in matters:
+            self._open.setdefault(matter, Counter())[wait.settled] += 1
+        for node_id in list(hosts):
+            self._waits[node_id].append(wait)
+            if len(self._waits[node_id]) > WAITS_OF_HOST_MAX:
+                standing = self.standing(node_id)
+                self._release(node_id, self.revision)
+                self.expect([ANY], [node_id], standing)
+
+    def confirm(self, node_id: str, revision: int) -> None:
+        """A revision beyond the newest is of another history: the cluster was restored."""
+        if self._confirmed.get(node_id, 0) < revision <= self.revision:
+            self._confirmed[node_id] = revision
+            self._release(node_id, revision)
+
+    def set_up(self, node_id: str) -> bool:
+        """Whether it was not up, and has to confirm the newest revision: it may have missed any change."""
+        if node_id in self._waits:
+            return False
+        self._waits[node_id] = deque()
+        self.expect([ANY], [node_id], self._confirmed.get(node_id, 0))
+        return bool(self._waits[node_id])
+
+    def set_down(self, node_id: str) -> None:
+        self._release(node_id, self.revision)
+        self._waits.pop(node_id, None)
+
+    def forget(self, node_id: str) -> None:
+        self.set_down(node_id)
+        self._confirmed.pop(node_id, None)
+
+    def _release(self, node_id: str, revision: int) -> None:
+        waits = self._waits.get(node_id)
+        while waits and waits[0].revision <= revision:
+            wait = waits.popleft()
+            wait.hosts.remove(node_id)
+            if not wait.hosts:
+                self._close(wait)
+
+    def _close(self, wait: _Wait) -> None:
+        for matter in wait.matters:
+            counts = self._open[matter]
+            counts[wait.settled] -= 1
+            if not counts[wait.settled]:
+                del counts[wait.settled]
+                if wait.settled < min(counts, default=self.revision):
+                    self.advanced.add(matter)
+            if not counts:
+                del self._open[matter]

@@ -1,0 +1,76 @@
+"""Items as the bytes that are sent, made once for all hosts. Pure.
+
+Serialised protobuf messages may be joined, so a `HostState` is a header followed by any of these entries.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+
+from proto.host_pb2 import HostItem, HostState
+
+Entries = dict[str, bytes]  # by key; a later entry takes the place of an earlier one
+
+
+def put(item: HostItem) -> bytes:
+    return HostState(put=[item]).SerializeToString(deterministic=True)
+
+
+def removal(key: str) -> bytes:
+    return HostState(removed_keys=[key]).SerializeToString()
+
+
+def entries_of(state: HostState) -> Entries:
+    return {item.key: put(item) for item in state.put} | {key: removal(key) for key in state.removed_keys}
+
+
+def digest_entry(part: str, digest: int) -> Entries:
+    return {f"#{part}": HostState(digests={part: digest}).SerializeToString()}
+
+
+class Parts:
+    """The entries of each part (daemon/host/parts.py), and a digest that depends on nothing but them."""
+
+    def __init__(self) -> None:
+        self._entries: dict[str, Entries] = {}
+        self._digests: dict[str, int] = {}
+        self._joined: dict[str, bytes] = {}
+
+    def set(self, part: str, key: str, item: HostItem | None) -> bytes:
+        """Returns the entry that tells a host of it."""
+        entries, digest = self._entries.setdefault(part, {}), self.digest(part)
+        if key in entries:
+            digest ^= _digest(entries.pop(key))
+        if item is not None:
+            entries[key] = put(item)
+            digest ^= _digest(entries[key])
+        self._digests[part] = digest
+        self._joined.pop(part, None)
+        if not entries:
+            del self._entries[part], self._digests[part]
+        return entries.get(key) or removal(key)
+
+    def digest(self, part: str) -> int:
+        """0 of an empty part."""
+        return self._digests.get(part, 0)
+
+    def stamp(self, part: str) -> Entries:
+        """Goes with every change of the part."""
+        return digest_entry(part, self.digest(part))
+
+    def entries(self, part: str) -> Mapping[str, bytes]:
+        return self._entries.get(part, {})
+
+    def whole(self, part: str) -> bytes:
+        """All entries of a part, and its digest."""
+        joined = self._joined.get(part)
+        if joined is None:
+            joined = b"".join([*self.entries(part).values(), *self.stamp(part).values()])
+            if part in self._entries:
+                self._joined[part] = joined
+        return joined
+
+
+def _digest(entry: bytes) -> int:
+    return int.from_bytes(hashlib.blake2b(entry, digest_size=8).digest())

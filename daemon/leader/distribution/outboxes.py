@@ -1,0 +1,218 @@
+"""What waits to be sent in each session, and when it goes.
+
+A message costs the leader far more than an item in it, so a change for many hosts is held for a time in proportion to
+their number. Whatever is sent to a host takes along all that is held for it: a host never sees changes out of order.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+import trio
+
+from daemon.leader.distribution.confirmations import ANY, COMMON
+from daemon.leader.distribution.entries import Entries
+from daemon.leader.distribution.plan import Delivery, Distribution, Pace
+from proto.host_pb2 import HostInstruction, HostState, SerialisedState
+from raft.store import Store
+
+CHANGES_AT_ONCE_MAX = 1_024
+UNHELD_HOSTS_MAX = 32
+HOLD_S_PER_HOST = 0.001
+HOLD_S_MAX = 2.0
+CHANGES_PENDING_MAX = 256  # of one session, before they are merged
+ENTRIES_PENDING_MAX = 20_000  # of one session after that, before it gets the complete state instead
+COMPLETE_STATES_AT_ONCE_MAX = 32
+COMPLETE_STATE_S_MAX = 1.0  # for which a slow host keeps its turn
+
+
+@dataclass(eq=False)
+class Outbox:
+    """Of one session."""
+
+    node_id: str
+    digests: Mapping[str, int] | None  # of what the host has, while it is owed a complete state
+    pending: list[Entries] = field(default_factory=list)
+    confirm: bool = False
+    due_s: float = math.inf  # of what is pending
+    sent_s: float = -math.inf  # of the last state
+    sent_revision: int = 0
+    wake: trio.Event = field(default_factory=trio.Event)
+
+    def notify(self) -> None:
+        self.wake.set()
+
+    def has_news(self) -> bool:
+        """Whether an instruction is due."""
+        return self.wake.is_set() or self.digests is not None
+
+
+class Outboxes:
+    """Of one time in office."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._changes = store.watch()
+        self._plan = Distribution(store)
+        self._torn = False  # a batch was taken in only in part
+        self._outboxes: dict[str, Outbox] = {}
+        self._reported: dict[str, int] = {}  # by node id, of those in session
+        self._held: list[tuple[float, str]] = []  # a heap: when it is due, node id
+        self._waiting: dict[str, dict[str, None]] = {}  # matter -> hosts to tell when it is settled further
+        self._turns = trio.Semaphore(COMPLETE_STATES_AT_ONCE_MAX)
+
+    def close(self) -> None:
+        self._changes.close()
+
+    def open(self, node_id: str, digests: Mapping[str, int]) -> Outbox:
+        """Takes the place of the host's earlier one."""
+        outbox = self._outboxes[node_id] = Outbox(node_id, digests)
+        outbox.notify()
+        return outbox
+
+    def drop(self, outbox: Outbox) -> None:
+        if self._outboxes.get(outbox.node_id) is outbox:
+            del self._outboxes[outbox.node_id]
+            self._reported.pop(outbox.node_id, None)
+
+    def confirm(self, node_id: str, revision: int) -> None:
+        """The host's balancers stand at this revision."""
+        self._reported[node_id] = revision
+        self._plan.confirmations.confirm(node_id, revision)
+        self._tell_waiting()
+
+    def common_revision(self) -> int:
+        """Every host that is up has applied the common changes up to here that anybody waits for (plan.py)."""
+        return self._plan.confirmations.settled(COMMON)
+
+    def standing(self, node_id: str) -> int:
+        """The same of one host."""
+        return self._plan.confirmations.standing(node_id)
+
+    def withdrawn_revision(self, node_id: str) -> int:
+        """`HostInstruction.cluster_network_revision`, for a host without news."""
+        if self._plan.confirmations.is_calm():
+            return self._plan.revision
+        return min(self._plan.withdrawals(node_id).values(), default=self._plan.confirmations.settled(ANY))
+
+    @asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        """To send a complete state in: when all hosts come at once, their states would not fit into memory."""
+
+        async def hold(task_status: trio.TaskStatus[None]) -> None:
+            async with self._turns:
+                task_status.started()
+                await trio.sleep(COMPLETE_STATE_S_MAX)
+
+        async with trio.open_nursery() as nursery:
+            await nursery.start(hold)
+            yield
+            nursery.cancel_scope.cancel()
+
+    def take(self, outbox: Outbox, instruction: HostInstruction) -> bytes:
+        """`instruction` serialised, with all that there is for the host."""
+        outbox.wake = trio.Event()
+        state = self._state(outbox)
+        instruction.cluster_network_revision = lowest = self.withdrawn_revision(outbox.node_id)
+        if lowest < outbox.sent_revision:
+            for service_id, settled in self._plan.withdrawals(outbox.node_id).items():
+                if settled > lowest:
+                    instruction.service_revisions[service_id] = settled
+                if settled < outbox.sent_revision:
+                    self._waiting.setdefault(service_id, {})[outbox.node_id] = None
+        return instruction.SerializeToString() + (SerialisedState(state=state).SerializeToString() if state else b"")
+
+    def _state(self, outbox: Outbox) -> bytes:
+        if outbox.digests is not None:
+            state = self._plan.whole(outbox.node_id, outbox.digests)
+        elif outbox.pending or outbox.confirm:
+            header = HostState(revision=self._plan.revision, unconfirmed=not outbox.confirm)
+            state = b"".join([header.SerializeToString(), *_merged(outbox.pending).values()])
+        else:
+            return b""
+        outbox.digests, outbox.pending, outbox.confirm, outbox.due_s = None, [], False, math.inf
+        outbox.sent_s, outbox.sent_revision = trio.current_time(), self._plan.revision
+        return state
+
+    async def distribute(self) -> None:
+        """Queues the next changes, and meanwhile lets go what is due; after a failure, the complete state."""
+        if self._torn:
+            self._start_over()
+            return
+        batch = None
+        while batch is None:
+            with trio.move_on_at(self._release_due()):
+                batch = await self._changes.gathered(CHANGES_AT_ONCE_MAX)
+        self._torn = True
+        for delivery in self._plan.advance(batch):
+            self._queue(delivery)
+        self._tell_waiting()
+        self._torn = False
+
+    def _start_over(self) -> None:
+        self._changes.take()
+        self._plan, self._waiting = Distribution(self._store), {}
+        for node_id, outbox in self._outboxes.items():
+            self._plan.confirmations.confirm(node_id, self._reported.get(node_id, 0))
+            outbox.digests, outbox.pending = outbox.digests or {}, []
+            outbox.notify()
+        self._torn = False
+
+    def _queue(self, delivery: Delivery) -> None:
+        node_ids = self._outboxes if delivery.node_ids is None else delivery.node_ids
+        held = delivery.pace is not Pace.AT_ONCE and len(node_ids) > UNHELD_HOSTS_MAX
+        hold_s, now_s = min(len(node_ids) * HOLD_S_PER_HOST, HOLD_S_MAX) if held else 0.0, trio.current_time()
+        for node_id in node_ids:
+            outbox = self._outboxes.get(node_id)
+            if outbox is None or outbox.digests is not None:
+                continue
+            if delivery.entries:
+                _add(outbox, delivery.entries)
+            outbox.confirm |= delivery.confirm
+            due_s = (outbox.sent_s if delivery.pace is Pace.PROMPT else now_s) + hold_s
+            if due_s < outbox.due_s and (outbox.pending or outbox.confirm):
+                outbox.due_s = due_s
+                if due_s <= now_s:
+                    outbox.notify()
+                else:
+                    heapq.heappush(self._held, (due_s, node_id))
+
+    def _release_due(self) -> float:
+        """Returns when the next is due."""
+        now_s = trio.current_time()
+        while self._held and self._held[0][0] <= now_s:
+            outbox = self._outboxes.get(heapq.heappop(self._held)[1])
+            if outbox is not None and outbox.due_s <= now_s:
+                outbox.notify()
+        return self._held[0][0] if self._held else math.inf
+
+    def _tell_waiting(self) -> None:
+        """Other hosts hear of it with their next heartbeat."""
+        advanced = self._plan.confirmations.advanced
+        for matter in list(self._waiting) if ANY in advanced else sorted(advanced):
+            for node_id in self._waiting.pop(matter, ()):
+                if (outbox := self._outboxes.get(node_id)) is not None:
+                    outbox.notify()
+        advanced.clear()
+
+
+def _add(outbox: Outbox, entries: Entries) -> None:
+    outbox.pending.append(entries)
+    if len(outbox.pending) > CHANGES_PENDING_MAX:
+        outbox.pending = [_merged(outbox.pending)]
+        if len(outbox.pending[0]) > ENTRIES_PENDING_MAX:
+            outbox.digests, outbox.pending = {}, []
+            outbox.notify()
+
+
+def _merged(changes: list[Entries]) -> Entries:
+    if len(changes) == 1:
+        return changes[0]
+    merged: Entries = {}
+    for entries in changes:
+        merged |= entries
+    return merged

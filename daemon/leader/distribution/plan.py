@@ -1,0 +1,297 @@
+"""From a change of the store to who is sent what, how soon, and who has to confirm it. Pure.
+
+`whole` is the full path: all that a host has to know now. The deliveries of `advance` keep a host equal to it.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+
+from daemon.host.parts import COMMON_PARTS, endpoints_part, kind_of, part_of
+from daemon.leader.distribution import channels
+from daemon.leader.distribution.confirmations import COMMON, Confirmations
+from daemon.leader.distribution.entries import Entries, Parts, digest_entry, entries_of, removal
+from daemon.leader.distribution.scopes import Channel, Scopes
+from daemon.leader.host_state_plan import Deltas, HostStates
+from daemon.leader.liveness_plan import host_is_up
+from proto import objects_pb2 as objects
+from proto.host_pb2 import HostItem, HostState
+from raft.store import ChangeBatch, Store
+
+UNHURRIED_KINDS = frozenset({"node", "frontend", "network", "image", "alerts"})  # nobody waits for them
+_ENDED_ON_HOST = (objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED)
+_NODE = ""  # as the reason of a subscription; the others are ids of tasks
+
+
+class Pace(enum.Enum):
+    """Where a delivery is for many hosts."""
+
+    AT_ONCE = "never held"
+    PROMPT = "held only if the host was sent something a moment ago"
+    UNHURRIED = "held, for what may follow"
+
+
+@dataclass(frozen=True, slots=True)
+class Delivery:
+    """Without entries, it hastens what is held for the hosts, or asks them to confirm."""
+
+    node_ids: Collection[str] | None  # None: all
+    entries: Entries
+    pace: Pace
+    confirm: bool = False
+
+
+@dataclass
+class _Gathered:
+    """Changes of the endpoints of one service, or of all on one channel."""
+
+    entries: Entries = field(default_factory=dict)
+    takes_traffic_away: bool = False
+    awaited: set[str] = field(default_factory=set)  # services with a task that may wait for its withdrawal
+
+
+class Distribution:
+    """Follows `store` by change batches, for all hosts whether they are in session or not."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._states = HostStates(store)
+        self.confirmations = Confirmations(self.revision)
+        self._parts, self._scopes, self._channels = Parts(), Scopes(), channels.Channels()
+        self._networks: dict[str, Counter[str]] = {}  # service id -> of its endpoints
+        self._tasks: dict[str, dict[str, str]] = {}  # node id -> task id -> service id
+        self._ready: set[str] = set()  # ids of tasks
+        self._deliveries: list[Delivery] = []
+        self._begin()
+
+    @property
+    def revision(self) -> int:
+        return self._states.revision
+
+    def _begin(self) -> None:
+        self._follow_all()
+        for item in self._states.common_items():
+            self._parts.set(part_of(item), item.key, item)
+            if item.HasField("endpoint"):
+                self._count(item.endpoint, 1)
+        for service_id in self._networks:
+            self._scopes.offer(service_id, self._offered(service_id))
+        for node in self._store.table(objects.Node):
+            node_id = node.meta.id
+            self._tasks[node_id] = self._tasks_of(node_id)
+            for reason in (_NODE, *self._tasks[node_id]):
+                self._scopes.subscribe(node_id, reason, self._subscribed(node_id, reason))
+            if host_is_up(node):
+                self.confirmations.set_up(node_id)
+
+    def _tasks_of(self, node_id: str) -> dict[str, str]:
+        tasks = (item.task for item in self._states.own_items(node_id) if item.HasField("task"))
+        return {task.meta.id: task.service_id for task in tasks}
+
+    def whole(self, node_id: str, digests: Mapping[str, int]) -> bytes:
+        """A complete `HostState`, without the parts that the host has according to `digests`."""
+        parts, left = self._parts, dict(digests)
+        state = HostState(complete=True, resumed=bool(left), revision=self.revision, names_logs=True)
+        state.put.extend(self._states.own_items(node_id))
+        wanted = (*COMMON_PARTS, *map(endpoints_part, sorted(self._scopes.services_of(node_id))))
+        stale = [parts.whole(part) for part in wanted if left.pop(part, 0) != parts.digest(part)]
+        state.digests.update(dict.fromkeys(left, 0))
+        return b"".join([state.SerializeToString(), *stale])
+
+    def withdrawals(self, node_id: str) -> dict[str, int]:
+        """For each service with a task on the host that has no ready endpoint: up to which revision it is settled."""
+        tasks = self._tasks.get(node_id, {})
+        return {tasks[each]: self.confirmations.settled(tasks[each]) for each in tasks if each not in self._ready}
+
+    def advance(self, batch: ChangeBatch) -> list[Delivery]:
+        """The deliveries are to be queued in their order."""
+        deltas = self._states.advance(batch)
+        self.confirmations.revision = self.revision
+        self._deliveries = []
+        touched = self._follow_all() if batch.resync else self._follow(batch)
+        self._follow_nodes(batch)
+        endpoints, common = _split(deltas)
+        self._send_common(common, deltas.before)
+        for service_id in sorted(touched | self._send_endpoints(endpoints, deltas.before)):
+            gained, lost = self._scopes.offer(service_id, self._offered(service_id))
+            self._rescope([service_id], gained, gain=True)
+            self._rescope([service_id], lost, gain=False)
+        self._resubscribe(self._send_own(deltas) | self._reasons_touched(touched, common))
+        return self._deliveries
+
+    def _follow(self, batch: ChangeBatch) -> set[str]:
+        """Returns the services whose channels may have changed."""
+        touched = set()
+        for table, identifier in dict.fromkeys((change.table, change.id) for change in batch.changes):
+            if table == "services":
+                touched |= self._channels.set_service(identifier, self._store.get(objects.Service, identifier))
+            elif table == "policies":
+                touched |= self._channels.set_policy(identifier, self._store.get(objects.Policy, identifier))
+        return touched
+
+    def _follow_all(self) -> set[str]:
+        before, self._channels = self._channels.known_ids(), channels.Channels()
+        for service in self._store.table(objects.Service):
+            self._channels.set_service(service.meta.id, service)
+        for policy in self._store.table(objects.Policy):
+            self._channels.set_policy(policy.meta.id, policy)
+        return before | self._channels.known_ids()
+
+    def _follow_nodes(self, batch: ChangeBatch) -> None:
+        """Who is waited for."""
+        changed = {change.id for change in batch.changes if change.table == "nodes"}
+        if batch.resync:
+            changed = {*self._tasks, *(node.meta.id for node in self._store.table(objects.Node))}
+        for node_id in sorted(changed):
+            node = self._store.get(objects.Node, node_id)
+            if node is None:
+                self.confirmations.forget(node_id)
+                continue
+            if node_id not in self._tasks:  # it has joined, and so knows nothing older
+                self._tasks[node_id] = {}
+                self.confirmations.confirm(node_id, self.revision - 1)
+            if not host_is_up(node):
+                self.confirmations.set_down(node_id)
+            elif self.confirmations.set_up(node_id):
+                self._deliveries.append(Delivery([node_id], {}, Pace.AT_ONCE, confirm=True))
+
+    def _send_common(self, items: Mapping[str, HostItem | None], before: Mapping[str, HostItem]) -> None:
+        if not items:
+            return
+        parts = {key: part_of(item or before[key]) for key, item in items.items()}
+        entries = {key: self._parts.set(parts[key], key, item) for key, item in items.items()}
+        for part in sorted(set(parts.values())):
+            entries |= self._parts.stamp(part)
+        kinds = set(map(kind_of, items))
+        pressing = not kinds <= UNHURRIED_KINDS
+        clusters = self._store.table(objects.Cluster)
+        confirm = pressing or ("node" in kinds and any(len(each.encryption.receiving) > 1 for each in clusters))
+        self._deliveries.append(Delivery(None, entries, Pace.AT_ONCE if pressing else Pace.UNHURRIED, confirm))
+        if confirm:
+            self.confirmations.expect([COMMON], self._tasks)
+        self._deliveries.append(Delivery(_ids(items, "node"), {}, Pace.AT_ONCE))
+
+    def _send_endpoints(self, items: Mapping[str, HostItem | None], before: Mapping[str, HostItem]) -> set[str]:
+        """To the hosts that know their services so far. Returns those services."""
+        by_service: dict[str, _Gathered] = defaultdict(_Gathered)
+        owners = set()
+        for key, item in items.items():
+            was = before.get(key)
+            endpoint = (item or before[key]).endpoint
+            gathered = by_service[endpoint.service_id]
+            gathered.entries[key] = self._parts.set(endpoints_part(endpoint.service_id), key, item)
+            owners.add(endpoint.node_id)
+            if was is not None:
+                self._count(was.endpoint, -1)
+            if item is not None:
+                self._count(item.endpoint, 1)
+            if was is not None and was.endpoint.ready and endpoint.task_id not in self._ready:
+                gathered.takes_traffic_away = True
+                task = self._store.get(objects.Task, endpoint.task_id)
+                if task is None or task.status.state not in _ENDED_ON_HOST:
+                    gathered.awaited.add(endpoint.service_id)
+        by_channel: dict[Channel, _Gathered] = defaultdict(_Gathered)
+        for service_id, of_service in by_service.items():
+            of_service.entries |= self._parts.stamp(endpoints_part(service_id))
+            for channel in sorted(self._scopes.channels_of(service_id)):
+                gathered = by_channel[channel]
+                gathered.entries |= of_service.entries
+                gathered.takes_traffic_away |= of_service.takes_traffic_away
+                gathered.awaited |= of_service.awaited
+        for channel, gathered in by_channel.items():
+            if hosts := tuple(self._scopes.hosts_on(channel)):
+                pace = Pace.PROMPT if gathered.takes_traffic_away else Pace.UNHURRIED
+                self._deliveries.append(Delivery(hosts, gathered.entries, pace, bool(gathered.awaited)))
+                if gathered.awaited:
+                    self.confirmations.expect(gathered.awaited, hosts)
+        self._deliveries.append(Delivery(owners, {}, Pace.AT_ONCE))
+        return set(by_service)
+
+    def _count(self, endpoint: objects.Endpoint, step: int) -> None:
+        counts = self._networks.setdefault(endpoint.service_id, Counter())
+        for network_id in endpoint.networks:
+            counts[network_id] += step
+            if not counts[network_id]:
+                del counts[network_id]
+        if not counts:
+            del self._networks[endpoint.service_id]
+        if step > 0 and endpoint.ready:
+            self._ready.add(endpoint.task_id)
+        else:
+            self._ready.discard(endpoint.task_id)
+
+    def _offered(self, service_id: str) -> frozenset[Channel]:
+        """A service without endpoints has nothing to offer."""
+        networks = self._networks.get(service_id)
+        return self._channels.offered(service_id, networks) if networks else frozenset()
+
+    def _send_own(self, deltas: Deltas) -> set[tuple[str, str]]:
+        """Returns the node id and the id of each task that came, changed or went."""
+        reasons: set[tuple[str, str]] = set()
+        for node_id, state in deltas.per_node.items():
+            self._deliveries.append(Delivery([node_id], entries_of(state), Pace.AT_ONCE))
+            keys = (*state.removed_keys, *(item.key for item in state.put))
+            reasons.update((node_id, task_id) for task_id in _ids(keys, "task"))
+        return reasons
+
+    def _reasons_touched(self, service_ids: set[str], common: Iterable[str]) -> set[tuple[str, str]]:
+        reasons = {(each, reason) for each in _ids(common, "node") for reason in (_NODE, *self._tasks_of(each))}
+        for node_id in {each for one in service_ids for each in self._scopes.hosts_on(channels.service_channel(one))}:
+            reasons.update((node_id, each) for each, of in self._tasks.get(node_id, {}).items() if of in service_ids)
+        return reasons
+
+    def _resubscribe(self, reasons: Iterable[tuple[str, str]]) -> None:
+        """What is added comes first: a task that takes the place of another one changes nothing."""
+        wanted = {reason: self._subscribed(*reason) for reason in sorted(reasons)}
+        for (node_id, reason), subscribed in sorted(wanted.items(), key=lambda pair: not pair[1]):
+            gained, lost = self._scopes.subscribe(node_id, reason, subscribed)
+            self._rescope(sorted(gained), [node_id], gain=True)
+            self._rescope(sorted(lost), [node_id], gain=False)
+            task = self._states.own_item(node_id, f"task/{reason}")
+            if subscribed and task is not None:
+                self._tasks.setdefault(node_id, {})[reason] = task.task.service_id
+            elif subscribed:
+                self._tasks.setdefault(node_id, {})
+            elif reason == _NODE:
+                self._tasks.pop(node_id, None)
+            else:
+                self._tasks.get(node_id, {}).pop(reason, None)
+
+    def _subscribed(self, node_id: str, reason: str) -> frozenset[Channel]:
+        node = self._states.common_item(f"node/{node_id}")
+        if node is None:
+            return frozenset()
+        if reason == _NODE:
+            return channels.of_node(node)
+        task = self._states.own_item(node_id, f"task/{reason}")
+        return self._channels.of_task(task.task, node.node) if task is not None else frozenset()
+
+    def _rescope(self, service_ids: Collection[str], node_ids: Collection[str], *, gain: bool) -> None:
+        """A host goes on counting for withdrawals until it has confirmed that it has dropped a service."""
+        entries: Entries = {}
+        for part in map(endpoints_part, service_ids if node_ids else ()):
+            if gain:
+                entries |= self._parts.entries(part)
+                entries |= self._parts.stamp(part)
+            elif keys := self._parts.entries(part):
+                entries |= {key: removal(key) for key in keys}
+                entries |= digest_entry(part, 0)
+        if entries:
+            self._deliveries.append(Delivery(node_ids, entries, Pace.UNHURRIED, confirm=not gain))
+            if not gain:
+                self.confirmations.expect(service_ids, node_ids)
+
+
+def _split(deltas: Deltas) -> tuple[dict[str, HostItem | None], dict[str, HostItem | None]]:
+    """The endpoints that changed, and the other common items; None where one is removed."""
+    items: dict[str, HostItem | None] = {item.key: item for item in deltas.common.put}
+    items.update(dict.fromkeys(deltas.common.removed_keys))
+    endpoints = {key: item for key, item in items.items() if kind_of(key) == "endpoint"}
+    return endpoints, {key: item for key, item in items.items() if key not in endpoints}
+
+
+def _ids(keys: Iterable[str], kind: str) -> list[str]:
+    return [key.partition("/")[2] for key in keys if kind_of(key) == kind]

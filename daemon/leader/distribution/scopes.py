@@ -1,0 +1,82 @@
+"""Which host gets the endpoints of which service. Pure.
+
+Hosts subscribe to channels, such as a network, and services are offered on channels (channels.py). A host knows a
+service if they have one in common. Nothing is kept for each pair of host and service.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+
+Channel = tuple[str, str]  # kind, and an id where the kind has several
+
+
+class Scopes:
+    """Each change takes time in proportion to what is gained or lost."""
+
+    def __init__(self) -> None:
+        self._hosts: dict[Channel, set[str]] = {}
+        self._services: dict[Channel, set[str]] = {}
+        self._offered: dict[str, frozenset[Channel]] = {}  # by service id
+        self._subscribed: dict[str, Counter[Channel]] = {}  # by node id: for how many reasons
+        self._reasons: dict[tuple[str, str], frozenset[Channel]] = {}  # by node id and reason
+
+    def hosts_on(self, channel: Channel) -> Collection[str]:
+        return self._hosts.get(channel, ())
+
+    def channels_of(self, service_id: str) -> frozenset[Channel]:
+        return self._offered.get(service_id, frozenset())
+
+    def services_of(self, node_id: str) -> set[str]:
+        return _members(self._services, self._subscribed.get(node_id, ()))
+
+    def offer(self, service_id: str, channels: frozenset[Channel]) -> tuple[set[str], set[str]]:
+        """The hosts that gain the service, and those that lose it."""
+        before = self.channels_of(service_id)
+        added, removed = channels - before, before - channels
+        _move(self._services, service_id, added, removed)
+        self._offered[service_id] = channels
+        if not channels:
+            del self._offered[service_id]
+        gained = {each for each in _members(self._hosts, added) if not _meet(before, self._subscribed[each])}
+        lost = {each for each in _members(self._hosts, removed) if not _meet(channels, self._subscribed[each])}
+        return gained, lost
+
+    def subscribe(self, node_id: str, reason: str, channels: frozenset[Channel]) -> tuple[set[str], set[str]]:
+        """All that a host needs for one reason, such as a task. The services that it gains, and those that it loses."""
+        before = self._reasons.pop((node_id, reason), frozenset())
+        if channels:
+            self._reasons[node_id, reason] = channels
+        if before == channels:
+            return set(), set()
+        counts = self._subscribed.setdefault(node_id, Counter())
+        added = [each for each in channels if each not in counts]
+        gained = {each for each in _members(self._services, added) if not _meet(self._offered[each], counts)}
+        counts.update(channels)
+        counts.subtract(before)
+        removed = [each for each in before if not counts[each]]
+        for each in removed:
+            del counts[each]
+        lost = {each for each in _members(self._services, removed) if not _meet(self._offered[each], counts)}
+        _move(self._hosts, node_id, added, removed)
+        if not counts:
+            del self._subscribed[node_id]
+        return gained, lost
+
+
+def _meet(offered: Iterable[Channel], subscribed: Mapping[Channel, int]) -> bool:
+    return any(each in subscribed for each in offered)
+
+
+def _members(index: Mapping[Channel, set[str]], channels: Iterable[Channel]) -> set[str]:
+    return set().union(*(index.get(each, ()) for each in channels))
+
+
+def _move(index: dict[Channel, set[str]], member: str, added: Iterable[Channel], removed: Iterable[Channel]) -> None:
+    for channel in added:
+        index.setdefault(channel, set()).add(member)
+    for channel in removed:
+        index[channel].remove(member)
+        if not index[channel]:
+            del index[channel]
