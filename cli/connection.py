@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import os
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -35,7 +36,9 @@ T = TypeVar("T")
 
 CONNECT_SECONDS_MAX = 3.0
 CALL_SECONDS_MAX = 30.0
-RATE_LIMITED_SECONDS_MAX = 120.0  # for which a call is sent again while its caller is above the rate limit
+RATE_LIMITED_SECONDS_MAX = (
+    120.0  # for which a call is sent again while the leader is busy, or its caller above the limit
+)
 UNCHECKED_SECONDS_MAX = 2.0  # after which a voter is checked again before it is sent a change
 MESSAGE_BYTES_MAX = 64 << 20
 OPTIONS = [
@@ -183,13 +186,16 @@ class Cluster:
     def call(self, asked: str, invoke: Callable[[control_pb2_grpc.ControlStub], T], *, repeatable: bool = False) -> T:
         """One call of Control. `asked` begins the message of a failure. With `repeatable`, the other
         addresses are tried where one is unavailable: only for what changes nothing the second time."""
-        until_s = time.monotonic() + RATE_LIMITED_SECONDS_MAX
+        until_s, told = time.monotonic() + RATE_LIMITED_SECONDS_MAX, not self._for_people
         while True:
             try:
                 return self._attempt(asked, lambda channel: invoke(self._control(channel)), repeatable)
             except CommandFailed as failure:  # the daemon pauses before this refusal
                 if refusal_code(failure.__cause__) != TOO_FAST or time.monotonic() > until_s:
                     raise
+            if not told:
+                told = True
+                print(f"The cluster is busy; trying again for up to {RATE_LIMITED_SECONDS_MAX:g} s.", file=sys.stderr)
 
     def local(self, asked: str, invoke: Callable[[control_pb2_grpc.LocalStub], T]) -> T:
         """One call of Local, which only a host's own socket serves."""

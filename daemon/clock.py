@@ -2,34 +2,61 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 
+import trio
+
 from proto.process import beat, clock
+
+logger = logging.getLogger(__name__)
 
 TICK_S = 1.0
 GAP_TICKS_MAX = 1.2  # between two readings; if it is longer, this process has slept
 SLEPT_TICKS = 0.5  # what such a gap counts for
+LATE_S_MIN = 0.25  # for a tick to count as late
+LATE_TICKS_MIN = 2  # in a row, before this process is behind
+PUNCTUAL_TICKS_MIN = 2  # in a row, before it has caught up
 
 
 class WakingTime:
     """Seconds, from no particular start. Without a processor for some seconds a leader hears nobody; counted as
-    theirs, that silence would take down every host at once, and their tasks with them."""
+    theirs, that silence would take down every host at once, and their tasks with them.
 
-    def __init__(self, read: Callable[[], float] = clock.monotonic_s, tick_s: float = TICK_S) -> None:
+    The same holds for a process that runs, but is `behind` with its work. Time stands still then, until `pause_left_s`
+    is used up; each second of keeping up gives one back."""
+
+    def __init__(
+        self, read: Callable[[], float] = clock.monotonic_s, tick_s: float = TICK_S, pause_s_max: float = 0.0
+    ) -> None:
         """`tick_s` is at most a third of the shortest silence that is judged."""
+        self.behind = False
+        self.pause_left_s = self._pause_s_max = pause_s_max
         self._read = read
         self._tick_s = tick_s
         self._read_s = self._passed_s = read()
+        self._contrary_ticks = 0  # in a row, that speak against `behind`
 
     def now(self) -> float:
         """Each reading shows that this process runs."""
         before_s, self._read_s = self._read_s, self._read()
         gap_s = self._read_s - before_s
-        self._passed_s += gap_s if gap_s <= GAP_TICKS_MAX * self._tick_s else SLEPT_TICKS * self._tick_s
+        if not self.behind or not self.pause_left_s:
+            self._passed_s += gap_s if gap_s <= GAP_TICKS_MAX * self._tick_s else SLEPT_TICKS * self._tick_s
+        self.pause_left_s = min(max(self.pause_left_s + (-gap_s if self.behind else gap_s), 0), self._pause_s_max)
         return self._passed_s
 
+    def tick(self, late_s: float) -> None:
+        """A timer has fired so much after its time."""
+        self.now()
+        self._contrary_ticks = self._contrary_ticks + 1 if (late_s >= LATE_S_MIN) != self.behind else 0
+        if self._contrary_ticks >= (PUNCTUAL_TICKS_MIN if self.behind else LATE_TICKS_MIN):
+            self.behind, self._contrary_ticks = not self.behind, 0
+            logger.warning("this leader is behind with its work" if self.behind else "this leader has caught up")
+
     async def run(self) -> None:
-        """Reads it until cancelled."""
+        """Ticks until cancelled."""
         while True:
-            self.now()
-            await beat.sleep(self._tick_s)
+            due_s = beat.due(self._tick_s)
+            await trio.sleep_until(due_s)
+            self.tick(trio.current_time() - due_s)

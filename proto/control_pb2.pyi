@@ -202,6 +202,7 @@ class GetClusterReply(_message.Message):
     SERVICE_COUNT_FIELD_NUMBER: _builtins.int
     TASK_RUNNING_COUNT_FIELD_NUMBER: _builtins.int
     TASK_WANTED_COUNT_FIELD_NUMBER: _builtins.int
+    OVERLOAD_FIELD_NUMBER: _builtins.int
     leader_id: _builtins.str
     term: _builtins.int
     revision: _builtins.int
@@ -219,6 +220,10 @@ class GetClusterReply(_message.Message):
     def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """node ids"""
 
+    @_builtins.property
+    def overload(self) -> _nodes_pb2.Overload:
+        """absent while all is well"""
+
     def __init__(
         self,
         *,
@@ -232,10 +237,11 @@ class GetClusterReply(_message.Message):
         service_count: _builtins.int = ...,
         task_running_count: _builtins.int = ...,
         task_wanted_count: _builtins.int = ...,
+        overload: _nodes_pb2.Overload | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "overload", b"overload"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_count", b"app_count", "cluster", b"cluster", "leader_id", b"leader_id", "nodes", b"nodes", "revision", b"revision", "service_count", b"service_count", "task_running_count", b"task_running_count", "task_wanted_count", b"task_wanted_count", "term", b"term", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_count", b"app_count", "cluster", b"cluster", "leader_id", b"leader_id", "nodes", b"nodes", "overload", b"overload", "revision", b"revision", "service_count", b"service_count", "task_running_count", b"task_running_count", "task_wanted_count", b"task_wanted_count", "term", b"term", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

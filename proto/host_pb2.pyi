@@ -131,6 +131,7 @@ class HostReport(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     FINDS_FIELD_NUMBER: _builtins.int
     DIGESTS_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_MS_FIELD_NUMBER: _builtins.int
     SYMPTOMS_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """counts up within a session, from 1"""
@@ -146,6 +147,8 @@ class HostReport(_message.Message):
     conditions_changed: _builtins.bool
     volumes_unchanged_known: _builtins.bool
     """in the first report, and when they changed"""
+    heartbeat_ms: _builtins.int
+    """the longer heartbeat that the host keeps to from now on; 0: the configured one"""
     @_builtins.property
     def tasks(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskReport]:
         """what changed since the report before; all in the first"""
@@ -221,11 +224,12 @@ class HostReport(_message.Message):
         volumes: _abc.Iterable[_storage_pb2.VolumeReport] | None = ...,
         finds: _abc.Iterable[_storage_pb2.VolumeFind] | None = ...,
         digests: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        heartbeat_ms: _builtins.int = ...,
         symptoms: _alerts_pb2.Symptoms | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "encryption", b"encryption", "life", b"life", "symptoms", b"symptoms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "digests", b"digests", "encryption", b"encryption", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "finds", b"finds", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "symptoms", b"symptoms", "tasks", b"tasks", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "digests", b"digests", "encryption", b"encryption", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "finds", b"finds", "heartbeat_ms", b"heartbeat_ms", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "symptoms", b"symptoms", "tasks", b"tasks", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -391,14 +395,20 @@ class HostInstruction(_message.Message):
     LEADER_UNIX_MS_FIELD_NUMBER: _builtins.int
     PULSE_KEY_FIELD_NUMBER: _builtins.int
     SERVICE_REVISIONS_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_MS_FIELD_NUMBER: _builtins.int
+    COMMITTING_FIELD_NUMBER: _builtins.int
     acknowledged_sequence: _builtins.int
-    """reports up to this one are durable"""
+    """reports up to this one are heard, and durable unless `committing`"""
     cluster_network_revision: _builtins.int
     """every host that is up has applied the withdrawals of this host's tasks up to here"""
     leader_unix_ms: _builtins.int
     """the leader's clock as it was sent; 0: an older leader, which does not tell"""
     pulse_key: _builtins.bytes
     """in the first one: signs heartbeats by UDP; empty: an older leader, which takes none"""
+    heartbeat_ms: _builtins.int
+    """a longer heartbeat for this host, in a large cluster; 0: the configured one"""
+    committing: _builtins.bool
+    """acknowledged reports still wait for their commit: send no further news yet"""
     @_builtins.property
     def state(self) -> Global___HostState:
         """absent in a plain heartbeat answer"""
@@ -416,10 +426,12 @@ class HostInstruction(_message.Message):
         leader_unix_ms: _builtins.int = ...,
         pulse_key: _builtins.bytes = ...,
         service_revisions: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        heartbeat_ms: _builtins.int = ...,
+        committing: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged_sequence", b"acknowledged_sequence", "cluster_network_revision", b"cluster_network_revision", "leader_unix_ms", b"leader_unix_ms", "pulse_key", b"pulse_key", "service_revisions", b"service_revisions", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged_sequence", b"acknowledged_sequence", "cluster_network_revision", b"cluster_network_revision", "committing", b"committing", "heartbeat_ms", b"heartbeat_ms", "leader_unix_ms", b"leader_unix_ms", "pulse_key", b"pulse_key", "service_revisions", b"service_revisions", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -613,6 +613,7 @@ class Node(_message.Message):
     CONDITIONS_FIELD_NUMBER: _builtins.int
     AWAITED_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     MISSED_FIELD_NUMBER: _builtins.int
+    HELD_FIELD_NUMBER: _builtins.int
     CORDONS_FIELD_NUMBER: _builtins.int
     CLOSED_TO_FIELD_NUMBER: _builtins.int
     RESERVED_FOR_FIELD_NUMBER: _builtins.int
@@ -641,6 +642,8 @@ class Node(_message.Message):
     """not back since the whole cluster stopped: its tasks wait for it until then; 0: no"""
     missed: _builtins.bool
     """they waited in vain: it gets a share of the tasks again when it is back"""
+    held: _builtins.bool
+    """they wait because many hosts fell silent at once, and no longer than that lasts"""
     public_key: _builtins.bytes
     """of a voter: DER SubjectPublicKeyInfo"""
     wrapped_cluster_key: _builtins.bytes
@@ -697,6 +700,7 @@ class Node(_message.Message):
         conditions: _abc.Iterable[Global___NodeCondition] | None = ...,
         awaited_until_unix_ms: _builtins.int = ...,
         missed: _builtins.bool = ...,
+        held: _builtins.bool = ...,
         cordons: _abc.Iterable[Global___Cordon] | None = ...,
         closed_to: _abc.Iterable[_builtins.str] | None = ...,
         reserved_for: _abc.Iterable[_builtins.str] | None = ...,
@@ -705,11 +709,51 @@ class Node(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "raft_port", b"raft_port", "reserved_for", b"reserved_for", "role", b"role", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "raft_port", b"raft_port", "reserved_for", b"reserved_for", "role", b"role", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Node: _TypeAlias = Node  # noqa: Y015
+
+@_typing.final
+class Overload(_message.Message):
+    """why a leader holds back; not stored"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BEHIND_FIELD_NUMBER: _builtins.int
+    BUSY_FIELD_NUMBER: _builtins.int
+    PAUSE_LEFT_MS_FIELD_NUMBER: _builtins.int
+    HOLD_LEFT_MS_FIELD_NUMBER: _builtins.int
+    HOSTS_UNHEARD_FIELD_NUMBER: _builtins.int
+    HOSTS_EXPECTED_FIELD_NUMBER: _builtins.int
+    behind: _builtins.bool
+    """it lacks CPU"""
+    busy: _builtins.bool
+    """it admits few calls"""
+    pause_left_ms: _builtins.int
+    """while it is behind: for how much longer no silence of hosts is counted"""
+    hold_left_ms: _builtins.int
+    """for how much longer tasks wait, at most, since many hosts are silent; 0: none do"""
+    hosts_unheard: _builtins.int
+    hosts_expected: _builtins.int
+    def __init__(
+        self,
+        *,
+        behind: _builtins.bool = ...,
+        busy: _builtins.bool = ...,
+        pause_left_ms: _builtins.int = ...,
+        hold_left_ms: _builtins.int = ...,
+        hosts_unheard: _builtins.int = ...,
+        hosts_expected: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["behind", b"behind", "busy", b"busy", "hold_left_ms", b"hold_left_ms", "hosts_expected", b"hosts_expected", "hosts_unheard", b"hosts_unheard", "pause_left_ms", b"pause_left_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Overload: _TypeAlias = Overload  # noqa: Y015
 
 @_typing.final
 class Cordon(_message.Message):

@@ -18,13 +18,13 @@ from bench.scale.instructions import read_instruction
 from daemon.agent.reports import Reports
 from daemon.agent.session.connection import Leader, LeaderConnection
 from daemon.agent.session.lines import Line, RemoteLine
-from daemon.assembly.leader_link import SILENCE_HEARTBEATS_MAX
 from daemon.config.sections import Config
 from daemon.host.description import fairway_version
 from daemon.host.parts import follow_digests
 from daemon.identity import keys, tokens
 from daemon.joining import join_client
 from daemon.rpc.peers import Peers
+from daemon.rpc.pulses import SILENCE_HEARTBEATS_MAX
 from proto import objects_pb2 as objects
 from proto.formats.authorities import bundle_of
 from proto.host_pb2 import HostInstruction, HostReport, HostState, JoinRequest

@@ -16,6 +16,7 @@ from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import MONITORING_LEVEL
 from cli.printing import output, words
 from proto import control_pb2, leaving_pb2, objects_pb2
+from spec.overload import overload_texts
 
 # Making keys, joining and the first snapshot take longer than other calls.
 MEMBERSHIP_SECONDS_MAX = 120.0
@@ -187,7 +188,11 @@ def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
     down = [node.meta.name for node in reply.nodes if node.state == objects_pb2.NODE_STATE_DOWN]
     total = words.plural(len(reply.nodes), "node")
     voters = ", ".join(sorted(names.get(each, each) for each in reply.voters))
-    awaited = [node.meta.name for node in reply.nodes if node.awaited_until_unix_ms and node.meta.name in down]
+    awaited = [
+        node.meta.name
+        for node in reply.nodes
+        if node.awaited_until_unix_ms and not node.held and node.meta.name in down
+    ]
     rows = [
         ("Cluster", f"{reply.cluster.meta.name} ({reply.cluster.meta.id})"),
         ("Nodes", f"{total}, down: {', '.join(down)}" if down else f"{total}, none down"),
@@ -200,6 +205,7 @@ def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
         ("Apps", f"{reply.app_count} with {words.plural(reply.service_count, 'service')}"),
         ("Tasks", f"{reply.task_running_count} running, {reply.task_wanted_count} wanted"),
     ]
+    rows += [("Overload", problem) for problem, _ in overload_texts(reply.overload)]
     if awaited:
         rows.append(
             ("Waiting", f"for {', '.join(awaited)}, not back since the whole cluster stopped; tasks there wait")

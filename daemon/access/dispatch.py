@@ -10,6 +10,7 @@ from typing import Any
 from daemon.access.call import Call
 from daemon.access.filters import check_filter
 from daemon.access.limits import Limits, Meter
+from daemon.access.overload import BusyGate
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.ids import id_of
@@ -28,15 +29,17 @@ def dispatched(
     voter: VoterContext, handlers: Mapping[str, Callable[..., Any]], around: Sequence[Around]
 ) -> dict[str, Callable[..., Any]]:
     """Each method of Control by its Python name. Its handler gets a `Call` in place of the `Caller`."""
-    methods, limits = map(Method.of, CONTROL.methods), Limits()
+    methods, limits, gate = map(Method.of, CONTROL.methods), Limits(), BusyGate(voter)
     return {
-        each.python_name: partial(_serve, voter, limits, each, handlers[each.python_name], around) for each in methods
+        each.python_name: partial(_serve, voter, limits, gate, each, handlers[each.python_name], around)
+        for each in methods
     }
 
 
 async def _serve(
     voter: VoterContext,
     limits: Limits,
+    gate: BusyGate,
     method: Method,
     handler: Callable[..., Any],
     around: Sequence[Around],
@@ -46,6 +49,7 @@ async def _serve(
 ) -> Any:
     async with contextlib.AsyncExitStack() as stack:
         meter = await stack.enter_async_context(limits.metered(voter.store, method, caller))
+        await gate.admit(method)
         if method.descriptor.client_streaming:
             request = partial(_receive, meter, request)
         else:

@@ -80,7 +80,7 @@ class Surroundings:
     def _is_planned(self, node: objects.Node) -> bool:
         now = self.now_unix_ms
         down_ms = now - node.state_since_unix_ms if node.state == objects.NODE_STATE_DOWN else 0
-        if node.awaited_until_unix_ms > now:
+        if node.awaited_until_unix_ms > now and not node.held:
             return True
         if (node.life.stop or node.life.upgrading) and down_ms < RESTART_MS_MAX:
             return True

@@ -16,9 +16,8 @@ from daemon.assembly.places import Places
 from daemon.config.sections import Config
 from daemon.context import VoterContext
 from daemon.rpc.peers import Peers
+from daemon.rpc.pulses import SILENCE_HEARTBEATS_MAX
 from net.probes.socket import ProbeSocket
-
-SILENCE_HEARTBEATS_MAX = 3
 
 
 class LeaderLink:
@@ -48,6 +47,7 @@ class LeaderLink:
             self._wait_changed,
             heartbeat_ms,
             SILENCE_HEARTBEATS_MAX * heartbeat_ms,
+            lambda: agent.view.count("node") if voter is None or not voter.has_vote else 0,
         )
         self.forwarder = Forwarder(
             lambda: voter is not None and voter.leadership.current is not None,

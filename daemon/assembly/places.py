@@ -56,11 +56,11 @@ class Places:
         return None
 
     def voters(self) -> list[Leader]:
-        """The other ones, which may know who leads."""
+        """The other ones, which may know who leads; those with a vote first."""
         own = self._identity.node_id
         found = {
             node.meta.id: Leader(node.meta.id, node.address, node.api_port)
-            for node in self._view.nodes
+            for node in sorted(self._view.nodes, key=lambda node: not node.voter)
             if node.role == objects.NODE_ROLE_VOTER
         }
         for known in self._identity.membership.nodes:

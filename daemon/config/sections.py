@@ -230,7 +230,9 @@ class ResourcesConfig:
 @dataclass(frozen=True)
 class TimingConfig:
     heartbeat_ms: int = _setting(
-        1000, check.between(100, 60_000), "maximum interval between reports of a host to the leader"
+        1000,
+        check.between(100, 60_000),
+        "maximum interval between reports of a host to the leader; from 300 hosts on, the leader may set a longer one",
     )
     host_down_ms: int = _setting(
         3000, check.between(500, 600_000), "silence after which a host is down and its tasks are replaced"
@@ -245,6 +247,12 @@ class TimingConfig:
         60,
         check.between(0, 3600),
         "after a power failure of all hosts: how long tasks wait for their hosts to return before they start elsewhere",
+    )
+    host_hold_s: int = _setting(
+        300,
+        check.between(0, 3600),
+        "how long no tasks are replaced for silence while the leader is behind, or hears under two thirds of 50 or "
+        "more hosts",
     )
     withdraw_wait_ms_max: int = _setting(
         12_000,

@@ -191,12 +191,12 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
         left_ms = node.awaited_until_unix_ms - facts.now_unix_ms
         if node.state == objects.NODE_STATE_DOWN and left_ms > 0:
             waiting = sum(task.node_id == node.meta.id and alive(task) for task in facts.tasks)
+            why = "fell silent with many others" if node.held else "is not back since the whole cluster stopped"
             finding = error(
                 "hosts",
-                f"the host is not back since the whole cluster stopped: {waiting} of its tasks wait for it, and start "
-                f"elsewhere in {left_ms // 1000 + 1} s",
+                f"the host {why}: {waiting} of its tasks wait for it, and start elsewhere in {left_ms // 1000 + 1} s",
                 "switch it on; if it is lost, `fairway node rm --force` ends the wait "
-                "(`timing.host_return_s` in fairwayd.toml)",
+                f"(`timing.{'host_hold_s' if node.held else 'host_return_s'}` in fairwayd.toml)",
             )
         elif node.state == objects.NODE_STATE_DOWN:
             silent_s = max(0, facts.now_unix_ms - node.state_since_unix_ms) // 1000

@@ -98,6 +98,7 @@ class Examiner:
             "raft_disk_full": subject.member is not None and subject.member.status().disk_full,
             "may_go": self._may_go(),
             "loops_failing": _loops_failing(subject.leadership),
+            "overload": leading.overload() if (leading := subject.leadership and subject.leadership.current) else None,
             "side_loops_failing": side_loops.failing(),
         }
         async with trio.open_nursery() as nursery:

@@ -13,6 +13,8 @@ from daemon.host.neighbours import Neighbours
 from daemon.usage.samples import VolumeSample
 from net.differences import DEVICE, Difference
 from proto.doctor_pb2 import Finding
+from proto.nodes_pb2 import Overload
+from spec.overload import overload_texts
 from spec.words import advice_in, bytes_text, duration_text, in_tenant
 
 DISK_FREE_FRACTION_WARN, DISK_FREE_FRACTION_ERROR = 0.10, 0.03
@@ -107,6 +109,7 @@ class HostFacts:
     may_go: Mapping[int, str] = field(default_factory=dict)  # device of a file system -> what frees room there
     backup_problem: str = ""
     loops_failing: Sequence[tuple[str, float, str]] = ()  # of the leader: name, for how many seconds, last error
+    overload: Overload | None = None  # of the leader
     side_loops_failing: Sequence[tuple[str, float, str]] = ()  # the same of this host
     member: bool = True
 
@@ -321,6 +324,8 @@ def _consensus(facts: HostFacts) -> Iterator[Finding]:
         )
     if facts.backup_problem:
         yield warning("backup", facts.backup_problem, "make the folder writable and large enough")
+    for problem, advice in overload_texts(facts.overload or Overload()):
+        yield warning("leader", problem, advice)
     for check, whose, loops in (("leader", "leader", facts.loops_failing), ("loops", "host", facts.side_loops_failing)):
         for name, seconds, last in loops:
             if seconds >= LOOP_FAILING_S_MIN:

@@ -6,7 +6,7 @@ It starts after a read barrier, begins with a full reconcile, and ends at once w
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -26,15 +26,16 @@ from daemon.leader.liveness_plan import Limits
 from daemon.leader.load_weights_plan import is_weighed, plan_weights
 from daemon.leader.loops import CLOSE_LOOK_S, Failure, Loop, Loops, any_of, changes_to
 from daemon.leader.rebalancer import Rebalancer, in_trouble
-from daemon.leader.sessions import Sessions
+from daemon.leader.sessions import REPORTS_AT_ONCE_MAX, Sessions
 from daemon.leader.shutdown_plan import plan_shutdowns
 from daemon.leader.volume_leases import VolumeLeases
 from daemon.leader.volume_problems import VolumeProblems
 from daemon.leader.voters import Voters
 from daemon.leader.voters_plan import wanted_count
-from daemon.leader.writer import Check, Writer
+from daemon.leader.writer import WAITERS_MAX, Check, Writer
 from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, relevant
 from daemon.state.services import is_checked
+from proto.nodes_pb2 import Overload
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node, Service
 from proto.process import clock
 from proto.process.sockets import Sockets
@@ -45,6 +46,8 @@ logger = logging.getLogger(__name__)
 
 BARRIER_TIMEOUT_S = 5.0
 RESTART_BACK_OFF_S = 0.5
+BUSY_CHANGES_MIN = WAITERS_MAX // 2  # that wait; the rest of the room is for the leader's own
+BUSY_REPORTS_MIN = 4 * REPORTS_AT_ONCE_MAX
 
 
 @dataclass(frozen=True)
@@ -55,6 +58,28 @@ class Leading:
     writer: Writer
     failing: Mapping[str, Failure]  # loops, by name
     leases: VolumeLeases
+    liveness: Liveness
+    waking: WakingTime
+
+    def is_busy(self) -> bool:
+        waiting = (
+            self.writer.changes_waiting() >= BUSY_CHANGES_MIN or self.sessions.reports_waiting() >= BUSY_REPORTS_MIN
+        )
+        return waiting or self.waking.behind
+
+    def overload(self) -> Overload | None:
+        """None while all is well."""
+        hold_left_ms = int(self.liveness.hold_left_s() * 1000)
+        if not hold_left_ms and not self.is_busy():
+            return None
+        return Overload(
+            behind=self.waking.behind,
+            busy=self.is_busy(),
+            pause_left_ms=int(self.waking.pause_left_s * 1000) if self.waking.behind else 0,
+            hold_left_ms=hold_left_ms,
+            hosts_unheard=self.liveness.unheard,
+            hosts_expected=self.liveness.expected,
+        )
 
 
 class Leadership:
@@ -74,7 +99,9 @@ class Leadership:
         self._member = member
         self._sockets = sockets
         self._node_id = node_id
-        self._limits = Limits(timing.host_down_ms / 1000, timing.host_restart_ms / 1000, timing.host_return_s)
+        self._limits = Limits(
+            timing.host_down_ms / 1000, timing.host_restart_ms / 1000, timing.host_return_s, timing.host_hold_s
+        )
         self._voter_replace_ms = timing.voter_replace_ms
         self._image_keep_days = image_keep_days
         self._changed = trio.Event()
@@ -146,7 +173,7 @@ class Leadership:
 
     async def _hold_office(self, former: tuple[str, float] | None, of_features: Sequence[Loop]) -> None:
         writer = Writer(self._member, clock.unix_ms, new_id, self._check)
-        waking = WakingTime(tick_s=min(TICK_S, self._limits.down_s / 3))
+        waking = WakingTime(tick_s=min(TICK_S, self._limits.down_s / 3), pause_s_max=self._limits.hold_s)
         sessions = Sessions(writer, waking.now, clock.unix_ms)
         if former is not None:
             sessions.last_heard_s[former[0]] = waking.now() - (clock.monotonic_s() - former[1])
@@ -158,12 +185,24 @@ class Leadership:
         logger.info("this host leads the cluster now")
         loops = Loops(writer.store, clock.unix_ms)
         leases = VolumeLeases(writer, waking.now, sessions.last_heard_s)
-        self.current = leading = Leading(sessions, writer, loops.failing, leases)
-        self._notify()
+        leading: Leading | None = None
         try:
             async with trio.open_nursery() as nursery:
+                liveness = Liveness(
+                    writer,
+                    self._limits,
+                    waking.now,
+                    nursery,
+                    sessions.last_heard_s,
+                    sessions.too_old,
+                    first,
+                    self._sockets,
+                    sessions.heartbeats_s,
+                )
+                self.current = leading = Leading(sessions, writer, loops.failing, leases, liveness, waking)
+                self._notify()
                 nursery.start_soon(waking.run)
-                for loop in (*self._loops(leading, waking.now, first, nursery), *of_features):
+                for loop in (*self._loops(leading), *of_features):
                     nursery.start_soon(loops.run, loop)
         finally:
             sessions.close()
@@ -171,17 +210,14 @@ class Leadership:
                 self.current = None
                 self._notify()
 
-    def _loops(self, leading: Leading, waking_s: Callable[[], float], first: bool, nursery: trio.Nursery) -> list[Loop]:
+    def _loops(self, leading: Leading) -> list[Loop]:
         """Everything that a leader does by itself."""
-        writer, sessions = leading.writer, leading.sessions
+        writer, sessions, liveness, waking_s = leading.writer, leading.sessions, leading.liveness, leading.waking.now
         commit, loads = writer.carry_out, sessions.loads
         rebalancer = Rebalancer(writer, clock.unix_ms)
         voters = Voters(self._member, writer, clock.unix_ms, self._voter_replace_ms)
         orchestrator = Orchestrator(writer, clock.unix_ms)
         problems = VolumeProblems(writer, waking_s)
-        liveness = Liveness(
-            writer, self._limits, waking_s, nursery, sessions.last_heard_s, sessions.too_old, first, self._sockets
-        )
 
         async def encrypt() -> float | None:
             await commit(lambda store, now: plan_encryption(store, sessions.cluster_network_revision(), now))

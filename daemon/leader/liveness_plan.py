@@ -15,13 +15,18 @@ After a power cut of all hosts they come back one by one. The first leader after
 before: for a bounded time their tasks are not placed elsewhere, or all would end up on the host that starts first.
 The end of the wait is stored with the node, so that a later leader keeps to it. A host that comes back after it gets
 its share of the tasks by rebalancing.
+
+When over a third of a large cluster is silent, the fault is more likely the leader's or the network's, and the rest
+could hardly take all those tasks. During such a hold no task is replaced for silence. Hosts whose kernels do not
+answer are still down, so that they get no traffic, but their tasks wait for them as after a power cut.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
 
+from daemon.rpc.pulses import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
 from daemon.state.task_steps import lose_with_host, waits_for
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
@@ -30,6 +35,8 @@ from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
 
 UPGRADE_S_MAX = 120.0  # for a build that hangs, and the way back from it (daemon/upgrade/trial.py)
+HOLD_HOSTS_MIN = 50
+_HELD = "one of many hosts that fell silent at once; its tasks wait for it"
 _STOPPED = {
     objects.DaemonLife.STOP_DAEMON: "its fairwayd was stopped",
     objects.DaemonLife.STOP_HOST: "it was shut down",
@@ -40,18 +47,36 @@ _STOPPED = {
 @dataclass(frozen=True)
 class Limits:
     """Silence after which a host is down: `down_s` where nothing answers there, `restart_s` where its kernel does.
-    `return_s`: how long the tasks of hosts that were up wait for them, after a stop of the whole cluster."""
+    `return_s`: how long the tasks of hosts that were up wait for them, after a stop of the whole cluster; `hold_s`: the
+    longest hold."""
 
     down_s: float
     restart_s: float
     return_s: float = 0.0
+    hold_s: float = 0.0
+    heartbeat_s: float = 0.0  # where it is lengthened
+
+    def in_cluster_of(self, host_count: int) -> Limits:
+        """Hosts of a large cluster take longer to come back, whatever their own heartbeat."""
+        heartbeat_s = lengthened_heartbeat_ms(host_count) / 1000
+        longer_s = max(SILENCE_HEARTBEATS_MAX * heartbeat_s - self.down_s, 0)
+        return replace(self, restart_s=self.restart_s + longer_s, heartbeat_s=heartbeat_s)
+
+
+@dataclass(frozen=True)
+class Hold:
+    """It ends at `until_s` at the latest. `needed_s`: when too many hosts were last silent."""
+
+    until_s: float
+    needed_s: float
 
 
 @dataclass(frozen=True)
 class Signs:
     """What there is of hosts, by node id: `last_heard_s` a report, `answered_s` an answer of the kernel. `started_s`:
     when this leader took office; `kept_out`: why the host's session is refused, in words; `first`: nobody is known
-    to have led before this leader, so the whole cluster had stopped; `unanswered_s`: when a probe last failed."""
+    to have led before this leader, so the whole cluster had stopped; `unanswered_s`: when a probe last failed;
+    `heartbeats_s`: what each host in session has said that it keeps to, 0 for the configured one."""
 
     last_heard_s: Mapping[str, float]
     started_s: float
@@ -59,6 +84,16 @@ class Signs:
     kept_out: Mapping[str, str] = field(default_factory=dict)
     first: bool = False
     unanswered_s: Mapping[str, float] = field(default_factory=dict)
+    heartbeats_s: Mapping[str, float] = field(default_factory=dict)
+
+    def down_s(self, node: objects.Node, limits: Limits) -> float:
+        """Silence after which this host is down."""
+        heartbeat_s = self.heartbeats_s.get(node.meta.id, 0 if node.voter else limits.heartbeat_s)
+        return max(limits.down_s, SILENCE_HEARTBEATS_MAX * heartbeat_s)
+
+    def is_overdue(self, node: objects.Node, now_s: float, limits: Limits) -> bool:
+        """Silent for half of that."""
+        return self.silent_s(node.meta.id, now_s) > self.down_s(node, limits) / 2
 
     def silent_s(self, node_id: str, now_s: float) -> float:
         """For how long the host has not reported."""
@@ -70,9 +105,9 @@ class Signs:
         alive_s = max(self.last_heard_s.get(node_id, never_s), self.answered_s.get(node_id, never_s))
         return self.unanswered_s.get(node_id, never_s) > alive_s
 
-    def answers(self, node_id: str, now_s: float, limits: Limits) -> bool:
+    def answers(self, node: objects.Node, now_s: float, limits: Limits) -> bool:
         """Whether its kernel has answered lately."""
-        return now_s - self.answered_s.get(node_id, float("-inf")) <= limits.down_s
+        return now_s - self.answered_s.get(node.meta.id, float("-inf")) <= self.down_s(node, limits)
 
     def in_session(self, node_id: str) -> bool:
         """Heard in this leader's time in office. Before it: as a voter, which says that the host was up but not
@@ -80,24 +115,41 @@ class Signs:
         return self.last_heard_s.get(node_id, float("-inf")) >= self.started_s
 
 
-def plan_liveness(store: Store, signs: Signs, limits: Limits, now_s: float, now_unix_ms: int) -> TransactionBuilder:
-    """Marks hosts ready, silent or down, and with a host that goes down its tasks lost, in one transaction."""
+def plan_liveness(
+    store: Store,
+    signs: Signs,
+    limits: Limits,
+    now_s: float,
+    now_unix_ms: int,
+    nodes: Iterable[objects.Node] | None = None,
+    hold_left_s: float = 0.0,
+) -> TransactionBuilder:
+    """Marks hosts ready, silent or down, and with a host that goes down its tasks lost, as far as one transaction
+    holds that. `nodes`: only these."""
     builder = TransactionBuilder()
     missed = False
-    for node in store.table(objects.Node):
-        state, why = _judged(node, signs, limits, now_s)
-        until_unix_ms = _awaited_until(node, signs, limits, now_unix_ms)
+    for node in store.table(objects.Node) if nodes is None else nodes:
+        if builder.size_bytes >= PLAN_BYTES_MAX:
+            break
+        state, why = _judged(node, signs, limits, now_s, bool(hold_left_s))
+        until_unix_ms = 0 if node.held else _awaited_until(node, signs, limits, now_unix_ms)
+        held = False
         if state == objects.NODE_STATE_DOWN and until_unix_ms:
             why = "not back since the whole cluster stopped; its tasks wait for it"
+        elif state == objects.NODE_STATE_DOWN and node.meta.id not in signs.kept_out:
+            until_unix_ms = _held_until(node, hold_left_s, now_unix_ms)
+            held, why = bool(until_unix_ms), _HELD if until_unix_ms else why
+        if node.held and not held and why == node.state_message:
+            why = "not heard of"
         same = state == node.state and until_unix_ms == node.awaited_until_unix_ms
-        answers = signs.answers(node.meta.id, now_s, limits)
+        answers = signs.answers(node, now_s, limits)
         if same and (why == node.state_message or node.meta.id not in signs.kept_out):
             if state == objects.NODE_STATE_DOWN and not answers and signs.probe_failed(node.meta.id):
                 _withdraw_absent_tasks(store, builder, node)
             continue
         after = objects.Node()
         after.CopyFrom(node)
-        after.state_message, after.awaited_until_unix_ms = why, until_unix_ms
+        after.state_message, after.awaited_until_unix_ms, after.held = why, until_unix_ms, held
         if state != node.state:
             after.state, after.state_since_unix_ms = state, now_unix_ms
         if state == objects.NODE_STATE_DOWN:
@@ -111,23 +163,63 @@ def plan_liveness(store: Store, signs: Signs, limits: Limits, now_s: float, now_
     return builder
 
 
-def falling_silent(store: Store, signs: Signs, limits: Limits, now_s: float) -> list[objects.Node]:
+def falling_silent(
+    store: Store, signs: Signs, limits: Limits, now_s: float, nodes: Iterable[objects.Node] | None = None
+) -> list[objects.Node]:
     """Hosts that have been silent for half of what makes them down, and are not down or still have endpoints:
-    whose kernels are to be asked."""
+    whose kernels are to be asked. `nodes`: only among these."""
     return [
         node
-        for node in store.table(objects.Node)
-        if signs.silent_s(node.meta.id, now_s) > limits.down_s / 2
-        and (host_is_up(node) or _reachable_tasks(store, node))
+        for node in (store.table(objects.Node) if nodes is None else nodes)
+        if signs.is_overdue(node, now_s, limits) and (host_is_up(node) or _reachable_tasks(store, node))
     ]
 
 
+def is_at_rest(store: Store, node: objects.Node, signs: Signs, limits: Limits, now_s: float) -> bool:
+    """Whether the host is down, and stays as it is until it is heard or changed."""
+    if node.state != objects.NODE_STATE_DOWN or node.awaited_until_unix_ms or _reachable_tasks(store, node):
+        return False
+    return not signs.in_session(node.meta.id) or signs.silent_s(node.meta.id, now_s) > signs.down_s(node, limits)
+
+
 def calm_s(store: Store, signs: Signs, limits: Limits, now_s: float) -> float:
-    """For how long no host can be `falling_silent`; 0 unless every host is ready and in session."""
-    nodes = list(store.table(objects.Node))
-    if not all(node.state == objects.NODE_STATE_READY and signs.in_session(node.meta.id) for node in nodes):
+    """For how long no host with the configured heartbeat can be `falling_silent`; 0 unless every host is ready and in
+    session."""
+    nodes, slower = store.table(objects.Node), signs.heartbeats_s
+    heard_s = {node_id: signs.last_heard_s.get(node_id, float("-inf")) for node_id in nodes.by_id()}
+    if nodes.where(is_not_ready) or min(heard_s.values(), default=now_s) < signs.started_s:
         return 0.0
-    return max(limits.down_s / 2 - max((signs.silent_s(node.meta.id, now_s) for node in nodes), default=0), 0.0)
+    earliest_s = min((at_s for node_id, at_s in heard_s.items() if not slower.get(node_id)), default=now_s)
+    return max(limits.down_s / 2 - (now_s - earliest_s), 0.0)
+
+
+def unheard_and_expected(
+    store: Store, suspects: Collection[objects.Node], signs: Signs, limits: Limits, now_s: float
+) -> tuple[int, int]:
+    """How many hosts are overdue, and of how many that should be heard. `suspects` include all of the first."""
+    nodes = store.table(objects.Node)
+    unheard = sum(
+        (node.held and signs.silent_s(node.meta.id, now_s) >= now_s - signs.started_s)
+        or (not _is_given_up(node) and signs.is_overdue(node, now_s, limits))
+        for node in suspects
+    )
+    return unheard, len(nodes) - len(nodes.where(_is_given_up))
+
+
+def next_hold(hold: Hold | None, unheard: int, expected: int, limits: Limits, now_s: float) -> Hold | None:
+    """A hold outlasts its cause by the time that a daemon has to come back. One that has run out stays until then too,
+    so that it does not begin again."""
+    if expected >= HOLD_HOSTS_MIN and 3 * unheard > expected:
+        return Hold(hold.until_s if hold is not None else now_s + limits.hold_s, now_s)
+    return hold if hold is not None and now_s <= hold.needed_s + limits.restart_s else None
+
+
+def is_not_ready(node: objects.Node) -> bool:
+    return node.state != objects.NODE_STATE_READY
+
+
+def _is_given_up(node: objects.Node) -> bool:
+    return not host_is_up(node) and not node.held
 
 
 def host_is_up(node: objects.Node) -> bool:
@@ -135,26 +227,29 @@ def host_is_up(node: objects.Node) -> bool:
     return node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT)
 
 
-def _judged(node: objects.Node, signs: Signs, limits: Limits, now_s: float) -> tuple[objects.NodeState.ValueType, str]:
+def _judged(
+    node: objects.Node, signs: Signs, limits: Limits, now_s: float, holding: bool
+) -> tuple[objects.NodeState.ValueType, str]:
     """The state that the host is in, and why."""
     node_id = node.meta.id
-    silent_s = signs.silent_s(node_id, now_s)
-    if silent_s <= limits.down_s:
+    silent_s, down_s = signs.silent_s(node_id, now_s), signs.down_s(node, limits)
+    if silent_s <= down_s:
         if signs.in_session(node_id):
             missing = node.description.missing_features
             return objects.NODE_STATE_READY, f"lacks {'; '.join(missing)}" if missing else ""
         return node.state, node.state_message
     if node_id in signs.kept_out:
         return objects.NODE_STATE_DOWN, signs.kept_out[node_id]
-    answered = signs.answers(node_id, now_s, limits)
+    answered = signs.answers(node, now_s, limits)
     said = "" if node.life.upgrading else _STOPPED.get(node.life.stop, "")
     if not host_is_up(node) or (not answered and signs.probe_failed(node_id)):
-        return objects.NODE_STATE_DOWN, said or f"not heard of for more than {limits.down_s:g} s"
-    if not answered:  # its probe is under way
+        return objects.NODE_STATE_DOWN, said or f"not heard of for more than {down_s:g} s"
+    # Its probe is under way; or thousands would be marked, and every host be told of each.
+    if not answered or (holding and down_s > limits.down_s):
         return node.state, node.state_message
     if node.life.upgrading and silent_s <= UPGRADE_S_MAX:
         return objects.NODE_STATE_SILENT, "its fairwayd is being upgraded"
-    if min(silent_s, now_s - signs.started_s) > limits.restart_s:
+    if min(silent_s, now_s - signs.started_s) > limits.restart_s and not holding:
         why = said or f"the host answers, its fairwayd does not for more than {limits.restart_s:g} s"
         return objects.NODE_STATE_DOWN, why
     return objects.NODE_STATE_SILENT, said or "the host answers, its fairwayd does not"
@@ -169,6 +264,14 @@ def _awaited_until(node: objects.Node, signs: Signs, limits: Limits, now_unix_ms
         until_unix_ms = min(node.awaited_until_unix_ms, latest_unix_ms)  # this host's clock may have gone back
         return until_unix_ms if now_unix_ms < until_unix_ms else 0
     return latest_unix_ms if signs.first and host_is_up(node) and limits.return_s else 0
+
+
+def _held_until(node: objects.Node, hold_left_s: float, now_unix_ms: int) -> int:
+    """The same of a host that is down, or goes down, during a hold. A later leader does not begin the wait again."""
+    if not hold_left_s or _is_given_up(node):
+        return 0
+    until_unix_ms = node.awaited_until_unix_ms if node.held else now_unix_ms + int(hold_left_s * 1000)
+    return until_unix_ms if now_unix_ms < until_unix_ms else 0
 
 
 def _leave_tasks(

@@ -17,6 +17,7 @@ import trio
 from daemon.errors import Kind, Refused
 from daemon.leader.distribution.outboxes import Outbox, Outboxes
 from daemon.leader.feature_level_plan import too_old
+from daemon.leader.heartbeats_plan import heartbeat_ms_of
 from daemon.leader.load_weights import Loads
 from daemon.leader.report_plan import plan_some
 from daemon.leader.writer import Writer
@@ -32,7 +33,8 @@ from spec.alerts import SYMPTOMS_MAX
 logger = logging.getLogger(__name__)
 
 BATCH_WAIT_S = 0.004
-REPORTS_WAITING_MAX = 4_096
+REPORTS_WAITING_MAX = 8_192
+REPORTS_AT_ONCE_MAX = 256
 
 
 @dataclass
@@ -42,10 +44,14 @@ class Session:
     node_id: str
     scope: trio.CancelScope
     outbox: Outbox
+    received_sequence: int = 0
     acknowledged_sequence: int = 0
+    committing: int = 0  # reports
+    told_heartbeat_ms: int = 0
     instruction_count: int = 0  # sent
     pulse_key: bytes = field(default_factory=lambda: secrets.token_bytes(pulses.KEY_BYTES), repr=False)
     pulse_number: int = 0  # of the last one that counted
+    sent_at_pulse: tuple[int, int] = (0, 0)  # reports and instructions, by that time
 
     def notify(self) -> None:
         self.outbox.notify()
@@ -69,6 +75,7 @@ class Sessions:
         self._outboxes = Outboxes(writer.store)
         self._sessions: dict[str, Session] = {}
         self.last_heard_s: dict[str, float] = {}
+        self.heartbeats_s: dict[str, float] = {}  # by node id, as each has said; 0: as configured
         self.loads = Loads(clock)
         self.symptoms: dict[str, list[Symptom]] = {}  # by node id, of the hosts that have told this leader
         self.too_old: dict[str, str] = {}  # node id -> why its build is kept out, in words
@@ -117,22 +124,28 @@ class Sessions:
                     del self._sessions[node_id]
 
     def answer_pulse(self, data: bytes) -> bytes | None:
-        """None, and it counts for nothing, unless host and leader have each taken in all that the other has sent."""
+        """None, and it counts for nothing, unless host and leader have each received all that the other has sent. With
+        a lengthened heartbeat, all that was sent by the pulse before is enough: a busy leader's streams lag."""
         session = self._sessions.get(pulses.sender_of(data))
         pulse = pulses.read_pulse(session.pulse_key, data) if session is not None else None
-        if session is None or pulse is None or pulse.number <= session.pulse_number:
+        if session is None or pulse is None or pulse.number <= session.pulse_number or session.scope.cancel_called:
             return None
-        in_step = (session.acknowledged_sequence, session.instruction_count)
-        if (
-            (pulse.report_sequence, pulse.instruction_count) != in_step
-            or session.outbox.has_news()
-            or session.scope.cancel_called
-        ):
+        node_id = session.node_id
+        received = session.received_sequence, pulse.instruction_count
+        sent = pulse.report_sequence, session.instruction_count
+        in_step = received == sent and not session.outbox.has_news()
+        moves = received[0] >= session.sent_at_pulse[0] and received[1] >= session.sent_at_pulse[1]
+        if not in_step and not (moves and self.heartbeats_s.get(node_id)):
             return None
-        session.pulse_number = pulse.number
-        self.last_heard_s[session.node_id] = self._clock()
-        answer = pulses.Answer(pulse.number, self._outboxes.withdrawn_revision(session.node_id), self._now_unix_ms())
-        return pulses.write_answer(session.pulse_key, answer)
+        session.pulse_number, session.sent_at_pulse = pulse.number, sent
+        self.last_heard_s[node_id] = self._clock()
+        revision = self._outboxes.withdrawn_revision(node_id) if in_step else 0
+        if session.told_heartbeat_ms != heartbeat_ms_of(self._store, node_id):
+            session.notify()
+        return pulses.write_answer(session.pulse_key, pulses.Answer(pulse.number, revision, self._now_unix_ms()))
+
+    def reports_waiting(self) -> int:
+        return self._reports_out.statistics().current_buffer_used
 
     def require_member(self, node_id: str) -> None:
         """Raises Refused where the cluster does not know the node any more."""
@@ -145,6 +158,7 @@ class Sessions:
         if session is not None:
             session.scope.cancel()
         self.last_heard_s.pop(node_id, None)
+        self.heartbeats_s.pop(node_id, None)
         self.symptoms.pop(node_id, None)
         self.too_old.pop(node_id, None)
 
@@ -165,12 +179,15 @@ class Sessions:
         report: HostReport | None = first
         while report is not None:
             self.last_heard_s[session.node_id] = self._clock()
+            self.heartbeats_s[session.node_id] = min(report.heartbeat_ms / 1000, pulses.HEARTBEAT_S_MAX)
+            session.received_sequence = report.sequence
             if report.HasField("symptoms"):
                 self.symptoms[session.node_id] = deepcopy(report.symptoms).symptoms[:SYMPTOMS_MAX]
             if report.loads:
                 self.loads.take(report.loads)
             self._outboxes.confirm(session.node_id, report.network_revision)
             if _says_something(report):
+                session.committing += 1
                 await self._reports_in.send(Reported(session, report))
             else:
                 session.acknowledged_sequence = max(session.acknowledged_sequence, report.sequence)
@@ -197,8 +214,12 @@ class Sessions:
                     await send(self._next_instruction(session))
 
     def _next_instruction(self, session: Session) -> bytes:
+        session.told_heartbeat_ms = heartbeat_ms_of(self._store, session.node_id)
         instruction = HostInstruction(
-            acknowledged_sequence=session.acknowledged_sequence, leader_unix_ms=self._now_unix_ms()
+            acknowledged_sequence=session.acknowledged_sequence,
+            committing=bool(session.committing),
+            leader_unix_ms=self._now_unix_ms(),
+            heartbeat_ms=session.told_heartbeat_ms,
         )
         if not session.instruction_count:
             instruction.pulse_key = session.pulse_key
@@ -213,7 +234,7 @@ class Sessions:
         """Commits the next reports together."""
         batch = [await self._reports_out.receive()]
         await trio.sleep(BATCH_WAIT_S)
-        while len(batch) < REPORTS_WAITING_MAX:
+        while len(batch) < REPORTS_AT_ONCE_MAX:
             try:
                 batch.append(self._reports_out.receive_nowait())
             except trio.WouldBlock:
@@ -231,6 +252,7 @@ class Sessions:
             raise
         for reported in batch:
             session = reported.session
+            session.committing -= 1
             session.acknowledged_sequence = max(session.acknowledged_sequence, reported.report.sequence)
             session.notify()
 

@@ -100,6 +100,9 @@ class Writer:
     def store(self) -> Store:
         return self._member.store
 
+    def changes_waiting(self) -> int:
+        return len(self._waiting)
+
     async def commit(self, plan: Plan[R], actor: str | Author, request_id: str = "") -> tuple[R, int]:
         """Runs `plan(store, now_unix_ms, new_id)` and commits what it built; its value and the revision.
 

@@ -96,6 +96,12 @@ class Peers:
         if known is not None:
             await call(known[1].close(None))
 
+    async def forget_unconnected(self, node_id: str) -> None:
+        """The same, only if it has no connection: gRPC would go on trying every second."""
+        known = self._channels.get(node_id)
+        if known is not None and known[1].get_state() != grpc.ChannelConnectivity.READY:
+            await self.forget(node_id)
+
     async def close_retired(self) -> None:
         """Ends the calls that `renew` has let go on."""
         while self._retired:

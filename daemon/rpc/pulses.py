@@ -1,7 +1,7 @@
 """Heartbeats of an idle session as datagrams, which cost a fraction of a gRPC message. Pure.
 
-A pulse says "I am here, and this is where our stream stands". The leader answers only if it sees the stream at the same
-place, so a pulse never hides a stream that is stuck. Without an answer, the host sends its heartbeat on the stream.
+A pulse says "I am here, and this is where our stream stands". The leader answers only if the stream has come that far
+at its own end, so a pulse never hides one that is stuck. Without an answer, the host sends its heartbeat on the stream.
 Both datagrams are signed with a key that the leader draws for each session and sends on its stream.
 """
 
@@ -12,6 +12,9 @@ import hmac
 import struct
 from typing import NamedTuple
 
+HEARTBEATS_PER_SECOND = 200  # of all hosts, that a leader aims at
+HEARTBEAT_S_MAX = 8  # loads travel with heartbeats, and count for 10 s
+SILENCE_HEARTBEATS_MAX = 3
 KEY_BYTES = 32
 _SIGNATURE_BYTES = 16
 _PULSE = struct.Struct(">QQQ")  # followed by the node id
@@ -30,6 +33,12 @@ class Answer(NamedTuple):
     number: int  # of the pulse
     cluster_network_revision: int
     leader_unix_ms: int
+
+
+def lengthened_heartbeat_ms(host_count: int) -> int:
+    """For the hosts of a large cluster; 0 in any other."""
+    seconds = min(int(host_count / HEARTBEATS_PER_SECOND + 0.5), HEARTBEAT_S_MAX)
+    return seconds * 1000 if seconds > 1 else 0
 
 
 def write_pulse(key: bytes, node_id: str, pulse: Pulse) -> bytes:

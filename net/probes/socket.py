@@ -32,8 +32,12 @@ PROBES_OPEN_MAX = 256
 ANSWERS_PER_SECOND_MAX = 2_000
 _WIREGUARD_PORTS = (Encryption().port, Encryption().port + 1)  # by default, among those that the kernel hands out
 _ADDRESSES_KEPT_MAX = 256
+_NOTE_COST = 0.25  # in answers: a leader gets one from every host
 _DATAGRAMS_A_WAKE_MAX = 64
-_RECEIVE_BUFFER_BYTES = 1 << 20
+_REQUESTS_A_WAKE_MAX = 512
+# Waking up costs several times as much as an answer, so at a high rate requests are gathered.
+_GATHERING_PER_SECOND_MIN, _GATHERING_SECONDS = 100, 0.04
+_RECEIVE_BUFFER_BYTES = 4 << 20  # a pulse of each of 5,000 hosts
 _RETRY_SECONDS_FIRST, _RETRY_SECONDS_MAX = 0.5, 30.0
 
 # linux/in.h and linux/in6.h; Python's socket module names few of them.
@@ -85,6 +89,7 @@ class ProbeSocket:
         self.answered_count = 0
         self.refused_count = 0  # strangers' requests, and those over the limit
         self._on_note: OnNote = on_note or (lambda _: None)
+        self._note_count = 0
         self._may_ask = may_ask
         self._port = port
         self._open: dict[bytes, _Open] = {}
@@ -171,9 +176,7 @@ class ProbeSocket:
                     if not started:
                         started = True
                         task_status.started()
-                    while True:
-                        await trio.lowlevel.wait_readable(responder)
-                        self._answer_waiting(responder)
+                    await self._answer_all(responder)
             except OSError as error:
                 log.warning("answer probes at UDP port %d: %s; next try in %.1f s", self._port, error, wait_seconds)
             if not started:  # asking works all the same
@@ -182,10 +185,22 @@ class ProbeSocket:
             await trio.sleep(wait_seconds)
             wait_seconds = min(2 * wait_seconds, _RETRY_SECONDS_MAX)
 
+    async def _answer_all(self, responder: plain_socket.socket) -> None:
+        since_s, since_count, gathering = time.monotonic(), self._note_count, False
+        while True:
+            if gathering:
+                await trio.sleep(_GATHERING_SECONDS)
+            else:
+                await trio.lowlevel.wait_readable(responder)
+            self._answer_waiting(responder)
+            if (passed_s := time.monotonic() - since_s) >= 1:
+                gathering = self._note_count - since_count >= _GATHERING_PER_SECOND_MIN * passed_s
+                since_s, since_count = since_s + passed_s, self._note_count
+
     def _answer_waiting(self, responder: plain_socket.socket) -> None:
         """A bounded number of requests that wait, without giving way."""
         known = self._may_ask()
-        for _ in range(_DATAGRAMS_A_WAKE_MAX):
+        for _ in range(_REQUESTS_A_WAKE_MAX):
             try:
                 data, ancillary, _, source = responder.recvmsg(frames.NOTE_BYTES_MAX, plain_socket.CMSG_SPACE(20))
             except BlockingIOError:
@@ -193,10 +208,14 @@ class ProbeSocket:
             frame = frames.read(data)
             if frame is None or frame.kind == frames.ANSWER:
                 continue
-            if _plain(source[0]) not in known or not self._allow():
+            is_note = frame.kind == frames.NOTE
+            if (source[0] not in known and _plain(source[0]) not in known) or not self._allow(
+                _NOTE_COST if is_note else 1
+            ):
                 self.refused_count += 1
                 continue
-            content = self._on_note(data[frames.FRAME_BYTES_MIN :]) if frame.kind == frames.NOTE else b""
+            self._note_count += is_note
+            content = self._on_note(data[frames.FRAME_BYTES_MIN :]) if is_note else b""
             if content is None:
                 continue
             from_address = _answer_from(ancillary)
@@ -204,14 +223,14 @@ class ProbeSocket:
                 responder.sendmsg([frames.answer(frame.nonce, content)], from_address, 0, source)
                 self.answered_count += 1
 
-    def _allow(self) -> bool:
+    def _allow(self, cost: float) -> bool:
         """A token bucket that holds one second's worth."""
         now_s = time.monotonic()
         earned = (now_s - self._allowed_at_s) * ANSWERS_PER_SECOND_MAX
         self._allowed, self._allowed_at_s = min(self._allowed + earned, float(ANSWERS_PER_SECOND_MAX)), now_s
-        if self._allowed < 1:
+        if self._allowed < cost:
             return False
-        self._allowed -= 1
+        self._allowed -= cost
         return True
 
 

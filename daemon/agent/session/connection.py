@@ -2,11 +2,15 @@
 
 The session ends on silence, on any error, and as soon as this host knows of another leader; then it is
 opened anew, forever, with a bounded wait between tries: a host without its cluster has nothing else to do.
+
+No host can swamp a slow leader: it has one report with news under way at most, and gathers further news meanwhile.
+In a large cluster the leader tells it a longer heartbeat, and all its waits grow with that.
 """
 
 from __future__ import annotations
 
 import logging
+import random
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -27,8 +31,11 @@ from proto.process.grpc_trio import call
 logger = logging.getLogger(__name__)
 
 FIND_TIMEOUT_S = 1.0
+VOTERS_MAX = 7
+CANDIDATES_MAX = 16  # that are asked in one try
 RETRY_S_MIN = 0.05
 RETRY_S_MAX = 1.0
+RETRY_HEARTBEATS_MAX = 2  # in a large cluster
 SENT_TIMES_MAX = 1_000
 REPORT_INTERVAL_S_MIN = 0.02  # changes that come closer together share a report
 MOVED = "this host has another address now"
@@ -77,11 +84,16 @@ class _Session:
     silence: trio.CancelScope  # ends it
     sequence: int = 0  # of the last report
     sent_s: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=SENT_TIMES_MAX))  # not acknowledged
+    news_sequence: int = 0  # of the last one that was more than a heartbeat
+    committed: trio.Event = field(default_factory=trio.Event)  # that one
+    told_heartbeat_ms: int = 0  # by the leader
+    shortened: trio.CancelScope = field(default_factory=trio.CancelScope)  # ends the wait for the next heartbeat
     instruction_count: int = 0
     pulse_key: bytes = field(default=b"", repr=False)
     pulse_number: int = 0
     pulses_from_s: float = float("-inf")
     pulse_pause_s: float = PULSE_PAUSE_S_MIN
+    pulse_missed: bool = False  # and the stream has not answered since
 
 
 class LeaderConnection:
@@ -98,8 +110,10 @@ class LeaderConnection:
         leader_changed: Callable[[], Awaitable[None]],
         heartbeat_ms: int,
         silence_ms_max: int,
+        host_count: Callable[[], int] = lambda: 0,
     ) -> None:
-        """`known_leader`: from this host's own part in consensus; `candidates`: whom else to ask."""
+        """`known_leader`: from this host's own part in consensus; `candidates`: whom else to ask, the best first;
+        `host_count`: of the cluster, to go by until a leader has told the heartbeat."""
         self.connected = False
         self.leader: Leader | None = None
         self.error = "not connected yet"
@@ -111,21 +125,45 @@ class LeaderConnection:
         self._known_leader = known_leader
         self._candidates = candidates
         self._leader_changed = leader_changed
-        self._heartbeat_s = heartbeat_ms / 1000
-        self._silence_s_max = silence_ms_max / 1000
+        self._host_count = host_count
+        self._configured_ms = heartbeat_ms
+        self._configured_silence_ms_max = silence_ms_max
+        self._lengthened_ms = 0  # the heartbeat, where it is longer than configured
+        self._told = False
+
+    @property
+    def _heartbeat_s(self) -> float:
+        return (self._lengthened_ms or self._configured_ms) / 1000
+
+    @property
+    def _silence_s_max(self) -> float:
+        return max(self._configured_silence_ms_max, pulses.SILENCE_HEARTBEATS_MAX * self._lengthened_ms) / 1000
+
+    def _longer(self, heartbeat_ms: int) -> int:
+        return heartbeat_ms if heartbeat_ms > self._configured_ms else 0
 
     async def run(self) -> None:
         """Holds sessions, one after the other, until cancelled."""
-        retry_s = RETRY_S_MIN
+        failures = 0
         while True:
+            if not self._told:
+                self._lengthened_ms = self._longer(pulses.lengthened_heartbeat_ms(self._host_count()))
             leader = await self._find()
-            if leader is not None:
-                opened = await self._session(leader)
-                retry_s = RETRY_S_MIN if opened else min(retry_s * 2, RETRY_S_MAX)
-            else:
-                retry_s = min(retry_s * 2, RETRY_S_MAX)
-            with trio.move_on_after(retry_s):
+            opened = leader is not None and await self._session(leader)
+            failures = 0 if opened else failures + 1
+            if leader is not None and self._lengthened_ms:
+                await self._peers.forget_unconnected(leader.node_id)
+            with trio.move_on_after(self._retry_s(failures)):
                 await self._leader_changed()
+
+    def _retry_s(self, failures: int) -> float:
+        """Random, since all hosts lose their leader at the same moment."""
+        if self._lengthened_ms:
+            least_s, most_s = RETRY_S_MIN, self._heartbeat_s * min(max(failures - 1, 1), RETRY_HEARTBEATS_MAX)
+        else:
+            most_s = min(RETRY_S_MIN * 2.0 ** min(failures, 16), RETRY_S_MAX)
+            least_s = most_s / 2
+        return random.uniform(least_s, most_s)  # noqa: S311
 
     def moved(self) -> None:
         """This host has another address: the next session tells the leader."""
@@ -137,21 +175,34 @@ class LeaderConnection:
         if known is not None:
             return known
         found: list[Leader] = []
+        candidates = self._candidates()
+        best, others = candidates[:VOTERS_MAX], candidates[VOTERS_MAX:]
+        others = random.sample(others, min(len(others), CANDIDATES_MAX - VOTERS_MAX))
         async with trio.open_nursery() as nursery:
-            for candidate in self._candidates():
-                nursery.start_soon(self._ask, candidate, found, nursery.cancel_scope)
+            if not self._lengthened_ms:
+                for candidate in best + others:
+                    nursery.start_soon(self._ask, candidate, found, nursery.cancel_scope)
+            else:  # in turn, so that each voter is asked by its share of the hosts
+                random.shuffle(best)
+                for candidate in sorted(best, key=lambda each: each == self.leader) + others[:1]:
+                    await self._ask(candidate, found, nursery.cancel_scope)
+                    if found:
+                        break
         if not found:
             self.error = "no host that can be reached knows of a leader"
         return found[0] if found else None
 
     async def _ask(self, candidate: Leader, found: list[Leader], scope: trio.CancelScope) -> None:
         stub = self._peers.host(candidate.node_id, candidate.address, candidate.api_port)
+        timeout_s = max(FIND_TIMEOUT_S, self._lengthened_ms / 2000)
         try:
             reply: FindLeaderReply = await call(
-                stub.FindLeader(FindLeaderRequest(), timeout=FIND_TIMEOUT_S)  # type: ignore[arg-type]
+                stub.FindLeader(FindLeaderRequest(), timeout=timeout_s)  # type: ignore[arg-type]
             )
         except grpc.aio.AioRpcError as error:
             self._heed_removal(error)
+            if self._lengthened_ms:
+                await self._peers.forget_unconnected(candidate.node_id)
             return
         if reply.node_id:
             found.append(Leader(reply.node_id, reply.address, reply.api_port))
@@ -197,6 +248,7 @@ class LeaderConnection:
     async def _receive(self, session: _Session) -> None:
         with session.silence:
             while (instruction := await session.line.read()) is not None:
+                self._note_heartbeat(session, instruction)
                 session.silence.deadline = trio.current_time() + self._silence_s_max
                 session.instruction_count += 1
                 session.pulse_key = instruction.pulse_key or session.pulse_key
@@ -208,27 +260,44 @@ class LeaderConnection:
             self.error = "the leader is silent"
             logger.info("session with the leader ended: it is silent")
 
+    def _note_heartbeat(self, session: _Session, instruction: HostInstruction) -> None:
+        """A shorter one holds at once, and a longer one from the report that tells the leader of it."""
+        self._told, session.told_heartbeat_ms = True, self._longer(instruction.heartbeat_ms)
+        if session.told_heartbeat_ms < self._lengthened_ms:
+            self._lengthened_ms = session.told_heartbeat_ms
+            session.shortened.cancel()
+
     def _note_acknowledged(self, session: _Session, instruction: HostInstruction) -> None:
+        if instruction.acknowledged_sequence >= session.news_sequence and not instruction.committing:
+            session.committed.set()
         sent_s = None
         while session.sent_s and session.sent_s[0][0] <= instruction.acknowledged_sequence:
             sent_s = session.sent_s.popleft()[1]
-        if sent_s is not None:
-            self._host.acknowledged(sent_s, instruction.leader_unix_ms)
+        if sent_s is None:
+            return
+        self._host.acknowledged(sent_s, instruction.leader_unix_ms)
+        if session.pulse_missed and trio.current_time() - sent_s > self._heartbeat_s * PULSE_WAIT_HEARTBEATS:
+            # The leader was slow, and no firewall in the way: the stream would only cost it more.
+            session.pulses_from_s, session.pulse_pause_s = float("-inf"), PULSE_PAUSE_S_MIN
+        session.pulse_missed = False
 
     async def _send(self, session: _Session, scope: trio.CancelScope) -> None:
         report = self._host.first_report()
-        address = report.address
+        report.heartbeat_ms = self._lengthened_ms
+        address, heartbeat = report.address, HostReport()
         while True:
-            heartbeat = HostReport(network_revision=report.network_revision)
+            if report != heartbeat:
+                session.news_sequence, session.committed = session.sequence + 1, trio.Event()
+            heartbeat = HostReport(network_revision=report.network_revision, heartbeat_ms=report.heartbeat_ms)
             report.sequence = session.sequence = session.sequence + 1
             session.sent_s.append((session.sequence, trio.current_time()))
             try:
                 await session.line.write(report)
             except BROKEN:
                 return  # the stream has ended; the reader learns why
-            report = await self._next_report()
+            report = await self._next_report(session, heartbeat)
             while report == heartbeat and await self._pulse(session):
-                report = await self._next_report()
+                report = await self._next_report(session, heartbeat)
             if self._host.address() != address:
                 # The session before hangs on the old one.
                 self.error = MOVED
@@ -236,18 +305,25 @@ class LeaderConnection:
                 scope.cancel()
                 return
 
-    async def _next_report(self) -> HostReport:
-        """When there is news, or at the next heartbeat."""
-        rested_s = trio.current_time() + REPORT_INTERVAL_S_MIN
-        with trio.move_on_at(beat.due(self._heartbeat_s)):
+    async def _next_report(self, session: _Session, heartbeat: HostReport) -> HostReport:
+        """When there is news and the last news is committed, or at the next heartbeat."""
+        now_s, beat_s = trio.current_time(), beat.due(self._heartbeat_s)
+        with trio.move_on_at(now_s + self._heartbeat_s) as session.shortened:
+            await session.committed.wait()
+            session.shortened.deadline = beat_s
             await self._host.wait_report()
-            await trio.sleep_until(rested_s)
-        return self._host.next_report()
+            await trio.sleep_until(now_s + REPORT_INTERVAL_S_MIN)
+        if session.committed.is_set():
+            report, self._lengthened_ms = self._host.next_report(), session.told_heartbeat_ms
+        else:
+            report = HostReport(network_revision=heartbeat.network_revision)
+        report.heartbeat_ms = self._lengthened_ms
+        return report
 
     async def _pulse(self, session: _Session) -> bool:
         """Whether the leader has taken a datagram in place of a heartbeat on the stream."""
         sent_s = trio.current_time()
-        if not session.pulse_key or session.sent_s or sent_s < session.pulses_from_s:
+        if not session.pulse_key or sent_s < session.pulses_from_s:
             return False
         session.pulse_number += 1
         pulse = pulses.Pulse(session.pulse_number, session.sequence, session.instruction_count)
@@ -255,7 +331,7 @@ class LeaderConnection:
         answered = await session.line.pulse(data, self._heartbeat_s * PULSE_WAIT_HEARTBEATS)
         answer = pulses.read_answer(session.pulse_key, answered or b"")
         if answer is None or answer.number != pulse.number:
-            session.pulses_from_s = sent_s + session.pulse_pause_s
+            session.pulse_missed, session.pulses_from_s = True, sent_s + session.pulse_pause_s
             session.pulse_pause_s = min(2 * session.pulse_pause_s, PULSE_PAUSE_S_MAX)
             return False
         session.pulse_pause_s = PULSE_PAUSE_S_MIN

@@ -65,6 +65,7 @@ class ControlCluster:
             service_count=len(services),
             task_wanted_count=wanted,
             task_running_count=running,
+            overload=call.leading().overload(),
         )
         for cluster in store.table(objects.Cluster):
             reply.cluster.CopyFrom(without_secrets(cluster))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 
+import grpc
 import pytest
 import trio
 import trio.testing
@@ -15,6 +16,7 @@ from daemon.agent.session.lines import OwnLine
 from daemon.leader.loops import Loop, Loops
 from daemon.leader.sessions import Sessions
 from daemon.rpc import pulses
+from daemon.rpc.peers import Peers
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport
 from raft.transaction import TransactionBuilder
@@ -62,7 +64,15 @@ class World:
         self.next_report, self.wait_report = self.reports.next, self.reports.wait
         leader = Leader(NODE, "192.0.2.1", 7443)
         self.connection = LeaderConnection(
-            self, NODE, None, lambda _: Path(self), lambda: leader, list, trio.sleep_forever, 1000, 3000
+            self,
+            NODE,
+            Peers(grpc.ssl_channel_credentials),
+            lambda _: Path(self),
+            lambda: leader,
+            list,
+            trio.sleep_forever,
+            1000,
+            3000,
         )
 
     def first_report(self) -> HostReport:
@@ -181,5 +191,35 @@ def test_a_leader_that_was_removed_learns_it_from_its_own_session() -> None:
         world.sessions.end(NODE)
         await trio.sleep(1)
         assert world.was_removed
+
+    in_session(body)
+
+
+def test_news_waits_for_the_commit_of_the_news_before_and_heartbeats_go_on() -> None:
+    async def body(world: World) -> None:
+        for number in range(200):
+            world.datagrams_pass = number < 100
+            world.reports.images([f"sha256:{number}"])
+            assert await world.longest_silence_s(0.1) <= 1.25
+        assert world.sessions.reports_waiting() == 1
+        assert world.connection.connected and trio.current_time() - world.acknowledged_s <= 1.25
+
+    in_session(body)
+
+
+@pytest.mark.parametrize("sender", ["leader", "host"])
+def test_a_long_heartbeat_hides_no_stuck_stream(sender: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("daemon.leader.sessions.heartbeat_ms_of", lambda *_: 5000)
+
+    async def body(world: World) -> None:
+        assert 4 < await world.longest_silence_s(30) <= 5
+        assert world.connection.connected and len(world.pulses) <= 8
+        world.stream_stuck = True
+        if sender == "leader":
+            world.model.apply(TransactionBuilder().put(objects.Policy(meta=objects.Meta(id="policy"))))
+        else:
+            world.reports.images(["sha256:new"])
+        await trio.sleep(20.1)
+        assert not world.connection.connected
 
     in_session(body)

@@ -34,7 +34,10 @@ def states_at(times_s: list[float], address: str, heard_s: float, count: int = 1
             model.change_node(f"n{n}", address=address, api_port=port)
         writer, found = SimpleNamespace(store=model.store, carry_out=carry_out), []
         async with trio.open_nursery() as nursery:
-            liveness = Liveness(writer, Limits(3.0, 10.0), lambda: now_s, nursery, heard, {}, False, Sockets())
+            old_builds = dict.fromkeys(heard, 0.0)
+            liveness = Liveness(
+                writer, Limits(3.0, 10.0), lambda: now_s, nursery, heard, {}, False, Sockets(), old_builds
+            )
             for time_s in times_s:
                 now_s = time_s
                 await liveness.work()

@@ -1,0 +1,55 @@
+"""Admits few calls while the leader is busy, so that it can catch up. The others are told to try again."""
+
+from __future__ import annotations
+
+import random
+
+import trio
+
+from daemon.context import VoterContext
+from daemon.errors import Kind, Refused
+from daemon.rpc.service import Method
+from proto.process.leaky_bucket import LeakyBucket
+from proto.rules.metadata import TOO_FAST
+
+CALLS_PER_SECOND_WHILE_BUSY = 2
+BURST_S = 2.0
+WAIT_S_MAX = 2.0
+REFUSAL_PAUSE_S_MIN, REFUSAL_PAUSE_S_MAX = 1.0, 3.0  # clients call again as soon as they are refused
+PAUSING_MAX = 1_024  # calls; further ones are refused at once
+BUSY = "the leader is busy and has not begun this call; try again in a few seconds"
+
+# What clients need to connect, and operators to see an overload and to end it.
+ALWAYS_ADMITTED = frozenset(
+    {"GetContext", "CheckTenants", "RenewContext", "GetCaller", "GetCluster", "ListNodes", "ListAlerts", "Doctor"}
+    | {"RaftStatus", "ReadMetrics", "TransferLeadership", "RevokeAccount", "RevokeToken"}
+)
+
+
+class BusyGate:
+    """Of one voter. Streams pass, since clients cannot repeat them."""
+
+    def __init__(self, voter: VoterContext) -> None:
+        self._voter = voter
+        self._bucket = LeakyBucket(BURST_S)
+        self._pausing = 0
+
+    async def admit(self, method: Method) -> None:
+        """Waits until a call may begin. Raises Refused (EXHAUSTED)."""
+        if method.is_stream or method.descriptor.name in ALWAYS_ADMITTED or not self._is_busy():
+            return
+        if self._bucket.paid_until_s <= trio.current_time() + WAIT_S_MAX:
+            await trio.sleep_until(self._bucket.charge(1 / CALLS_PER_SECOND_WHILE_BUSY))
+            return
+        if self._pausing < PAUSING_MAX:
+            self._pausing += 1
+            try:
+                await trio.sleep(random.uniform(REFUSAL_PAUSE_S_MIN, REFUSAL_PAUSE_S_MAX))  # noqa: S311
+            finally:
+                self._pausing -= 1
+        if self._is_busy():
+            raise Refused(BUSY, Kind.EXHAUSTED, TOO_FAST)
+
+    def _is_busy(self) -> bool:
+        leading = self._voter.leadership.current
+        return leading is not None and leading.is_busy()

@@ -1,0 +1,31 @@
+"""A leader's overload in words, for `status` and `doctor`. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from proto.nodes_pb2 import Overload
+from spec.words import duration_text
+
+
+def overload_texts(overload: Overload) -> Iterator[tuple[str, str]]:
+    """What is wrong, and what to do."""
+    if overload.behind:
+        left = _seconds(overload.pause_left_ms)
+        silence = f"replaces no tasks of silent hosts, for at most {left}, and " if overload.pause_left_ms else ""
+        yield (
+            f"the leader is behind with its work: it {silence}admits few calls",
+            "give its host more CPU, or hand over with `fairway raft transfer`",
+        )
+    elif overload.busy:
+        yield "the leader has many changes waiting: it admits few calls", "check the voters' disks and network"
+    if overload.hold_left_ms:
+        yield (
+            f"many hosts fell silent at once ({overload.hosts_unheard} of {overload.hosts_expected} are not heard): "
+            f"their tasks are not replaced for up to {_seconds(overload.hold_left_ms)}",
+            "check the network between them and the leader; `fairway node rm --force` ends the wait for a lost host",
+        )
+
+
+def _seconds(milliseconds: int) -> str:
+    return duration_text(-(-milliseconds // 1000) * 1000)
