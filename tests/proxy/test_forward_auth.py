@@ -160,3 +160,8 @@ def test_browsers_get_a_refusal_as_it_was_meant(lone, login):
     assert (reply.headers["location"], reply.headers["access-control-allow-origin"]) == ("/login", "https://app.test")
     reply = lone.get("/a", headers={"X-Verdict": 401, "Connection": "upgrade", "Upgrade": "websocket"})
     assert reply.status == 401 and "upgrade" not in login.asked.headers
+
+
+def test_cookies_reach_the_client_though_they_are_listed_for_the_service(lone, login):
+    serve(lone, headers=["Set-Cookie"])
+    assert lone.get("/a", headers={"X-Verdict": 200}).headers.get_all("set-cookie") == COOKIES

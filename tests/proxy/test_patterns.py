@@ -24,6 +24,13 @@ def redirect(lone, pattern, replacement, url, method="GET", **keys):
         (r"^http://([^/]*)\.test/", "http://$1.example/", {"/x": "http://site.example/x"}),
         (r"^(https?)://[^/]+/(.*)", "$1://b.test:8443/$2", {"/x": "http://b.test:8443/x"}),
         (r"site\.test", "b.test", {"/x": "http://b.test/x"}),
+        (r"^(https?://[^/]+/[a-z0-9_]+)$", "${1}/", {"/app": f"{SITE}/app/", "/app/": 200}),
+        (
+            r"http://(.*)/.well-known/(?:card|cal)dav",
+            "https://${1}/dav",
+            {"/.well-known/caldav": "https://site.test/dav"},
+        ),
+        (r"^(.*)/ui$", "$1/ui/", {"/ui": f"{SITE}/ui/"}),
         (r"/app$", "/app/", {"/app": f"{SITE}/app/", "/app/": 200}),
         (r"^/p\?id=(?P<id>\d+)$", "/posts/${id}#top", {"/p?id=7": "/posts/7#top", "/p?id=x": 200}),
         (r"^/en(/(.*))?$", "/$2", {"/en": "/", "/en/a/b": "/a/b"}),
@@ -70,6 +77,7 @@ def test_the_first_redirect_answers_after_the_address_list_and_before_the_passwo
         (r"^/a/(\w+)/(.*)", "/$2/$1", {"/a/b/c%20d?e=/a/f/g": "/c%20d/b?e=/a/f/g", "/b?c": "/b?c"}),
         (r"^/app(.*)", "$1", {"/app": "/", "/app?a": "/?a", "/apple": "/le"}),
         (r"^/app", "", {"/app": "/", "/app/x": "/x"}),
+        (r"^/p/([^/]*)/(.*)", "/p/${1}%2F${2}", {"/p/a/b": "/p/a%2Fb"}),
         (r"_", "-", {"/a_b_c?d_e": "/a-b-c?d_e"}),
         (
             r"^/t/(.*)",

@@ -6,6 +6,7 @@ import re
 from collections import deque
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from fnmatch import fnmatchcase
 
 from cli.compose.routes.arranging import Keys, Rule, beside
 from cli.compose.routes.source import Labels, Source, listed, node_of
@@ -141,6 +142,8 @@ def _rules(rule: Rule, match: Match) -> Iterator[Rule]:
 def _keys(names: Source, chain: list[tuple[Source, Keys]], to: Keys) -> Keys:
     keys: Keys = {}
     for at, more in [*chain, (names, to)]:
+        if "auth" in more:
+            keys = _without_clearing(keys, node_of(more["auth"], at.node.place))
         _check_order(names, keys, more)
         for key, value in more.items():
             if value is not None:
@@ -149,6 +152,17 @@ def _keys(names: Source, chain: list[tuple[Source, Keys]], to: Keys) -> Keys:
         if keys.keys() & {"redirect", "respond"}:
             return {key: value for key, value in keys.items() if key not in OF_FORWARDING}
     return keys
+
+
+def _without_clearing(keys: Keys, auth: Node) -> Keys:
+    """The proxy itself clears the headers that a login service sets. A removal by the route would come after it."""
+    passed, changes = auth.at("external", "headers"), keys.get("request_headers")
+    removed = changes.get("remove") if changes else None
+    if not (changes and passed and passed.is_list and removed and removed.is_list):
+        return keys
+    patterns = {str(each.value).lower() for each in passed.value} - {"authorization"}
+    left = [each for each in removed.value if not any(fnmatchcase(str(each.value).lower(), one) for one in patterns)]
+    return keys | {"request_headers": changes.with_entries({"remove": Node(left, removed.place)})}
 
 
 def _check_order(names: Source, before: Keys, keys: Keys) -> None:

@@ -352,3 +352,33 @@ def test_a_route_without_its_gateway_is_plain_unless_it_gets_tls(tmp_path):
     (tmp_path / "r.yaml").write_text(ROUTE, encoding="utf-8-sig", newline="\r\n")
     assert "plain HTTP" in project(http="port: 80, from_gateway: r.yaml", folder=tmp_path).warnings[0]
     assert routes(http="port: 80, from_gateway: {file: r.yaml, tls: cluster}", folder=tmp_path)[0].tls.issuer
+
+
+def test_the_usual_labels_of_a_swarm_stack_are_imported():
+    made = project(
+        *(SITE, USES, "traefik.constraint-label=public"),
+        *(f"{M}.m.redirectregex.regex=^http://a.test/$$", f"{M}.m.redirectregex.replacement=http://a.test/app/"),
+        *(f"{S}.s.loadbalancer.server.port=8000", f"{S}.s.loadbalancer.sticky=true"),
+        http="from_labels: true",
+    )
+    http = made.spec.services["web"].http
+    assert (http.port, http.sticky_cookie) == (8000, "sticky")
+    assert [(each.pattern, each.replacement) for each in http.routes[0].redirects] == [
+        ("^http://a.test/$", "http://a.test/app/")
+    ]
+
+
+@pytest.mark.parametrize("passed", ["authResponseHeaders=X-User-Id", "authResponseHeadersRegex=^X-User-"])
+def test_a_header_that_is_cleared_for_the_login_service_to_set_stays_set(passed):
+    login = (f"{M}.m.forwardauth.address=http://other/v", f"{M}.m.forwardauth.{passed}")
+    labels = (SITE, f"{R}.a.middlewares=clear,m", *login, f"{M}.clear.headers.customrequestheaders.X-User-Id=")
+    (found,) = routes(*labels)
+    assert found.external_auth == routes(SITE, USES, *login)[0].external_auth and not found.request_headers.remove
+    with pytest.raises(ComposeRefused, match="must list authentication before"):
+        routes(*labels, f"{M}.clear.headers.customrequestheaders.X-Other=")
+
+
+@pytest.mark.parametrize("users", ["BASIC_AUTH_PW", "ann:098f6bcd4621d373cade4e832627b4f6", "ann:$$2y$$05", ""])
+def test_users_that_did_not_survive_their_quoting_stop_the_deploy(users):
+    with pytest.raises(ComposeRefused, match=r"compose.yaml:9: "):
+        project(SITE, USES, f"{M}.m.basicauth.users={users}")
