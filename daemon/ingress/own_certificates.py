@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from daemon.access.level import require_level
 from daemon.errors import Refused
+from daemon.state.level import require_level
 from daemon.state.permissions import is_strict
 from proto.http_pb2 import OwnCertificate, RouteTls
 from raft.features import MONITORING_LEVEL

@@ -7,10 +7,10 @@ from typing import Any
 
 from daemon import lookup
 from daemon.access.call import Call
-from daemon.access.level import require_level
 from daemon.errors import Kind, Refused
 from daemon.identity.field_sealing import seal_fields
 from daemon.ids import new_id
+from daemon.state.level import require_level
 from daemon.state.webhooks import plan_webhook
 from proto import control_pb2 as control
 from proto.http_pb2 import Fault
