@@ -80,6 +80,7 @@ class Finding(_message.Message):
     WHERE_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     ADVICE_FIELD_NUMBER: _builtins.int
+    VOLUME_ID_FIELD_NUMBER: _builtins.int
     level: Global___FindingLevel.ValueType
     check: _builtins.str
     """"disk", "clock", "overlay path", ..."""
@@ -89,6 +90,8 @@ class Finding(_message.Message):
     """what is wrong"""
     advice: _builtins.str
     """what to do"""
+    volume_id: _builtins.str
+    """of a host's finding about the space in a volume"""
     def __init__(
         self,
         *,
@@ -97,10 +100,11 @@ class Finding(_message.Message):
         where: _builtins.str = ...,
         message: _builtins.str = ...,
         advice: _builtins.str = ...,
+        volume_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "check", b"check", "level", b"level", "message", b"message", "where", b"where"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "check", b"check", "level", b"level", "message", b"message", "volume_id", b"volume_id", "where", b"where"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

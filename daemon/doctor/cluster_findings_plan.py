@@ -19,7 +19,7 @@ from daemon.state.tasks import alive
 from daemon.state.tenants import advice_on, name_in_cluster
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
-from proto.doctor_pb2 import ExamineReply, Finding
+from proto.doctor_pb2 import FINDING_LEVEL_ERROR, ExamineReply, Finding
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance
 from proto.storage_pb2 import VolumeProblem
@@ -138,8 +138,12 @@ def volume_finding(volume: objects.Volume, problem: VolumeProblem) -> Finding:
 
 
 def _volumes(facts: ClusterFacts) -> Iterator[Finding]:
+    answers = (each.reply for each in facts.answers.values() if isinstance(each, Answer))
+    told = {each.volume_id for reply in answers for each in reply.findings if each.level == FINDING_LEVEL_ERROR}
     for volume in facts.volumes:
         for each in volume.problems:
+            if each.kind == "full" and volume.full and volume.meta.id in told:
+                continue  # its host has just said so, with figures
             finding = volume_finding(volume, each)
             finding.message = f"volume {name_in_cluster(volume)}: {finding.message}"
             yield finding

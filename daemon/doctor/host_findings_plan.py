@@ -221,7 +221,9 @@ def volume_findings(volume: VolumeSample) -> Iterator[Finding]:
         if whole and free / whole < DISK_FREE_FRACTION_WARN:
             make = error if free / whole < DISK_FREE_FRACTION_ERROR else warning
             message = f"volume {in_tenant(name, volume.tenant)} has {free / whole:.1%} of its {what} free"
-            yield make("disk", message, advice)
+            finding = make("disk", message, advice)
+            finding.volume_id = volume.volume_id
+            yield finding
 
 
 def _table(check: str, what: str, used: int, limit: int, advice: str) -> list[Finding]:

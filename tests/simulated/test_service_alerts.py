@@ -168,7 +168,9 @@ def test_alerts_of_disks_backups_and_maintenance(make_cluster: MakeCluster, tmp_
     assert watch.fires("host-unhealthy").explained_by
     assert watch.fires("disk-filling").severity == ALERT_SEVERITY_CRITICAL
     assert "passphrase file" in watch.fires("backup-overdue").reason
-    assert "volume shop/data has 0.0% of its" in cluster.fairway("doctor", ok=False).stdout
+    said = cluster.fairway("doctor", ok=False).stdout
+    assert "volume shop/data has 0.0% of its" in said
+    assert said.count(": volume shop/data") == 1
 
     host.disks.filled_bytes.clear()
     host.kernel.system.disk_used_bytes = 10 << 30
