@@ -12,8 +12,10 @@ import hashlib
 import logging
 import subprocess
 import tempfile
+import threading
 from collections.abc import Callable, Iterator
 from typing import Any
+from weakref import WeakValueDictionary
 
 import josepy
 from acme import challenges, client, crypto_util, errors, messages
@@ -28,9 +30,13 @@ from spec.http.issuers import CHALLENGES, binding_key
 
 logger = logging.getLogger(__name__)
 
-REQUEST_S_MAX, VALIDATION_S_MAX, HOOK_S_MAX = 20, 90, 600
+REQUEST_S_MAX, HOOK_S_MAX = 20, 600
+STEP_S_MAX = 600  # for validating, and again for signing: some CAs take minutes
 RETRY_AFTER_S_MAX = 31 * 86_400  # Let's Encrypt counts over a week
 Publish = Callable[[ChallengeKind.ValueType, str], None]  # returns when all hosts answer with this key authorization
+
+_record_locks: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()  # by the name of a TXT record
+_record_locks_lock = threading.Lock()
 
 
 class _Replacement(messages.NewOrder):
@@ -91,9 +97,9 @@ def order(
             else:
                 publish(kind, proof)
             server.answer_challenge(challenge, challenges.HTTP01Response(key_authorization=proof))  # {} for every kind
-        # The library compares it with the kernel's local time.
-        deadline = datetime.datetime.now() + datetime.timedelta(seconds=VALIDATION_S_MAX)  # noqa: TID251
-        return server.poll_and_finalize(placed, deadline).fullchain_pem.encode(), key
+        placed = server.poll_authorizations(placed, _deadline())
+        records.close()
+        return server.finalize_order(placed, _deadline()).fullchain_pem.encode(), key
 
 
 def advice(issuer: Issuer, chain_pem: str) -> tuple[int | None, int]:
@@ -101,6 +107,11 @@ def advice(issuer: Issuer, chain_pem: str) -> tuple[int | None, int]:
     with _connected(issuer, None) as (server, _):
         renew, again = server.renewal_time(chain_pem.encode())
     return int(renew.timestamp() * 1000) if renew is not None else None, int(again.timestamp() * 1000)
+
+
+def _deadline() -> datetime.datetime:
+    """The library compares it with the kernel's local time."""
+    return datetime.datetime.now() + datetime.timedelta(seconds=STEP_S_MAX)  # noqa: TID251
 
 
 def _offered(authorization: Any, word: str) -> Any:
@@ -180,6 +191,9 @@ def _connected(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[cli
         except errors.ValidationError as error:
             said = [each.error.detail for one in error.failed_authzrs for each in one.body.challenges if each.error]
             raise Refused(f"the challenge failed: {'; '.join(map(str, said))}", Kind.NOT_POSSIBLE) from error
+        except errors.TimeoutError as error:
+            problem = f"{issuer.directory} did not complete the order within {STEP_S_MAX // 60} minutes"
+            raise Refused(problem, Kind.UNAVAILABLE) from error
         except (errors.Error, josepy.Error, OSError, ValueError, KeyError) as error:
             cause = error.error if isinstance(error, errors.IssuanceError) else error
             problem = f"{issuer.directory}: {str(cause) or type(cause).__name__}"
@@ -190,17 +204,19 @@ def _connected(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[cli
 
 @contextlib.contextmanager
 def _txt_record(hook: str, host: str, proof: str) -> Iterator[None]:
-    record = [
-        f"_acme-challenge.{host.removeprefix('*.')}.",
-        josepy.encode_b64jose(hashlib.sha256(proof.encode()).digest()),
-    ]
-    try:
-        if problem := _run_hook([hook, "present", *record]):
-            raise Refused(problem, Kind.NOT_POSSIBLE)
-        yield
-    finally:
-        if problem := _run_hook([hook, "cleanup", *record]):
-            logger.warning("%s", problem)
+    """A name and its wildcard have the same record. They take turns, since many hooks keep only one value."""
+    name = f"_acme-challenge.{host.removeprefix('*.')}."
+    value = josepy.encode_b64jose(hashlib.sha256(proof.encode()).digest())
+    with _record_locks_lock:
+        turn = _record_locks.setdefault(name, threading.Lock())
+    with turn:
+        try:
+            if problem := _run_hook([hook, "present", name, value]):
+                raise Refused(problem, Kind.NOT_POSSIBLE)
+            yield
+        finally:
+            if problem := _run_hook([hook, "cleanup", name, value]):
+                logger.warning("%s", problem)
 
 
 def _run_hook(command: list[str]) -> str:

@@ -150,12 +150,20 @@ def _pair(sites: Sequence[x509.Certificate], keys: Sequence[bytes]) -> tuple[x50
             continue
     if not usable:
         raise ValueError("needs a private key in PEM, without a passphrase")
-    for site in sites:
-        for public, key_pem in usable:
-            if _has_key(site, public):
-                _check_kind(public)
-                return site, key_pem
-    raise ValueError("the key does not belong to any certificate with subject alternative names")
+    pairs = [(site, public, key_pem) for site in sites for public, key_pem in usable if _has_key(site, public)]
+    if not pairs:
+        raise ValueError("the key does not belong to any certificate with subject alternative names")
+    first = pairs[0][0]
+    renewals = (each for each in pairs if _renews(each[0], first))
+    site, public, key_pem = max(renewals, key=lambda each: each[0].not_valid_after_utc, default=pairs[0])
+    _check_kind(public)
+    return site, key_pem
+
+
+def _renews(new: x509.Certificate, old: x509.Certificate) -> bool:
+    """People append a renewal to their file. A self-signed placeholder is none."""
+    later = new.not_valid_before_utc > old.not_valid_before_utc and new.not_valid_after_utc > old.not_valid_after_utc
+    return later and _names(new) >= _names(old) and (new.issuer != new.subject or old.issuer == old.subject)
 
 
 def _has_key(certificate: x509.Certificate, public: object) -> bool:

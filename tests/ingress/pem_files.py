@@ -24,6 +24,10 @@ class Made:
     def pem(self) -> str:
         return self.certificate.public_bytes(PEM).decode()
 
+    @property
+    def name(self) -> str:
+        return self.certificate.subject.rfc4514_string().removeprefix("CN=")
+
     def key(self, form=FORMAT.PKCS8, passphrase=b"") -> str:
         lock = serialization.BestAvailableEncryption(passphrase) if passphrase else serialization.NoEncryption()
         return self.private.private_bytes(PEM, form, lock).decode()

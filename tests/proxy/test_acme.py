@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import datetime
 import http.client
 import http.server
 import ipaddress
@@ -14,6 +15,8 @@ import json
 import os
 import ssl
 import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import josepy
@@ -25,7 +28,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from daemon.errors import Refused
 from daemon.identity.keys import new_private_key, private_key_pem
 from daemon.ingress import acme_client
-from proto.http_pb2 import Issuer
+from proto.http_pb2 import CHALLENGE_KIND_DNS, Issuer
 from proto.process import clock
 from tests.ingress.authorities import OWN, TRUST_OWN, own_pem
 
@@ -38,9 +41,13 @@ ACCOUNT = private_key_pem(new_private_key())
 
 
 class Front(http.server.BaseHTTPRequestHandler):
-    """`refuse` gets the path and payload of a request, and may return status, type of error and headers."""
+    """`refuse` gets the path and payload of a request, and may return status, type of error and headers.
+
+    `edit` may change the JSON that Pebble answers.
+    """
 
     state = SimpleNamespace()
+    disable_nagle_algorithm = True
 
     def setup(self):
         self.request = self.state.tls.wrap_socket(self.request, server_side=True)
@@ -62,8 +69,9 @@ class Front(http.server.BaseHTTPRequestHandler):
                 pebble.request(self.command, self.path, body, dict(self.headers))
                 got = pebble.getresponse()
                 status, headers, answer = got.status, got.headers, got.read()
-            if self.path == "/dir":
-                answer = json.dumps(json.loads(answer) | self.state.directory).encode()
+            if answer.startswith(b"{"):
+                more = self.state.directory if self.path == "/dir" else {}
+                answer = json.dumps(self.state.edit(self.path, json.loads(answer) | more)).encode()
         self.send_response_only(status)
         for name, value in headers.items():
             if name not in ("Content-Length", "Transfer-Encoding"):
@@ -82,9 +90,10 @@ def pebble(lone, tmp_path_factory):
     leaf = OWN.sign_leaf("pebble", key.public_key(), names, (ExtendedKeyUsageOID.SERVER_AUTH,), clock.unix_ms(), 1)
     pem.write_bytes(leaf + private_key_pem(key))
     settings = {"certificate": str(pem), "privateKey": str(pem), "listenAddress": "127.0.0.1:14000"}
+    keys = {"kid-1": EAB_KEY, "16": EAB_KEY[:16], "96": EAB_KEY * 3}
     binding = {
         "externalAccountBindingRequired": True,
-        "externalAccountMACKeys": {"kid-1": josepy.encode_b64jose(EAB_KEY)},
+        "externalAccountMACKeys": {name: josepy.encode_b64jose(key) for name, key in keys.items()},
     }
     (folder / "pebble.json").write_text(json.dumps({"pebble": settings | binding}))
     steady = {
@@ -111,9 +120,23 @@ def pebble(lone, tmp_path_factory):
 @pytest.fixture
 def front(pebble, monkeypatch):
     monkeypatch.setenv("no_proxy", "*")
-    monkeypatch.setattr("acme.client.time", SimpleNamespace(sleep=lambda _: None))  # it polls once a second
-    vars(Front.state).update(seen=[], refuse=lambda *_: None, directory={"renewalInfo": f"{FRONT}/ari"})
-    return Front.state
+    state = Front.state
+    vars(state).update(seen=[], refuse=lambda *_: None, edit=lambda _, answer: answer, slept_s=0)
+    state.directory = {"renewalInfo": f"{FRONT}/ari"}
+
+    def sleep(seconds):
+        state.slept_s += seconds
+
+    class Later(datetime.datetime):
+        @classmethod
+        def now(cls, tz=None):
+            return super().now(tz) + datetime.timedelta(seconds=state.slept_s)
+
+    later = SimpleNamespace(**vars(datetime) | {"datetime": Later})
+    monkeypatch.setattr("acme.client.time", SimpleNamespace(sleep=sleep))  # it polls once a second
+    monkeypatch.setattr("acme.client.datetime", later)
+    monkeypatch.setattr(acme_client, "datetime", later)
+    return state
 
 
 def order(lone, replaces="", account=ACCOUNT, eab_key=base64.b64encode(EAB_KEY)):  # noqa: B008
@@ -174,3 +197,51 @@ def test_retry_after_is_kept(lone, front, path, status, headers, seconds):
         order(lone, own_pem("a.test"))
     assert getattr(refused.value, "wait_ms", 0) == seconds * 1000
     assert sum("identifiers" in each for each in front.seen) <= 1
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("size", [16, 96])
+def test_binding_keys_of_any_length_work(lone, front, size):
+    issuer = Issuer(directory=ISSUER.directory, ca_pem=ISSUER.ca_pem, eab_key_id=str(size))
+    keys = private_key_pem(new_private_key()), base64.urlsafe_b64encode((EAB_KEY * 3)[:size])
+    assert lone.inside(lambda: acme_client.order(issuer, *keys, "a.test", lambda *_: None))
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(("path", "status"), [("/authZ", "pending"), ("/my-order", "processing")])
+def test_a_slow_server_has_ten_minutes_for_each_step(lone, front, path, status):
+    def slow(until_s):
+        def edit(asked, answer):
+            if not asked.startswith(path) or front.slept_s >= until_s:
+                return answer
+            front.slept_s += 100
+            return answer | {"status": status}
+
+        front.slept_s, front.edit = 0, edit
+        return order(lone, account=private_key_pem(new_private_key()))
+
+    assert slow(300)
+    with pytest.raises(Refused, match="within 10 minutes"):
+        slow(9000)
+
+
+def test_a_name_and_its_wildcard_take_turns_at_their_txt_record(lone, front, monkeypatch):
+    issuer = Issuer(directory=ISSUER.directory, ca_pem=ISSUER.ca_pem, eab_key_id="kid-1", challenge=CHALLENGE_KIND_DNS)
+    keys, calls, other_done = (private_key_pem(new_private_key()), base64.b64encode(EAB_KEY)), [], threading.Event()
+
+    def hook(command):
+        if command[2] == "_acme-challenge.shared.test.":
+            calls.append(command[1])
+            assert other_done.wait(20)
+        return ""
+
+    def get(host):
+        return lone.inside(lambda: acme_client.order(issuer, *keys, host, lambda *_: None))
+
+    monkeypatch.setattr(acme_client, "_run_hook", hook)
+    with ThreadPoolExecutor() as pool:
+        both = pool.map(get, ["shared.test", "*.shared.test"])
+        assert get("other.test")
+        other_done.set()
+        assert all(both)
+    assert calls == ["present", "cleanup"] * 2

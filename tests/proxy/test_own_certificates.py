@@ -32,6 +32,15 @@ FILES = {
     "stray root": lambda site: STRAY.pem + site.pem + ROOT.pem + MIDDLE.pem + site.key(),
     "key of the CA too": lambda site: MIDDLE.pem + MIDDLE.key() + site.pem + site.key(),
     "predecessor first": lambda site: make(HOST, MIDDLE).pem + site.pem + MIDDLE.pem + site.key(),
+    "renewal appended": lambda site: "".join(
+        [make(site.name, MIDDLE, (-99, -9), site.private).pem, MIDDLE.pem, site.key(), site.pem]
+    ),
+    "placeholder appended": lambda site: "".join(
+        [site.pem, MIDDLE.pem, site.key(), make(site.name, None, (0, 999), site.private).pem]
+    ),
+    "other site with the same key": lambda site: "".join(
+        [site.pem, make(HOST, MIDDLE, (0, 999), site.private).pem, MIDDLE.pem, site.key()]
+    ),
     "from Windows": lambda site: "".join(f"\ufeff{each}" for each in (MIDDLE.pem, site.pem, site.key())).replace(
         "\n", "\r\n"
     ),
