@@ -44,7 +44,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "overlay": ("throughput and round trips between hosts: plain, encrypted, bare", overlay.measure),
     "balance": ("a service's VIP beside direct connections, and beside HAProxy in TCP mode", balance.measure),
     "ingress": (
-        "routes beside HAProxy, nginx, Caddy and a bare Envoy; the mesh; how soon a change works",
+        "routes beside Traefik, Caddy, HAProxy, nginx and a bare Envoy; the mesh; how soon a change works",
         ingress.measure,
     ),
     "endpoints": (
@@ -71,7 +71,20 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "observe": (f"monitoring beside its peers; parts: {', '.join(observe.PARTS)}", observe.measure),
     "idle": ("memory and CPU of fairwayd, idle and with 50 tasks, beside dockerd", idle.measure),
 }
-SIDES = ("fairway", "swarm", "containerd", "runc", "etcd", "dnsmasq", "unbound", "haproxy", "nginx", "caddy", "envoy")
+SIDES = (
+    "fairway",
+    "swarm",
+    "containerd",
+    "runc",
+    "etcd",
+    "dnsmasq",
+    "unbound",
+    "haproxy",
+    "nginx",
+    "caddy",
+    "traefik",
+    "envoy",
+)
 
 
 def main() -> int:

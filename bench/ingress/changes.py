@@ -16,7 +16,7 @@ from lab.layout import LabError
 from proto import control_pb2, control_pb2_grpc
 
 ROUTES = 200
-SECONDS_MAX = 80.0  # of all changes; the report says how many there were
+SECONDS_MAX = 60.0  # of all changes; the report says how many there were
 POLL_SECONDS = 0.005
 _HEADER = "x-change"
 
@@ -30,6 +30,7 @@ def change_times(
     routes = app.services["near"].http.routes
     while len(routes) < ROUTES:
         routes.add(hosts=[f"site-{len(routes)}.test"])
+    plain = [each for each in routes if not each.HasField("tls")]
     found: dict[str, list[float]] = {"commit": [], "call": []}
     deadline = time.monotonic() + SECONDS_MAX
     with (
@@ -38,7 +39,7 @@ def change_times(
     ):
         control = control_pb2_grpc.ControlStub(channel)
         for number in range(count + 1):
-            route = routes[number % ROUTES]
+            route = plain[number % len(plain)]
             route.response_headers.set[_HEADER] = str(number)
             watching = [threads.submit(_seen_at, each, route.hosts[0], str(number)) for each in hosts]
             called = time.time()

@@ -1,4 +1,4 @@
-"""Load from wrk on one way to the backend, what it costs the proxies, and where their time goes."""
+"""Load from h2load on one way to the backend, what it costs the proxies, and where their time goes."""
 
 from __future__ import annotations
 
@@ -6,20 +6,22 @@ import http.client
 import re
 import shutil
 import socket
+import ssl
+import tempfile
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.ingress.peers import HOST_NAME, from_debian
+from bench.ingress.peers import HOST_NAME, SECURE_NAME, from_debian
 from bench.process_cost import pss_mb, user_and_kernel_seconds
 from bench.programs import WAIT_SECONDS_MAX, output_of
 from lab.layout import LabError
 from net.netlink.namespaces import within_namespace
 
-CONNECTIONS = 32
-_MS = {"us": 0.001, "ms": 1, "s": 1000}
+AT_ONCE, HTTP2_CONNECTIONS = 32, 8  # requests
+PLAIN, HTTPS, HTTP2 = "HTTP/1.1", "HTTPS", "HTTP/2"
 
 
 @dataclass(frozen=True)
@@ -28,6 +30,7 @@ class Way:
     address: str
     port: int
     pids: Sequence[int] = ()  # of the proxies on it
+    protocol: str = PLAIN
 
     def connect(self, host: str = HOST_NAME) -> http.client.HTTPConnection:
         connection = http.client.HTTPConnection(host)
@@ -35,36 +38,46 @@ class Way:
         connection.sock = within_namespace(
             self.network, lambda: socket.create_connection((self.address, self.port), WAIT_SECONDS_MAX)
         )
+        if self.protocol != PLAIN:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            connection.sock = context.wrap_socket(connection.sock, server_hostname=host)
         return connection
 
-    def answers(self, host: str = HOST_NAME) -> bool:
+    def answers(self) -> bool:
         try:
-            with closing(self.connect(host)) as connection:
+            with closing(self.connect(HOST_NAME if self.protocol == PLAIN else SECURE_NAME)) as connection:
                 connection.request("GET", "/")
                 return connection.getresponse().read().startswith(b"xxx")
         except (OSError, http.client.HTTPException):
             return False
 
-    def wrk(self, seconds: int, cores: str) -> list[str]:
-        options = ["-t1", f"-c{CONNECTIONS}", f"-d{seconds}s", "--latency", "--timeout=20s", f"-HHost: {HOST_NAME}"]
+    def load(self, seconds: float, cores: str, *more: str) -> list[str]:
+        shape = ["--h1", f"-c{AT_ONCE}"]
+        if self.protocol == HTTP2:
+            shape = ["--npn-list=h2", f"-c{HTTP2_CONNECTIONS}", f"-m{AT_ONCE // HTTP2_CONNECTIONS}"]
+        options = [*shape, f"-D{seconds * 1000:.0f}ms", f"--connect-to={self.address}:{self.port}", *more]
         place = ["nsenter", f"--net={self.network}", "taskset", "-c", cores]
-        return [*place, *from_debian("usr/bin/wrk"), *options, f"http://{self.address}:{self.port}/"]
+        url = f"http://{HOST_NAME}/" if self.protocol == PLAIN else f"https://{SECURE_NAME}/"
+        return [*place, *from_debian("usr/bin/h2load", "nghttp2-client"), *options, url]
 
 
-def figures(name: str, way: Way, seconds: int, cores: str) -> dict[str, float]:
+def figures(name: str, way: Way, seconds: float, cores: str) -> dict[str, float]:
     """Raises LabError where a request fails: errors are quick, and would look good."""
-    before = user_and_kernel_seconds(way.pids)
-    said = output_of(way.wrk(seconds, cores), f"wrk through {name}")
-    after = user_and_kernel_seconds(way.pids)
-    totals = re.search(r"(?s)\b([1-9]\d*) requests in.*Requests/sec: *([\d.]+)", said)
-    if not totals or "Non-2xx" in said or "Socket errors" in said:
+    with tempfile.NamedTemporaryFile("r") as log:
+        before = user_and_kernel_seconds(way.pids)
+        said = output_of(way.load(seconds, cores, f"--log-file={log.name}"), f"h2load through {name}")
+        after = user_and_kernel_seconds(way.pids)
+        times_ms = sorted(int(line.split()[2]) / 1000 for line in log)
+    rate = re.search(r"(?s)([\d.]+) req/s.* 0 failed, 0 errored.* 0 3xx, 0 4xx, 0 5xx", said)
+    if not rate or not times_ms:
         raise LabError(f"requests through {name} failed: {said}")
-    found = {f"p{rank}": float(time) * _MS[unit] for rank, time, unit in re.findall(r" (50|99)% +([\d.]+)(\w+)", said)}
-    user, kernel = ((end - start) / int(totals[1]) * 1e6 for start, end in zip(before, after, strict=True))
-    return found | {"rate": float(totals[2]), "user": user, "kernel": kernel, "memory": pss_mb(way.pids)}
+    found = {f"p{rank}": times_ms[len(times_ms) * rank // 100] for rank in (50, 99)}
+    user, kernel = ((end - start) / len(times_ms) * 1e6 for start, end in zip(before, after, strict=True))
+    return found | {"rate": float(rate[1]), "user": user, "kernel": kernel, "memory": pss_mb(way.pids)}
 
 
-def profile(way: Way, seconds: int, cores: str, file: Path) -> str:
+def profile(way: Way, seconds: float, cores: str, file: Path) -> str:
     """Shares of the proxy's CPU time by binary, or why there are none.
 
     `file` gets them by function; Envoy's program is stripped, so there only by address."""
@@ -73,7 +86,7 @@ def profile(way: Way, seconds: int, cores: str, file: Path) -> str:
     data = file.with_suffix(".data")
     record = ["perf", "record", "-NB", "-e", "cpu-clock", "-o", str(data), "-p", ",".join(map(str, way.pids))]
     try:
-        output_of([*record, "--", *way.wrk(seconds, cores)], "perf record")
+        output_of([*record, "--", *way.load(seconds, cores)], "perf record")
         said = output_of(["perf", "report", "-i", str(data), "--stdio", "-qn", "--sort", "dso,symbol"], "perf report")
     except LabError as error:
         return f"none; {error}"

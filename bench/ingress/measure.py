@@ -13,26 +13,39 @@ import statistics
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import partial
 from pathlib import Path
 
 from bench.fairway_side import IMAGE, FairwaySide
 from bench.ingress.changes import POLL_SECONDS, ROUTES, change_times
-from bench.ingress.load import CONNECTIONS, Way, figures, profile
-from bench.ingress.peers import BACKEND, BACKEND_PORT, HOST_NAME, NAMES, peer_command
+from bench.ingress.load import AT_ONCE, HTTP2, HTTP2_CONNECTIONS, HTTPS, PLAIN, Way, figures, profile
+from bench.ingress.peers import (
+    BACKEND,
+    BACKEND_PORT,
+    HOST_NAME,
+    NAMES,
+    SECURE_NAME,
+    TLS_PORT_OFFSET,
+    WITH_TLS,
+    peer_command,
+    write_certificate,
+)
+from bench.ingress.upload import ROUND_TRIP_MS, UPLOAD_BYTES, upload_rates
 from bench.process_cost import programs_beside
 from bench.programs import running, wait
 from bench.table import Report, Row, quotient
 from cli.compose.project import parse
-from lab import debian_packages
+from lab import conda_programs, debian_packages
 from lab.cluster import Lab
 from lab.images import base_root
 from lab.layout import CACHE, LabError
 from lab.oci_archive import RootFilesystem
-from spec.http.service import HTTP_PORT, PROXY_PROGRAM
+from spec.http.service import HTTP_PORT, HTTPS_PORT, PROXY_PROGRAM
 
-RUNS, SECONDS, CHANGES = (1, 2, 5) if os.environ.get("FAIRWAY_BENCH_SHORT") else (5, 2, 200)
-HAPROXY_SHARE_MIN, CHANGE_MS_MAX = 0.9, 300
+RUNS, UPLOADS, CHANGES = (1, 1, 5) if os.environ.get("FAIRWAY_BENCH_SHORT") else (7, 3, 200)
+SECONDS, WARM_UP_SECONDS = 1.0, 0.3
+RATE_SHARES_MIN = {"envoy": 0.95, "traefik": 1.1, "caddy": 1.1}
+UPLOAD_SHARE_MIN, CHANGE_MS_MAX = 0.8, 300
+MESH = "mesh mTLS"
 START_SECONDS_MAX = 90.0
 PROFILES = CACHE / "ingress-profiles"
 FIGURES = {
@@ -43,13 +56,17 @@ FIGURES = {
     "kernel": ("proxy CPU, kernel", "µs/request"),
     "memory": ("proxy memory", "MB"),
 }
-Found = dict[str, list[dict[str, float]]]  # the figures of each run, by way
+Ways = dict[tuple[str, str], Way]  # by the title of their rows, and the proxy
+Found = dict[tuple[str, str], list[dict[str, float]]]  # the figures of each run
 
 
 def measure(sides: Sequence[str]) -> Report:
     cores = sorted(os.sched_getaffinity(0))
-    others = ",".join(map(str, cores[:-1] or cores))  # for wrk and the backend; the last is the proxy's
-    report = Report("ingress", f"HTTP/1.1 with keep-alive, {CONNECTIONS} connections, 1 KiB from nginx")
+    others = ",".join(map(str, cores[:-1] or cores))  # for the client and the backend; the last is the proxy's
+    report = Report("ingress", f"{AT_ONCE} requests at once on open connections, 1 KiB from nginx")
+    peers = [each for each in NAMES if each in sides]
+    if "traefik" in peers:
+        conda_programs.program("traefik")  # before the lab, since it may be missing
     PROFILES.mkdir(parents=True, exist_ok=True)
     with FairwaySide(_image(), host_count=3) as side, tempfile.TemporaryDirectory(prefix="fairway-peers-") as folder:
         lab = side.lab
@@ -57,20 +74,23 @@ def measure(sides: Sequence[str]) -> Report:
         side.deploy("ingress", _app(others))
         hosts = [Way(lab.client_namespace(lab.client()), lab.address(each), HTTP_PORT) for each in lab.hosts()]
         wait(lambda: all(each.answers() for each in hosts), "every host serves the route", START_SECONDS_MAX)
-        with _proxies(side, hosts[0], [each for each in NAMES if each in sides], Path(folder)) as ways:
+        with _proxies(side, hosts[0], peers, Path(folder)) as ways:
             _pin(ways.values(), cores[-1:])
             found = _turns(ways, others)
-            for name in (each for each in ("fairway", "envoy", "haproxy") if each in ways):
-                shares = profile(ways[name], SECONDS, others, PROFILES / f"{name}.txt")
+            for name in (each for each in ("fairway", "envoy") if (PLAIN, each) in ways):
+                shares = profile(ways[PLAIN, name], SECONDS, others, PROFILES / f"{name}.txt")
                 report.notes.append(f"Profile of {NAMES.get(name, 'Fairway')}: {shares}.")
             _pin(ways.values(), cores)
         found |= _turns(_between_tasks(side), others)
+        uploads = upload_rates(hosts[0].network, _network(lab, "host-1"), UPLOADS, Path(folder))
         times = change_times(side, parse(_app(others), "ingress.yaml", Path(folder), {}).spec, hosts, CHANGES)
-    report.rows = [*_load_rows(found), *_change_rows(times)]
+    report.rows = [*_load_rows(found), _upload_row(uploads), *_change_rows(times)]
     report.notes += [
         f"Profiles by function are in {PROFILES}.",
-        f"{RUNS} turns of {SECONDS} s. Each proxy has one thread, on a core without wrk and backend. Memory is PSS,",
+        f"{RUNS} turns of {SECONDS} s. Each proxy has one thread, on a core without client and backend. Memory is PSS,",
         "so Envoy's program counts in parts: all Envoys of this machine share it.",
+        f"HTTPS is HTTP/1.1 with TLS. HTTP/2 has TLS too, and {HTTP2_CONNECTIONS} connections.",
+        "Traefik and Caddy keep metrics and retry failed connections, as a route does. The bare Envoy only forwards.",
         "Mesh: from a task to another host through two proxies, on any core. Plain: the same call without proxies.",
         f"{len(times['call'])} changes; each host is asked every {POLL_SECONDS * 1000:.0f} ms.",
     ]
@@ -95,7 +115,7 @@ def _app(cores: str) -> str:
         }
 
     services = {
-        "near": service("host-1", routes=[HOST_NAME]),
+        "near": service("host-1", routes=[HOST_NAME, {"hosts": SECURE_NAME, "tls": "cluster"}]),
         "caller": service("host-1", mesh=True),
         "mesh": service("host-2", mesh=True),
         "plain": service("host-2"),
@@ -108,6 +128,10 @@ def _use_one_thread(side: FairwaySide) -> None:
         with (side.lab.paths.host_state(host) / "etc/fairwayd.toml").open("a") as file:
             file.write("\n[proxy]\nthreads = 1\n")
     side.restart_daemons()
+
+
+def _network(lab: Lab, host: str) -> Path:
+    return Path(f"/proc/{lab.process_ids(host)['fairwayd']}/ns/net")
 
 
 def _envoy(lab: Lab, host: str) -> list[int]:
@@ -124,57 +148,75 @@ def _pin(ways: Iterable[Way], cores: Sequence[int]) -> None:
 
 
 @contextlib.contextmanager
-def _proxies(side: FairwaySide, host: Way, peers: Sequence[str], folder: Path) -> Iterator[dict[str, Way]]:
-    way = partial(Way, host.network, host.address)
-    ways = {"fairway": way(HTTP_PORT, _envoy(side.lab, "host-1"))}
+def _proxies(side: FairwaySide, host: Way, peers: Sequence[str], folder: Path) -> Iterator[Ways]:
+    ways: Ways = {}
+
+    def add(name: str, pids: Sequence[int], ports: Mapping[str, int]) -> None:
+        for protocol, port in ports.items():
+            ways[protocol, name] = Way(host.network, host.address, port, pids, protocol)
+            wait(ways[protocol, name].answers, f"{name} answers {protocol}")
+
+    add("fairway", _envoy(side.lab, "host-1"), {PLAIN: HTTP_PORT, HTTPS: HTTPS_PORT, HTTP2: HTTPS_PORT})
     backend = next(each.address for each in side.tasks("ingress") if each.service == "near")
-    enter = ["nsenter", f"--net=/proc/{side.lab.process_ids('host-1')['fairwayd']}/ns/net"]
+    enter = ["nsenter", f"--net={_network(side.lab, 'host-1')}"]
+    write_certificate(folder)
     with contextlib.ExitStack() as stack:
         for port, name in enumerate(peers, start=8081):
             log = folder / f"{name}.log"
             process = stack.enter_context(running([*enter, *peer_command(name, port, backend, folder)], log))
-            ways[name] = way(port, [process.pid])
+            secure = dict.fromkeys((HTTPS, HTTP2) if name in WITH_TLS else (), port + TLS_PORT_OFFSET)
             try:
-                wait(ways[name].answers, f"{name} answers")
+                add(name, [process.pid], {PLAIN: port, **secure})
             except LabError as error:
                 raise LabError(f"{error}: {log.read_text(errors='replace')[-500:]}") from None
-        yield ways
+        yield dict(sorted(ways.items(), key=lambda each: each[0][0]))  # those that are compared follow each other
 
 
-def _between_tasks(side: FairwaySide) -> dict[str, Way]:
+def _between_tasks(side: FairwaySide) -> Ways:
     lab, tasks = side.lab, {each.service: each for each in side.tasks("ingress")}
     network = Path(f"/proc/{lab.process_ids('host-1')['fairwayd']}/root/run/fairway/netns/{tasks['caller'].meta.id}")
     pids = {"mesh": _envoy(lab, "host-1") + _envoy(lab, "host-2"), "plain": []}
-    ways = {name: Way(network, tasks[name].vip, BACKEND_PORT, pids[name]) for name in pids}
+    ways = {(MESH, name): Way(network, tasks[name].vip, BACKEND_PORT, pids[name]) for name in pids}
     wait(lambda: all(each.answers() for each in ways.values()), "tasks reach each other")
     return ways
 
 
-def _turns(ways: Mapping[str, Way], cores: str) -> Found:
-    found: Found = {name: [] for name in ways}
-    for name, way in ways.items():
-        figures(name, way, 1, cores)  # warms it up
+def _turns(ways: Ways, cores: str) -> Found:
+    found: Found = {key: [] for key in ways}
+    for key, way in ways.items():
+        figures(" ".join(key), way, WARM_UP_SECONDS, cores)
     for run in range(RUNS):
-        for name, way in ways.items():
-            found[name].append(figures(name, way, SECONDS, cores))
-        print(f"{', '.join(ways)}: run {run + 1} of {RUNS} is done", file=sys.stderr, flush=True)
+        for key, way in ways.items():
+            found[key].append(figures(" ".join(key), way, SECONDS, cores))
+        print(f"{len(ways)} ways: run {run + 1} of {RUNS} is done", file=sys.stderr, flush=True)
     return found
 
 
 def _load_rows(found: Found) -> Iterator[Row]:
-    for title, own, peers in (("ingress", "fairway", NAMES), ("mesh mTLS", "mesh", {"plain": "plain"})):
+    for title, peers in ((PLAIN, list(NAMES)), (HTTPS, WITH_TLS), (HTTP2, WITH_TLS), (MESH, ["plain"])):
+        own = "mesh" if title == MESH else "fairway"
         for figure, (what, unit) in FIGURES.items():
-            for peer, name in peers.items():
-                ours, theirs = ([run[figure] for run in found.get(each, ())] for each in (own, peer))
-                ratio = quotient(ours, theirs)
-                bar = f"at least {HAPROXY_SHARE_MIN}" if (figure, peer) == ("rate", "haproxy") else ""
-                met = ratio >= HAPROXY_SHARE_MIN if bar and ratio is not None else None
-                yield Row(f"{title}: {what}", unit, ours, name, theirs, "", ratio, bar, met)
+            for peer in peers:
+                ours, theirs = ([run[figure] for run in found.get((title, each), ())] for each in (own, peer))
+                least = RATE_SHARES_MIN.get(peer, 0) if figure == "rate" else 0
+                yield _row(f"{title}: {what}", unit, ours, NAMES.get(peer, peer), theirs, least)
+
+
+def _upload_row(rates: Mapping[str, list[float]]) -> Row:
+    what = f"HTTP/2: upload of {UPLOAD_BYTES >> 20} MiB at {ROUND_TRIP_MS} ms"
+    return _row(what, "MB/s", rates["2"], "with HTTP/1.1", rates["1.1"], UPLOAD_SHARE_MIN)
+
+
+def _row(what: str, unit: str, ours: list[float], peer: str, theirs: list[float], ratio_min: float) -> Row:
+    """`ratio_min` 0: it has no bar."""
+    ratio = quotient(ours, theirs)
+    met = ratio >= ratio_min if ratio_min and ratio is not None else None
+    return Row(what, unit, ours, peer, theirs, "", ratio, f"at least {ratio_min}" if ratio_min else "", met)
 
 
 def _change_rows(times: Mapping[str, list[float]]) -> Iterator[Row]:
     for start, values in times.items():
         what, p99 = f"{ROUTES} routes: {start} to effect", sorted(values)[math.ceil(len(values) * 0.99) - 1]
-        bar, met = (f"under {CHANGE_MS_MAX}", p99 < CHANGE_MS_MAX) if start == "commit" else ("", None)
+        bar, met = (f"under {CHANGE_MS_MAX}", p99 < CHANGE_MS_MAX) if start == "call" else ("", None)
         yield Row(f"{what}, p50", "ms", [statistics.median(values)], "", [], "", None)
         yield Row(f"{what}, p99", "ms", [p99], "", [], "", None, bar, met)
