@@ -161,3 +161,21 @@ def test_a_proxy_with_other_settings_and_listeners_is_taken_over_without_a_faile
         begun.sendall(b"b")
         assert begun.recv(12) == b"HTTP/1.1 200"
     assert pid_of(own) != first
+
+
+@pytest.mark.release
+def test_what_many_changes_held_is_freed(own, monkeypatch):
+    def allocated_bytes() -> int:
+        return int(own.proxy.envoy.ask("/memory")["allocated"])
+
+    monkeypatch.setattr("net.proxy.process.DRAIN_S", 2)
+    own.serve({})
+    before, peak = allocated_bytes(), 0
+    for change in range(30):
+        names = [f"{change}-{each}.test" for each in range(10)]
+        own.serve({}, *({"hosts": each, "tls": "cluster", "rate_limit": {"requests": 5}} for each in names))
+        assert own.get(f"https://{names[0]}/").status == 200
+        peak = max(peak, allocated_bytes())
+    assert peak > before + 4 * MIB
+    own.serve({})
+    wait(lambda: allocated_bytes() < before + 2 * MIB, "the memory is freed")
