@@ -8,6 +8,7 @@ from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 
 from net.proxy.model import ProxySettings, full_name
+from net.proxy.vouched import vouched_by
 from proto.http_pb2 import Http, Route
 from proto.objects_pb2 import Frontend
 from spec.http.files import proxy_files
@@ -53,6 +54,12 @@ def digests_of(
         alone = Http(routes=[route])
         alone.routes[0].ClearField("name")  # by default its position, which changes with other routes
         found.append(_digest(around, service.service.encode(), with_files(alone)))
+    if any(route.underscore_headers for _, route in routes):
+        # Its filter holds an expression for the headers that other routes vouch for, which can grow too large.
+        tied = [index for index, (_, route) in enumerate(routes) if route.underscore_headers or vouched_by(route)]
+        together = _digest(*(found[index] for index in tied))
+        for index in tied:
+            found[index] = _digest(found[index], together)
     return found
 
 

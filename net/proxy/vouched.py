@@ -19,16 +19,16 @@ class VouchedHeaders:
         self._of_service: dict[tuple[str, str, str], set[str]] = defaultdict(set)
         for service in services:
             for route in service.http.routes:
-                for receiver in _receivers(service, route) if (names := _vouched_by(route)) else ():
+                for receiver in _receivers(service, route) if (names := vouched_by(route)) else ():
                     self._of_service[receiver] |= names
 
     def removed_on(self, service: Frontend, route: Route) -> list[str]:
         """Of one of the service's routes."""
         others = (self._of_service.get(receiver, ()) for receiver in _receivers(service, route))
-        return sorted(_vouched_by(route).union(*others))
+        return sorted(vouched_by(route).union(*others))
 
 
-def _vouched_by(route: Route) -> set[str]:
+def vouched_by(route: Route) -> set[str]:
     names = {name.lower() for name in (*route.jwt_auth.claims, *route.external_auth.headers)}
     if route.HasField("basic_auth"):
         names.add(USER)

@@ -13,6 +13,11 @@ from proto.http_pb2 import Http, Route
 
 SETTINGS = ProxySettings(Path("/nowhere"), Path("/nowhere"), 65_534)
 PAGE = objects.FileMount(name="page", file_id="page")
+KEYS = {
+    "page": {"respond": {"page": PAGE}},
+    "login": {"external_auth": {"service": "web", "headers": ["X-User"]}},
+    "underscores": {"underscore_headers": True},
+}
 
 
 @pytest.fixture
@@ -27,7 +32,7 @@ def asked(monkeypatch):
 
     def deploy(*hosts, page=b"hello", tenant="default", **http):
         seen.clear()
-        routes = [Route(hosts=[each], respond={"page": PAGE} if each == "page" else None) for each in hosts]
+        routes = [Route(hosts=[each], **KEYS.get(each, {})) for each in hosts]
         web = objects.Frontend(service="web", app="shop", tenant=tenant, http=Http(port=80, routes=routes, **http))
         problem = validating.first_problem([web], {"page": page}, SETTINGS)
         assert bool(problem) == ("bad" in hosts)
@@ -49,6 +54,12 @@ def test_a_route_is_validated_again_with_another_file_service_or_tenant(asked):
     assert asked("a", "page", page=b"other") == ["page"]
     assert asked("a", sticky_cookie="id") == ["a"]
     assert asked("a", tenant="other") == ["a"]
+
+
+def test_routes_that_shape_each_other_are_validated_together(asked):
+    asked("a", "underscores")
+    assert asked("a", "underscores", "login") == ["login", "underscores"]
+    assert asked("b", "underscores", "login") == ["b"]
 
 
 def test_a_refused_route_is_refused_again(asked):
