@@ -42,7 +42,7 @@ from lab.oci_archive import RootFilesystem
 from spec.http.service import HTTP_PORT, HTTPS_PORT, PROXY_PROGRAM
 
 RUNS, UPLOADS, CHANGES = (1, 1, 5) if os.environ.get("FAIRWAY_BENCH_SHORT") else (7, 3, 200)
-SECONDS, WARM_UP_SECONDS = 1.0, 0.3
+SECONDS, WARM_UP_SECONDS = 0.7, 0.3
 RATE_SHARES_MIN = {"envoy": 0.95, "traefik": 1.1, "caddy": 1.1}
 UPLOAD_SHARE_MIN, CHANGE_MS_MAX = 0.8, 300
 MESH = "mesh mTLS"
@@ -64,7 +64,7 @@ def measure(sides: Sequence[str]) -> Report:
     cores = sorted(os.sched_getaffinity(0))
     others = ",".join(map(str, cores[:-1] or cores))  # for the client and the backend; the last is the proxy's
     report = Report("ingress", f"{AT_ONCE} requests at once on open connections, 1 KiB from nginx")
-    peers = [each for each in NAMES if each in sides]
+    peers = [each for each in NAMES if each.rstrip("+") in sides]
     if "traefik" in peers:
         conda_programs.program("traefik")  # before the lab, since it may be missing
     PROFILES.mkdir(parents=True, exist_ok=True)
@@ -90,7 +90,7 @@ def measure(sides: Sequence[str]) -> Report:
         f"{RUNS} turns of {SECONDS} s. Each proxy has one thread, on a core without client and backend. Memory is PSS,",
         "so Envoy's program counts in parts: all Envoys of this machine share it.",
         f"HTTPS is HTTP/1.1 with TLS. HTTP/2 has TLS too, and {HTTP2_CONNECTIONS} connections.",
-        "Traefik and Caddy keep metrics and retry failed connections, as a route does. The bare Envoy only forwards.",
+        "+: with metrics and retries of failed connections, which every route has. The bare Envoy only forwards.",
         "Mesh: from a task to another host through two proxies, on any core. Plain: the same call without proxies.",
         f"{len(times['call'])} changes; each host is asked every {POLL_SECONDS * 1000:.0f} ms.",
     ]
