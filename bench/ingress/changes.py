@@ -41,12 +41,13 @@ def change_times(
         for number in range(count + 1):
             route = plain[number % len(plain)]
             route.response_headers.set[_HEADER] = str(number)
-            watching = [threads.submit(_seen_at, each, route.hosts[0], str(number)) for each in hosts]
             called = time.time()
             try:
                 reply = control.DeployApp(control_pb2.DeployAppRequest(app=app), timeout=WAIT_SECONDS_MAX)
             except grpc.RpcError as error:
                 raise LabError(f"change {number} failed: {error}") from error
+            # Asking during the call would take the leader's processor.
+            watching = [threads.submit(_seen_at, each, route.hosts[0], str(number)) for each in hosts]
             seen, proposed = max(each.result() for each in watching), reply.app.meta.updated_unix_ms / 1000
             if not called - 0.001 <= proposed <= seen:
                 raise LabError(f"change {number} has a time outside its call; was the clock set?")
