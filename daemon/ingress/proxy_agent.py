@@ -21,6 +21,7 @@ from net.errors import NetworkError
 from net.proxy.model import DesiredProxy, ProxySettings
 from net.proxy.passwords.process import PasswordChecker
 from net.proxy.plan import Configuration, plan
+from net.proxy.planned_hosts import PlannedHosts
 from net.proxy.process import Envoy
 from net.proxy.proxy import Proxy
 from proto import objects_pb2 as objects
@@ -52,6 +53,7 @@ class ProxyAgent:
         self._desired = ProxyView(view, node_id, self._secrets.get)
         self._open_proxy = open_proxy
         self._proxy: Proxy | None = None
+        self._hosts = PlannedHosts()
         self._applied: DesiredProxy | None = None
         self._fetch_at_s, self._fetch_back_off_s = 0.0, FETCH_BACK_OFF_S_MIN
         self._wake, self._passed = trio.Event(), trio.Event()
@@ -171,7 +173,10 @@ class ProxyAgent:
 
     async def _planned(self, desired: DesiredProxy | None) -> Configuration | None:
         self._secrets.needed = set()
-        return await trio.to_thread.run_sync(plan, desired, self._settings) if desired is not None else None
+        if desired is None:
+            self._hosts = PlannedHosts()  # it holds secrets
+            return None
+        return await trio.to_thread.run_sync(plan, desired, self._settings, self._hosts)
 
     def _configure(self, wanted: Configuration) -> None:
         if self._proxy is None:

@@ -45,14 +45,17 @@ def cluster_of(
     if not meshed and spoken != speaks(http):
         tls = spoken.tls.SerializeToString(deterministic=True) if spoken.tls is not None else b""
         name += f"/h{1 + spoken.http2}-{hashlib.sha256(tls).hexdigest()[:16]}"
-    if name not in parts.clusters:
+
+    def plan(own: Parts) -> Json:
         secured = meshed or target.service_id == WEB_PAGE  # tokens and cookies cross the network
         subsets = {"fallback_policy": "ANY_ENDPOINT", "subset_selectors": [{"keys": [CANARY]}]}
-        parts.clusters[name] = {
-            **(_through_mesh(parts, name, target, caller) if secured else _direct(parts, name, target, spoken)),
-            **_balanced(parts, name, target, MESH_IN_PORT if meshed else port),
+        return {
+            **(_through_mesh(own, name, target, caller) if secured else _direct(own, name, target, spoken)),
+            **_balanced(own, name, target, MESH_IN_PORT if meshed else port),
             **some(lb_subset_config=http.canary_header and subsets),
         }
+
+    parts.shared_cluster(name, plan)
     return name
 
 

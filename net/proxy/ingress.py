@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 from net.proxy import forwarded, routes
 from net.proxy.clusters import KEEPALIVE
@@ -11,6 +12,7 @@ from net.proxy.listeners import TLS_INSPECTOR, ingress_chain, listener, tls_for
 from net.proxy.model import INGRESS, SecretName
 from net.proxy.parts import Lacking, Parts
 from net.proxy.paths import doubted_paths, normalizer
+from net.proxy.planned_hosts import PlannedHosts
 from net.proxy.syntax import Json, answer, extension, header, header_is, some
 from net.proxy.table import Entry, certified_as, tcp_of, tls_of, withheld_names
 from net.proxy.tcp import MISDIRECTED, tcp_chains
@@ -23,11 +25,14 @@ Table = Mapping[str, Sequence[Entry]]
 _TO_HTTPS = {"redirect": {"https_redirect": True, "response_code": "PERMANENT_REDIRECT"}}
 
 
-def ingress_routes(parts: Parts, table: Table) -> Json:
+def ingress_routes(parts: Parts, table: Table, planned: PlannedHosts) -> Json:
     alike: dict[tuple[bool, tuple[str, ...]], list[str]] = {}  # host names with the same routes share their limits
     for host, entries in table.items():
         alike.setdefault((bool(certified_as(table, host)), tuple(each.name for each in entries)), []).append(host)
-    hosts = [_virtual_host(parts, names, table[names[0]], secure) for (secure, _), names in alike.items()]
+    hosts = []
+    for (secure, _), names in alike.items():
+        plan = partial(_virtual_host, names=names, entries=table[names[0]], secure=secure)
+        hosts.append(planned.get(parts, (secure, *names), table[names[0]], plan))
     if withheld := withheld_names(table, parts.desired.domains):
         hosts.append({"domains": withheld, "routes": []})
     return routes.route_configuration(

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import copy
 import hashlib
+from collections.abc import Callable
+from typing import NamedTuple
 
 from net.addresses import ipv6_of
 from net.proxy.model import INGRESS, DesiredProxy, ProxySettings, SecretName
@@ -20,6 +23,16 @@ class Lacking(Exception):
     """A secret or a service is not known here yet. What needs it refuses requests meanwhile."""
 
 
+class Piece(NamedTuple):
+    """Something that was planned, with all that it added to the parts."""
+
+    made: Json
+    clusters: dict[str, Json]
+    keys: dict[str, Json]
+    users: dict[str, str]
+    secrets: dict[SecretName, bytes | None]
+
+
 class Parts:
     def __init__(self, desired: DesiredProxy, settings: ProxySettings) -> None:
         self.desired, self.settings = desired, settings
@@ -28,6 +41,34 @@ class Parts:
         self.users: dict[str, str] = {}  # files for the password checker, by name
         self.vouched = VouchedHeaders(desired.services)
         self._services = {(each.tenant, each.app, each.service): each for each in desired.services}
+        self._asked: dict[SecretName, bytes | None] = {}
+        self._shared: dict[str, Piece] = {}
+
+    def apart(self, plan: Callable[[Parts], Json]) -> Piece:
+        """`plan` starts without clusters, keys and users. `take` adds them."""
+        own = copy.copy(self)
+        own.clusters, own.keys, own.users, own._asked = {}, {}, {}, {}
+        try:
+            return Piece(plan(own), own.clusters, own.keys, own.users, own._asked)
+        finally:
+            self._asked |= own._asked  # also one that is lacking
+
+    def take(self, piece: Piece) -> Json:
+        self.clusters |= piece.clusters
+        self.keys |= piece.keys
+        self.users |= piece.users
+        self._asked |= piece.secrets
+        return piece.made
+
+    def still_holds(self, piece: Piece) -> bool:
+        """Whether its secrets are the same. Asking for them also keeps them at hand."""
+        return all(self.desired.secret(name) == content for name, content in piece.secrets.items())
+
+    def shared_cluster(self, name: str, plan: Callable[[Parts], Json]) -> None:
+        """Adds one that many routes may use; it is planned once."""
+        if name not in self._shared:
+            self._shared[name] = self.apart(plan)
+        self.clusters[name] = self.take(self._shared[name])
 
     def sibling(self, service: Frontend, name: str) -> Frontend:
         """Of the same app."""
@@ -38,7 +79,8 @@ class Parts:
 
     def secrets(self, *names: SecretName) -> list[bytes]:
         """Asks for each before it gives up, so that all are fetched together."""
-        contents = [content for name in names if (content := self.desired.secret(name)) is not None]
+        self._asked |= {name: self.desired.secret(name) for name in names}
+        contents = [content for name in names if (content := self._asked[name]) is not None]
         if len(contents) < len(names):
             raise Lacking
         return contents

@@ -13,6 +13,7 @@ from net.proxy.listeners import http_chain, listener
 from net.proxy.mesh import calls_of, plan_mesh
 from net.proxy.model import DesiredProxy, ProxySettings
 from net.proxy.parts import Parts
+from net.proxy.planned_hosts import PlannedHosts
 from net.proxy.syntax import Json
 from net.proxy.table import route_table
 
@@ -36,12 +37,15 @@ class Configuration:
     users: dict[str, str]
 
 
-def plan(desired: DesiredProxy, settings: ProxySettings) -> Configuration:
+def plan(desired: DesiredProxy, settings: ProxySettings, planned: PlannedHosts | None = None) -> Configuration:
+    """`planned`: of the plan before. It saves time, and does not change the result."""
     parts, table = Parts(desired, settings), route_table(desired.services)
+    planned = planned or PlannedHosts()
+    planned.begin(parts)
     listeners, tables = plan_mesh(parts)
     if table and desired.serves_ingress:
         listeners += ingress_listeners(parts, table)
-        tables.append(ingress_routes(parts, table))
+        tables.append(ingress_routes(parts, table, planned))
     entries = [*(each for listed in table.values() for each in listed), *map(calls_of, desired.services)]
     limited = [each for each in entries if each.route.HasField("rate_limit")]
     if desired.tunnel_address in desired.counters and (counted := counted_for_all(parts, limited)):

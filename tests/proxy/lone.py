@@ -26,6 +26,7 @@ from net.model import MESH_IN_PORT, MESH_OUT_PORT
 from net.netlink.namespaces import within_namespace
 from net.proxy.model import INGRESS, DesiredProxy, ProxySettings, SecretName, mesh_port, spiffe_id
 from net.proxy.plan import plan
+from net.proxy.planned_hosts import PlannedHosts
 from net.proxy.process import OWN_LOG
 from net.proxy.proxy import Proxy
 from proto import objects_pb2 as objects
@@ -55,7 +56,7 @@ class Lone:
         self._numbers: dict[str, int] = {}
         self._secrets: dict[SecretName, bytes] = {}
         self._issued = cache(self._issue)
-        self._redirects = ""
+        self._redirects, self._hosts = "", PlannedHosts()
         stack.callback(lambda: self.proxy.envoy.stop())
         stack.callback(lambda: self.proxy.passwords.stop())
         routes = "".join(f"route add local {each} dev lo\n" for each in CLIENTS)
@@ -113,8 +114,10 @@ class Lone:
             self.proxy.envoy.stop()
             self.settings, self.proxy = wanted, Proxy(wanted)
         self._redirect(desired)
+        configuration = plan(desired, wanted, self._hosts)
+        assert configuration == plan(desired, wanted), "what was kept of the plan before is outdated"
         try:
-            self.inside(lambda: self.proxy.apply(plan(desired, wanted)))
+            self.inside(lambda: self.proxy.apply(configuration))
         except Exception as error:
             error.add_note(self.log()[-3000:])
             raise
