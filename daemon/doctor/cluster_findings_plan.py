@@ -11,7 +11,7 @@ from daemon.doctor.certificate_findings_plan import certificate_findings
 from daemon.doctor.finding_words import error, note, several, warning
 from daemon.doctor.maintenance_findings_plan import stuck_maintenance
 from daemon.doctor.service_findings_plan import ServiceHealth
-from daemon.host.conditions import BARRING, CPU, FAILING_ROUTES, PROXY, REBOOT_NEEDED, SECURITY_UPDATES
+from daemon.host.conditions import BARRING, CPU, FAILING_ROUTES, PROXY, PROXY_MEMORY, REBOOT_NEEDED, SECURITY_UPDATES
 from daemon.host.disk_space import CONDITION as DISK_USE
 from daemon.leader.conditions_plan import PATH_KINDS
 from daemon.state.misfits import misplaced
@@ -349,6 +349,7 @@ _PAGES = {
     "device specification": Page.DEVICES,
     CPU: Page.OPERATIONS,
     PROXY: Page.INGRESS,
+    PROXY_MEMORY: Page.INGRESS,
     WEB_PAGE_CONDITION: Page.WEB,
     FAILING_ROUTES: Page.INGRESS,
     REBOOT_NEEDED: Page.MAINTENANCE,

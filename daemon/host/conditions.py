@@ -15,7 +15,7 @@ from proto.storage_pb2 import Pool
 
 MEMORY, CPU, DISK, PIDS = "memory pressure", "CPU pressure", "disk pressure", "PID pressure"
 READ_ONLY, FAILING, CONTAINERD, CLOCK = "read-only file system", "file system", "containerd", "clock skew"
-PROXY, FAILING_ROUTES = "proxy", "failing routes"
+PROXY, PROXY_MEMORY, FAILING_ROUTES = "proxy", "proxy memory", "failing routes"
 POOL_FULL, POOL_FAILING, CSI_DRIVER = "pool full", "pool failing", "CSI driver"
 REBOOT_NEEDED, SECURITY_UPDATES = "reboot needed", "security updates"  # daemon/host/updates.py
 

@@ -41,7 +41,7 @@ def digests_of(
     contents: Mapping[str, bytes],
     settings: ProxySettings,
 ) -> list[bytes]:
-    """Of all that decides whether a route is valid: itself, its files, and its app's `services` without their routes."""
+    """Of what decides whether a route is valid: itself, its files, and its app's `services` without routes."""
     files = {name: _digest(content) for name, content in contents.items()}
 
     def with_files(http: Http) -> bytes:

@@ -9,20 +9,22 @@ from collections.abc import Iterator
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.host.conditions import FAILING_ROUTES
+from daemon.host.conditions import FAILING_ROUTES, PROXY_MEMORY
 from net.errors import NetworkError
+from net.proxy.memory import SHEDDING
 from net.proxy.model import ProxySettings
 from net.proxy.process import Envoy
 from net.proxy.traffic import Counts, Flow, is_below, last_lines, read_answers, read_counts, read_sums, rotate_logs
 from proto.http_pb2 import ReadTrafficReply, ReadTrafficRequest, RouteTraffic
 from proto.objects_pb2 import NodeCondition
 from proto.process import clock
-from spec.words import names_text
+from spec.words import bytes_text, names_text
 
 SAMPLE_INTERVAL_S = 5.0  # Envoy merges its histograms no more often
 WINDOW_S = 60
 LOG_LINES_MAX = 1_000
 FAILING_SHARE, FAILING_PER_SECOND_MIN = 0.1, 0.3
+SHORT_OF_MEMORY_ENDS = 0.7  # share of the limit
 
 Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # of `read_counts` and `read_answers`
 
@@ -33,6 +35,7 @@ class Traffic:
         self._samples: deque[tuple[float, dict[Flow, Counts]]] = deque(maxlen=int(WINDOW_S / SAMPLE_INTERVAL_S) + 1)
         self.failing: list[tuple[str, str]] = []  # service and route
         self._envoy: Envoy | None = None
+        self._short_of_memory = False
 
     @property
     def counts(self) -> dict[Flow, Counts]:
@@ -55,7 +58,9 @@ class Traffic:
         self._envoy = envoy
         if envoy is None:
             self._samples.clear()
+            self._report_memory(0)
         elif not self._samples or clock.monotonic_s() >= self._samples[-1][0] + SAMPLE_INTERVAL_S:
+            self._report_memory(int((await trio.to_thread.run_sync(envoy.ask, "/memory"))["allocated"]))
             await trio.to_thread.run_sync(rotate_logs, self._settings.log_folder)
             self._samples.append((clock.monotonic_s(), await trio.to_thread.run_sync(read_counts, envoy)))
         else:
@@ -72,6 +77,15 @@ class Traffic:
             message = failing_text(["/".join(each) for each in failing])
             conditions = [NodeCondition(kind=FAILING_ROUTES, message=message)] if failing else []
             self._reports.conditions(FAILING_ROUTES, conditions)
+
+    def _report_memory(self, used_bytes: int) -> None:
+        """Connections that a full proxy closes show in no route's errors."""
+        limit_bytes = self._settings.memory_bytes_max
+        short = used_bytes >= limit_bytes * (SHORT_OF_MEMORY_ENDS if self._short_of_memory else SHEDDING)
+        if short != self._short_of_memory:
+            self._short_of_memory = short
+            message = f"the proxy is near its limit of {bytes_text(limit_bytes)}; raise proxy.memory_bytes_max"
+            self._reports.conditions(PROXY_MEMORY, [NodeCondition(kind=PROXY_MEMORY, message=message)] if short else [])
 
     async def read(self, request: ReadTrafficRequest) -> ReadTrafficReply:
         if count := min(request.log_lines, LOG_LINES_MAX):

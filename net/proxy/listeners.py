@@ -19,7 +19,7 @@ from net.proxy.syntax import Json, extension, http_filter, socket_address, typed
 SILENCE_MAX, HANDSHAKE_TIME_MAX, NEVER = "3600s", "15s", "0s"
 BUFFER_BYTES_MAX = 256 << 10  # of a connection; larger requests are streamed, and not retried
 # The kernel would spread them by a hash, which leaves threads idle where a CDN or the mesh opens only a few.
-EVEN_THREADS = {"connection_balance_config": {"exact_balance": {}}}
+EVEN_THREADS: Json = {"connection_balance_config": {"exact_balance": {}}}
 TLS_INSPECTOR = extension("filters.listener.tls_inspector.v3.TlsInspector")
 _LINE = {
     "time": "%START_TIME%",

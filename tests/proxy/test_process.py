@@ -8,10 +8,14 @@ import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import trio
 
 from bench.programs import wait
+from daemon.host.conditions import PROXY_MEMORY
+from daemon.ingress.traffic import Traffic
 from net.errors import NetworkError
 from net.proxy import memory
 from net.proxy.proxy import Proxy
@@ -56,11 +60,22 @@ def unfinished_requests(lone):
         yield
 
 
-def test_a_full_proxy_refuses_requests_and_recovers(own):
-    own.serve({}, settings={"memory_bytes_max": 32 * MIB})
+def test_a_full_proxy_refuses_requests_says_so_takes_changes_and_recovers(own, monkeypatch):
+    monkeypatch.setattr("daemon.ingress.traffic.SAMPLE_INTERVAL_S", 1e-6)
+    settings, reported = {"memory_bytes_max": 32 * MIB}, {}
+    own.serve({}, settings=settings)
+    traffic = Traffic(own.settings, SimpleNamespace(conditions=reported.__setitem__))
+
+    def conditions() -> list[str]:
+        trio.run(traffic.sample, own.proxy.envoy)
+        return [each.message for each in reported.get(PROXY_MEMORY, ())]
+
+    assert not conditions()
     with unfinished_requests(own):
         wait(lambda: status_of(own) in (0, 503), "requests are refused", 5)
-    wait(lambda: status_of(own) == 200, "requests pass again")
+        assert "proxy.memory_bytes_max" in conditions()[0]
+        own.serve({"respond": {"status": 201}}, settings=settings)
+    wait(lambda: status_of(own) == 201 and not conditions(), "requests pass again")
 
 
 @pytest.mark.release
