@@ -61,7 +61,7 @@ def parts() -> dict[str, list[str]]:
         "keys": _keys(),
         "keys of http": _described((field.key, field) for field in TABLE.fields),
         "keys of a route": _described(ROUTE.rows()),
-        "keys of mesh": _described(row for row in MESH.rows() if row[0].startswith("allow")),
+        "keys of mesh": _described(row for row in MESH.rows() if row[0].startswith(("allow", "transparent"))),
         "missing keys": _table([(f"`{key}`", f"{why[0].upper()}{why[1:]}") for key, why in sorted(HINTS.items())]),
     }
 

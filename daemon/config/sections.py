@@ -125,6 +125,16 @@ class ProxyConfig:
         60 << 10, check.between(4 << 10, 1 << 20), "size of all headers of a request to a route"
     )
     mesh_header_bytes_max: int = _setting(1 << 20, check.between(4 << 10, 8 << 20), "the same for a call in the mesh")
+    response_header_bytes_max: int = _setting(1 << 20, check.between(4 << 10, 8 << 20), "the same for an answer")
+    retry_body_bytes_max: int = _setting(
+        256 << 10, check.between(1 << 10, 1 << 30), "largest body of a request that is kept for a retry"
+    )
+    transcode_bytes_max: int = _setting(
+        16 << 20, check.between(1 << 10, 1 << 30), "largest request or answer that a route's `transcode` translates"
+    )
+    http2_streams_max: int = _setting(
+        256, check.between(1, 100_000), "requests at once on one HTTP/2 connection to the proxy"
+    )
     http2_window_bytes: int = _setting(
         6 << 20, check.between(64 << 10, 1 << 30), "how much of an HTTP/2 upload to a route may be in transit"
     )
@@ -132,6 +142,9 @@ class ProxyConfig:
         30, check.between(1, 86_400), "time for the headers of a request to a route, and for a TLS handshake"
     )
     keep_alive_s: int = _setting(620, check.between(1, 86_400), "how long a client's connection stays open unused")
+    connect_timeout_s: int = _setting(2, check.between(1, 600), "time to connect to a task, before another is tried")
+    connections_max: int = _setting(100_000, check.between(100, 10_000_000), "connections to the proxy")
+    rate_limit_clients_max: int = _setting(10_000, check.between(1, 10_000_000), "clients that each rate limit tracks")
     threads: int = _setting(0, check.between(0, 256), "worker threads; 0: one for each core, at most 8")
     memory_bytes_max: int = _setting(
         0,

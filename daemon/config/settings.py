@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 from pathlib import Path
 
@@ -53,22 +54,14 @@ def proxy_settings(config: Config) -> ProxySettings:
     """Its folder is beside the daemon's, which only root may enter."""
     proxy = config.proxy
     every = ("0.0.0.0", "::") if ipv6_support.is_there() else ("0.0.0.0",)  # noqa: S104 - as the settings say
+    host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    values = dataclasses.asdict(proxy) | {"memory_bytes_max": limit_bytes(proxy.memory_bytes_max, host_bytes)}
+    del values["page_user_id"], values["listen_address"]
     return ProxySettings(
         folder=Path(f"{config.host.run_folder}-proxy"),
         log_folder=config.logs.folder.parent / "proxy",
-        user_id=proxy.user_id,
-        program=proxy.program,
-        threads=proxy.threads,
-        memory_bytes_max=limit_bytes(proxy.memory_bytes_max, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")),
         addresses=every if proxy.listen_address == "::" else (proxy.listen_address,),
-        proxy_protocol=proxy.proxy_protocol,
-        trusted_hops=proxy.trusted_hops,
-        trusted_proxies=proxy.trusted_proxies,
-        header_bytes_max=proxy.header_bytes_max,
-        mesh_header_bytes_max=proxy.mesh_header_bytes_max,
-        http2_window_bytes=proxy.http2_window_bytes,
-        header_timeout_s=proxy.header_timeout_s,
-        keep_alive_s=proxy.keep_alive_s,
+        **values,
     )
 
 

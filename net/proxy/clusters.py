@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from net.model import MESH_IN_PORT
 from net.proxy.backend_tls import transport_to
-from net.proxy.messages import RESPONSE_LIMITS, TO_SERVERS
+from net.proxy.messages import TO_SERVERS, response_limits
 from net.proxy.model import INGRESS, full_name, mesh_port, spiffe_id
 from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import Json, extension, seconds, socket_address, some, typed
@@ -17,7 +17,6 @@ from proto.objects_pb2 import Endpoint, Frontend
 from spec.http.backends import Speaks, speaks
 from spec.rollout import MILLION
 
-CONNECT_MS_MAX = 2_000  # a lost first packet is sent again after one second
 IDLE_MS = 1_000  # shorter than servers keep connections: a request on one that they close at that moment would fail
 MESH_IDLE_MS = 300_000
 EJECT_MS = 10_000
@@ -63,7 +62,7 @@ def tcp_cluster(parts: Parts, name: str, target: Frontend, port: int) -> Json:
     return typed(
         "config.cluster.v3.Cluster",
         name=name,
-        connect_timeout=seconds(CONNECT_MS_MAX),
+        connect_timeout=f"{parts.settings.connect_timeout_s}s",
         circuit_breakers=_breakers(target.http),
         upstream_connection_options={"tcp_keepalive": KEEPALIVE},
         per_connection_buffer_limit_bytes=TCP_BUFFER_BYTES_MAX,
@@ -80,7 +79,7 @@ def _balanced(parts: Parts, name: str, target: Frontend, port: int) -> Json:
 
 
 def _direct(parts: Parts, name: str, target: Frontend, spoken: Speaks) -> Json:
-    made = _plain(name, target.http, http2=spoken.http2)
+    made = _plain(parts, name, target.http, http2=spoken.http2)
     if spoken.tls is not None:
         made["transport_socket"] = transport_to(parts, target, spoken.tls, ["h2" if spoken.http2 else "http/1.1"])
     return made
@@ -116,7 +115,7 @@ def tunnelling(parts: Parts, cluster: str) -> str:
 def local_task(parts: Parts, target: Frontend) -> str:
     """For calls that another proxy has sent to a task of this host."""
     name = f"mesh>{full_name(target)}"
-    parts.clusters[name] = _plain(name, target.http) | {
+    parts.clusters[name] = _plain(parts, name, target.http) | {
         "circuit_breakers": _breakers(Http()),  # the callers' proxies have applied those of the service
         "type": "ORIGINAL_DST",
         "lb_policy": "CLUSTER_PROVIDED",
@@ -125,19 +124,19 @@ def local_task(parts: Parts, target: Frontend) -> str:
     return name
 
 
-def own_http2(name: str, endpoints: Sequence[Json]) -> Json:
+def own_http2(parts: Parts, name: str, endpoints: Sequence[Json]) -> Json:
     """To listeners of proxies."""
-    made = _plain(name, Http(http2=True, connection_idle_ms=MESH_IDLE_MS))
+    made = _plain(parts, name, Http(http2=True, connection_idle_ms=MESH_IDLE_MS))
     return made | {"load_assignment": {"cluster_name": name, "endpoints": endpoints}}
 
 
-def _plain(name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -> Json:
+def _plain(parts: Parts, name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -> Json:
     protocol = "http2_protocol_options" if (http.http2 if http2 is None else http2) else "http_protocol_options"
     options = typed(
         _OPTIONS,
         explicit_http_config={protocol: TO_SERVERS[protocol]},
         common_http_protocol_options=some(
-            **RESPONSE_LIMITS,
+            **response_limits(parts.settings),
             idle_timeout=seconds(idle_ms or http.connection_idle_ms or IDLE_MS),
             max_requests_per_connection=http.connection_requests_max,
         ),
@@ -145,7 +144,7 @@ def _plain(name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -
     return typed(
         "config.cluster.v3.Cluster",
         name=name,
-        connect_timeout=seconds(CONNECT_MS_MAX),
+        connect_timeout=f"{parts.settings.connect_timeout_s}s",
         per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
         circuit_breakers=_breakers(http),
         typed_extension_protocol_options={f"envoy.{_OPTIONS}": options},
@@ -155,7 +154,7 @@ def _plain(name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -
 def _through_mesh(parts: Parts, name: str, target: Frontend, caller: Frontend | None) -> Json:
     context = parts.mutual_tls(caller, {"exact": spiffe_id(parts.desired.cluster_id, target)})
     tls = extension("transport_sockets.tls.v3.UpstreamTlsContext", sni=target.service_id, common_tls_context=context)
-    return _plain(name, target.http, MESH_IDLE_MS) | {"transport_socket": tls}
+    return _plain(parts, name, target.http, MESH_IDLE_MS) | {"transport_socket": tls}
 
 
 def _breakers(http: Http) -> Json:

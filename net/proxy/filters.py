@@ -151,6 +151,8 @@ def _on_requests(parts: Parts, entry: Entry, targets: Sequence[Frontend]) -> Ite
             auto_mapping=True,
             match_incoming_request_route=True,
             convert_grpc_status=True,
+            max_request_body_size=parts.settings.transcode_bytes_max,
+            max_response_body_size=parts.settings.transcode_bytes_max,
         )
 
 

@@ -16,6 +16,10 @@ TOLD = [
     header("x-real-ip", CLIENT_ADDRESS),
     header("x-forwarded-host", "%REQ(:authority)%", "ADD_IF_ABSENT"),
 ]
+# Some proxies add the port to their client's address, which Envoy cannot read. Without a match, nothing changes.
+_WITH_PORT = r"^(.*,\s*)?(?:([0-9.]+)|\[([0-9a-fA-F:.]+)\]):[0-9]+$"
+_WITHOUT_PORT = rf"%CEL(re.extract(request.headers['x-forwarded-for'], r'{_WITH_PORT}', r'\1\2\3'))%"
+_DROP_PORT = {"append": header("x-forwarded-for", _WITHOUT_PORT, "OVERWRITE_IF_EXISTS")}
 
 
 def _removing(name: Json) -> Json:
@@ -52,13 +56,14 @@ def peers(settings: ProxySettings) -> list[tuple[Json, Json]]:
     unmarked = [{"remove": syntax.SOURCE}]
     direct: Json = {"use_remote_address": True, "skip_xff_append": True}
     stranger = direct | {"early": [*unmarked, {"remove": "forwarded"}, _removing({"prefix": "x-forwarded-"})]}
-    counted = direct | {"xff_num_trusted_hops": settings.trusted_hops, "early": unmarked}
+    believed = [*unmarked, _DROP_PORT]
+    counted = direct | {"xff_num_trusted_hops": settings.trusted_hops, "early": believed}
     if not settings.trusted_proxies:
-        own = [*unmarked, {"remove": "forwarded"}, {"remove": "x-forwarded-host"}]
+        own = [*believed, {"remove": "forwarded"}, {"remove": "x-forwarded-host"}]
         return [({}, counted | {"early": own} if settings.trusted_hops else stranger)]
     ranges = [syntax.cidr(each) for each in dict.fromkeys(str(ip_network(each)) for each in settings.trusted_proxies)]
     by_range = extension(
         "http.original_ip_detection.xff.v3.XffConfig", xff_trusted_cidrs={"cidrs": ranges}, skip_xff_append=True
     )
-    trusted = counted if settings.trusted_hops else {"original_ip_detection_extensions": [by_range], "early": unmarked}
+    trusted = counted if settings.trusted_hops else {"original_ip_detection_extensions": [by_range], "early": believed}
     return [({}, stranger), ({"source_prefix_ranges": ranges}, trusted)]

@@ -79,7 +79,6 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
             with contextlib.suppress(Lacking):
                 context = parts.certificate(host, *_certificate(parts, host, tls))
                 ending = tls_for(host, context | {"alpn_protocols": ["h2", "http/1.1"]})
-                ending["transport_socket_connect_timeout"] = f"{settings.header_timeout_s}s"
                 secure += [_joined(each, ending) for each in plain]
                 quic += [_joined(each, _quic_for(host, context)) for each in over_quic]
     served = {name for each in secure for name in each["filter_chain_match"]["server_names"]}
@@ -88,10 +87,14 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
     )
     secure += [_challenge(parts, host, pem) for host, pem in sorted(parts.desired.challenges.items())]
     first = [extension("filters.listener.proxy_protocol.v3.ProxyProtocol")] if settings.proxy_protocol else []
+    patience = f"{settings.header_timeout_s}s"
+    secure = [
+        each | {"transport_socket_connect_timeout": patience} if "transport_socket" in each else each for each in secure
+    ]
     made = [listener("http", settings.addresses, HTTP_PORT, plain, listener_filters=first), normalizer(parts)]
     if secure:
         made.append(listener("https", settings.addresses, HTTPS_PORT, secure, listener_filters=[*first, TLS_INSPECTOR]))
-        made[-1]["tcp_keepalive"] = KEEPALIVE
+        made[-1] |= {"tcp_keepalive": KEEPALIVE, "listener_filters_timeout": patience}
     if quic and not settings.proxy_protocol:
         made.append(
             listener("quic", settings.addresses, HTTPS_PORT, quic, "UDP", udp_listener_config={"quic_options": {}})

@@ -21,7 +21,6 @@ from spec.http.routes import match_of
 COUNTERS = "counters"
 COUNT_MS_MAX = 500  # after that, a request passes a cluster-wide limit uncounted
 OWN_COUNT_MS_MAX = 30_000  # of this host's proxy; after that, a request is refused
-CLIENTS_COUNTED_MAX = 10_000  # of one rate limit; the one that was quiet longest is forgotten
 HEADER_KIB_MAX = 8192  # Envoy's own; the request has passed the limit of its listener
 INTERNAL_LISTENERS = extension("bootstrap.internal_listener.v3.InternalListener")
 # Set where those are. A proxy of 0.5 reads the same files while it drains after an upgrade, and must not ask.
@@ -77,7 +76,8 @@ def counted_for_all(parts: Parts, entries: Iterable[Entry]) -> list[Json]:
 def limit_listeners(parts: Parts, entries: Iterable[Entry]) -> list[Json]:
     """For the limits that this host counts. They must be there before a route asks them."""
     limits = {_name_of(each): each.route.rate_limit for each in entries}
-    return [_listener(name, limit) for name, limit in limits.items() if name in parts.clusters]
+    clients_max = parts.settings.rate_limit_clients_max
+    return [_listener(name, limit, clients_max) for name, limit in limits.items() if name in parts.clusters]
 
 
 def _name_of(entry: Entry) -> str:
@@ -92,7 +92,7 @@ def _name_of(entry: Entry) -> str:
 def _own_counter(parts: Parts, entry: Entry) -> str:
     name = _name_of(entry)
     inside = {"endpoint": {"address": {"envoy_internal_address": {"server_listener_name": name}}}}
-    parts.clusters[name] = own_http2(name, [{"lb_endpoints": [inside]}])
+    parts.clusters[name] = own_http2(parts, name, [{"lb_endpoints": [inside]}])
     return name
 
 
@@ -102,7 +102,7 @@ def _counters(parts: Parts) -> str:
         {"priority": rank, "lb_endpoints": [{"endpoint": {"address": socket_address(address, COUNTER_PORT)}}]}
         for rank, address in enumerate(parts.desired.counters)
     ]
-    parts.clusters[COUNTERS] = own_http2(COUNTERS, hosts) | {
+    parts.clusters[COUNTERS] = own_http2(parts, COUNTERS, hosts) | {
         "health_checks": [_HEALTH_CHECK],
         "close_connections_on_host_health_failure": True,
         "common_lb_config": {"healthy_panic_threshold": {"value": 0}},  # without a counter, nobody waits for one
@@ -110,13 +110,13 @@ def _counters(parts: Parts) -> str:
     return COUNTERS
 
 
-def _listener(name: str, limit: RateLimit) -> Json:
+def _listener(name: str, limit: RateLimit, clients_max: int) -> Json:
     manager = extension(
         "filters.network.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix="limit",
         codec_type="HTTP2",
         route_config={"virtual_hosts": [{"name": "limit", "domains": ["*"], "routes": [_PASSES]}]},
-        http_filters=[_bucket(limit), http_filter("router.v3.Router", dynamic_stats=False)],
+        http_filters=[_bucket(limit, clients_max), http_filter("router.v3.Router", dynamic_stats=False)],
         generate_request_id=False,
         server_header_transformation="PASS_THROUGH",
         max_request_headers_kb=HEADER_KIB_MAX,
@@ -125,8 +125,8 @@ def _listener(name: str, limit: RateLimit) -> Json:
     return typed("config.listener.v3.Listener", name=name, internal_listener={}, filter_chains=chains)
 
 
-def _bucket(limit: RateLimit) -> Json:
-    """Counts by the header LIMIT_KEY."""
+def _bucket(limit: RateLimit, clients_max: int) -> Json:
+    """Counts by the header LIMIT_KEY. Among too many clients, the one that was quiet longest is forgotten."""
     bucket = {
         "max_tokens": limit.burst or limit.requests,
         "tokens_per_fill": limit.requests,
@@ -135,7 +135,7 @@ def _bucket(limit: RateLimit) -> Json:
     each = {
         "rate_limits": [{"actions": [{"request_headers": {"header_name": syntax.LIMIT_KEY, "descriptor_key": "by"}}]}],
         "descriptors": [{"entries": [{"key": "by"}], "token_bucket": bucket}],
-        "max_dynamic_descriptors": CLIENTS_COUNTED_MAX,
+        "max_dynamic_descriptors": clients_max,
         "always_consume_default_token_bucket": False,
     }
     return http_filter(

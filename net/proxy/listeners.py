@@ -17,7 +17,7 @@ from net.proxy.parts import Parts
 from net.proxy.syntax import Json, extension, http_filter, socket_address, typed
 
 SILENCE_MAX, HANDSHAKE_TIME_MAX, NEVER = "3600s", "15s", "0s"
-BUFFER_BYTES_MAX = 256 << 10  # of a connection; larger requests are streamed, and not retried
+BUFFER_BYTES_MAX = 256 << 10  # of a connection
 # The kernel would spread them by a hash, which leaves threads idle where a CDN or the mesh opens only a few.
 EVEN_THREADS: Json = {"connection_balance_config": {"exact_balance": {}}}
 TLS_INSPECTOR = extension("filters.listener.tls_inspector.v3.TlsInspector")
@@ -81,12 +81,14 @@ def http_chain(
 ) -> Json:
     """Serves the routes in the file `table`, with no timeout of its own. `first`: filters for all of them. `early`:
     changes of headers before one is chosen."""
-    router = http_filter("router.v3.Router", respect_expected_rq_timeout=True)
+    settings, router = parts.settings, http_filter("router.v3.Router", respect_expected_rq_timeout=True)
     fields = {
         "stat_prefix": table,
         "rds": {"route_config_name": table, "config_source": parts.source(table)},
         **messages.with_upgrades([*first, http_filter(CHAIN) | {"disabled": True}, LIMITER, router], early),
-        **messages.from_clients(parts.settings.mesh_header_bytes_max, BUFFER_BYTES_MAX * 4, NEVER),
+        **messages.from_clients(
+            settings.mesh_header_bytes_max, settings.http2_streams_max, BUFFER_BYTES_MAX * 4, NEVER
+        ),
         "stream_idle_timeout": NEVER,
         "delayed_close_timeout": NEVER,  # it would drop the end of an answer that the client is slow to read
         "access_log": [_ACCESS_LOG],
@@ -102,7 +104,12 @@ def ingress_chain(parts: Parts, **more: Any) -> Json:
         parts,
         INGRESS,
         [DROP_UNDERSCORES],
-        **messages.from_clients(settings.header_bytes_max, settings.http2_window_bytes, f"{settings.keep_alive_s}s"),
+        **messages.from_clients(
+            settings.header_bytes_max,
+            settings.http2_streams_max,
+            settings.http2_window_bytes,
+            f"{settings.keep_alive_s}s",
+        ),
         strip_trailing_host_dot=True,
         stream_idle_timeout=SILENCE_MAX,
         request_headers_timeout=f"{settings.header_timeout_s}s",

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 
 from net.proxy.syntax import Json, extension, typed
 
-CONNECTIONS_MAX = 100_000
 HOST_SHARE, BYTES_MIN = 4, 256 << 20  # by default a quarter of the host's memory
 DRAIN_S = 600  # for connections of the process before, and of a host name that was removed
 RELEASE_EVERY = "10s"  # then up to 100 MiB of free memory go back to the kernel
@@ -25,11 +24,11 @@ def limit_bytes(wanted_bytes: int, host_bytes: int) -> int:
     return max(wanted_bytes or host_bytes // HOST_SHARE, BYTES_MIN)
 
 
-def bounded_to(bytes_max: int) -> Json:
+def bounded_to(bytes_max: int, connections_max: int) -> Json:
     """Fields of the bootstrap file."""
     connections = extension(
         "resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
-        max_active_downstream_connections=CONNECTIONS_MAX,
+        max_active_downstream_connections=connections_max,
     ) | {"name": "envoy.resource_monitors.global_downstream_max_connections"}
     heap = extension("resource_monitors.fixed_heap.v3.FixedHeapConfig", max_heap_size_bytes=bytes_max)
     rising = [{"name": _HEAP, "scaled": {"scaling_threshold": SHEDDING, "saturation_threshold": FULL}}]

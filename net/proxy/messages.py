@@ -5,16 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from net.proxy import syntax
+from net.proxy.model import ProxySettings
 from net.proxy.syntax import Json, extension, header, http_filter, share, with_headers
 
 NO_HOST = "no-host.fairway"  # of a request in HTTP/1.0 that names none; no route can have this name
 FIELD_BYTES_MIN = 4  # so the size of headers limits their number
-RESPONSE_HEADER_BYTES_MAX = 1 << 20
-STREAMS_MAX = 256  # of a client's connection; it waits, or opens another
-RESPONSE_LIMITS = {
-    "max_response_headers_kb": RESPONSE_HEADER_BYTES_MAX >> 10,
-    "max_headers_count": RESPONSE_HEADER_BYTES_MAX // FIELD_BYTES_MIN,
-}
 _CASE = extension("http.header_formatters.preserve_case.v3.PreserveCaseFormatterConfig", forward_reason_phrase=True)
 _HTTP1 = {"header_key_format": {"stateful_formatter": _CASE}, "enable_trailers": True}
 # A slow client makes Envoy hold one stream's window. That of the connection is wide, since all clients share it.
@@ -40,7 +35,13 @@ _NO_BODY = http_filter(
 )
 
 
-def from_clients(header_bytes_max: int, window_bytes: int, idle_timeout: str) -> Json:
+def response_limits(settings: ProxySettings) -> Json:
+    """Among the common options of a cluster."""
+    size_bytes = settings.response_header_bytes_max
+    return {"max_response_headers_kb": size_bytes >> 10, "max_headers_count": size_bytes // FIELD_BYTES_MIN}
+
+
+def from_clients(header_bytes_max: int, streams_max: int, window_bytes: int, idle_timeout: str) -> Json:
     """Fields of a connection manager."""
     return {
         "generate_request_id": False,
@@ -59,7 +60,7 @@ def from_clients(header_bytes_max: int, window_bytes: int, idle_timeout: str) ->
             "ignore_http_11_upgrade": _MORE_HTTP,
         },
         "http2_protocol_options": {
-            "max_concurrent_streams": STREAMS_MAX,
+            "max_concurrent_streams": streams_max,
             "initial_stream_window_size": window_bytes,
             "initial_connection_window_size": window_bytes * 4 // 3,  # one stalled upload does not stop the others
         },

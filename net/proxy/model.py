@@ -43,9 +43,16 @@ class ProxySettings:
     trusted_proxies: tuple[str, ...] = ()
     header_bytes_max: int = 60 << 10
     mesh_header_bytes_max: int = 1 << 20
+    response_header_bytes_max: int = 1 << 20
+    retry_body_bytes_max: int = 256 << 10
+    transcode_bytes_max: int = 16 << 20
+    http2_streams_max: int = 256
     http2_window_bytes: int = 6 << 20
     header_timeout_s: int = 30
     keep_alive_s: int = 620
+    connect_timeout_s: int = 2  # a lost first packet is sent again after one second
+    connections_max: int = 100_000
+    rate_limit_clients_max: int = 10_000
 
 
 @dataclass(frozen=True)

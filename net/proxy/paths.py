@@ -60,7 +60,7 @@ def _cluster(parts: Parts) -> str:
     options = typed(
         _OPTIONS,
         use_downstream_protocol_config=messages.TO_SERVERS,
-        common_http_protocol_options=messages.RESPONSE_LIMITS | {"idle_timeout": "1s"},
+        common_http_protocol_options=messages.response_limits(parts.settings) | {"idle_timeout": "1s"},
     )
     limits = dict.fromkeys(("max_connections", "max_pending_requests", "max_requests"), REQUESTS_MAX)
     parts.clusters[NORMALIZER] = syntax.own_cluster(

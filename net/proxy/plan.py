@@ -70,7 +70,7 @@ def bootstrap(settings: ProxySettings) -> Json:
         "bootstrap_extensions": [INTERNAL_LISTENERS],
         "layered_runtime": RUNTIME,
         "watchdogs": {name: {"kill_timeout": HANG_TIME_MAX} for name in ("main_thread_watchdog", "worker_watchdog")},
-        **memory.bounded_to(settings.memory_bytes_max),
+        **memory.bounded_to(settings.memory_bytes_max, settings.connections_max),
         "stats_config": {
             "use_all_default_tags": False,
             "stats_matcher": {"inclusion_list": {"patterns": kept}},

@@ -78,6 +78,7 @@ def handling(parts: Parts, entry: Entry, caller: Frontend | None = None) -> Json
             made |= answer(route.respond.status, route.respond.text)
         else:
             made["route"] = _forward(parts, entry, targets, caller)
+            made["request_body_buffer_limit"] = parts.settings.retry_body_bytes_max
     except Lacking:
         made = NOT_READY
     return {"name": entry.name, "stat_prefix": f"{full_name(entry.service)}|{entry.label}|{by}", **made}

@@ -181,8 +181,8 @@ def test_what_would_break_other_routes_is_refused(edge):
 
     assert "as a route of site/web" in refusal(service("x", routes=["site.test"]))
     assert "which the routes of app" in refusal({"image": "busybox:1", "ports": ["443:8000"]})
-    only_python = {"name": "odd", "hosts": "b.test", "path_pattern": "/a{2000}"}
-    assert "route second/web/odd: " in refusal(service("x", routes=["a.test", only_python, "c.test"]))
+    too_large = {"name": "odd", "hosts": "b.test", "path_pattern": "/" + "[a-z]{1000}" * 40}  # only for Envoy
+    assert "route second/web/odd: " in refusal(service("x", routes=["a.test", too_large, "c.test"]))
     assert edge.get("/").status == 200
 
 

@@ -113,7 +113,7 @@ class Lone:
         if wanted != self.settings:
             self.proxy.envoy.stop()
             self.settings, self.proxy = wanted, Proxy(wanted)
-        self._redirect(desired)
+        self.redirect(desired)
         configuration = plan(desired, wanted, self._hosts)
         assert configuration == plan(desired, wanted), "what was kept of the plan before is outdated"
         try:
@@ -210,16 +210,19 @@ class Lone:
         self._secrets[SecretName.of_certificate(issued)] = chain + key
         return issued
 
-    def _redirect(self, desired: DesiredProxy) -> None:
+    def redirect(self, *hosts: DesiredProxy) -> None:
         """In place of net/firewall/mesh.py, which knows tasks by their interfaces."""
-        rules = [f"ip daddr 127.1.0.0/16 tcp dport {MESH_IN_PORT} dnat to {TUNNEL}"]
-        rules += [
-            f"ip saddr 127.1.0.0/16 ip daddr {{ {each.vip}, {self.address(each.service)} }} "
-            f"tcp dport {mesh_port(each)} dnat to {TUNNEL}:{MESH_OUT_PORT}"
-            for each in filter(mesh_port, desired.services)
-        ]
+        rules = []
+        for host in (each for each in hosts if each.members):
+            tasks = ", ".join(itertools.chain(*host.members.values()))
+            rules.append(f"ip daddr {{ {tasks} }} tcp dport {MESH_IN_PORT} dnat to {host.tunnel_address}")
+            rules += [
+                f"ip saddr {{ {tasks} }} ip daddr {{ {each.vip}, {self.address(each.service)} }} "
+                f"tcp dport {mesh_port(each)} dnat to {host.tunnel_address}:{MESH_OUT_PORT}"
+                for each in filter(mesh_port, host.services)
+            ]
         chain = "\n".join(["type nat hook output priority -100", *rules])
-        if desired.members and chain != self._redirects:
+        if rules and chain != self._redirects:
             self.run("nft", "-f", "-", input=f"flush ruleset\ntable ip mesh {{\nchain out {{\n{chain}\n}}\n}}\n")
             self._redirects = chain
 

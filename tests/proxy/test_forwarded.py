@@ -39,6 +39,13 @@ def test_what_a_client_claims_is_replaced_or_removed(lone):
     assert told(lone, STRANGER, X_Forwarded_For="a", api_key="1") == own(STRANGER)
 
 
+def test_a_route_can_do_without_the_headers_of_the_proxy(lone):
+    changes = {"request_headers": {"remove": list(own(""))}, "response_headers": {"remove": ["Alt-Svc"]}}
+    lone.serve({"tls": "cluster", **changes})
+    assert not told(lone, STRANGER, "https://site.test/")
+    assert "alt-svc" not in lone.get("https://site.test/").headers
+
+
 def test_a_route_can_pass_underscores_but_no_lookalikes(lone):
     keep = {"underscore_headers": True, "request_headers": {"set": {"X-Team": "a"}}}
     other = {"path": "/in", "auth": {"external": {"service": "web", "headers": ["Remote-User-Name"]}}}
@@ -60,6 +67,20 @@ def test_only_proxies_of_the_listed_ranges_are_believed(lone):
     assert [lone.get("/in", headers=CLAIMED, source=each).status for each in (STRANGER, CDN, CDN)] == [403, 200, 429]
     assert lone.get("/in", headers={"X-Forwarded-For": f"{CLIENT}, {STRANGER}"}, source=CDN).status == 403
     assert lone.get("/in", headers={"X-Forwarded-For": f"{CLIENT}, junk"}, source=CDN).status == 403
+
+
+def test_a_proxy_may_name_the_port_of_its_client(lone):
+    """Azure's Application Gateway does."""
+    lone.serve({}, settings={"trusted_proxies": ("198.51.100.0/24", "2001:db8::/32")})
+    for claim, client in {
+        f"10.0.0.1, {CLIENT}:5555": CLIENT,
+        f"{CLIENT},198.51.100.1:80": CLIENT,
+        "[3fff::1]:55": "3fff::1",
+        "3fff::1:55": "3fff::1:55",
+        f"{CLIENT}:1, junk:1": CDN,
+    }.items():
+        assert told(lone, CDN, **{"x-forwarded-for": claim})["x-real-ip"] == client
+    assert told(lone, STRANGER, **{"x-forwarded-for": f"{CLIENT}:1"}) == own(STRANGER)
 
 
 @pytest.mark.release

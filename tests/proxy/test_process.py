@@ -152,7 +152,7 @@ def connections_by_thread(lone) -> list[int]:
 
 def test_a_proxy_with_other_settings_and_listeners_is_taken_over_without_a_failed_request(own, monkeypatch):
     with monkeypatch.context() as older:
-        older.setattr(memory, "bounded_to", lambda _: {})
+        older.setattr(memory, "bounded_to", lambda *_: {})
         older.setattr("net.proxy.listeners.BUFFER_BYTES_MAX", MIB)
         older.setattr("net.proxy.listeners.EVEN_THREADS", {})
         own.serve({})

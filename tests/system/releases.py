@@ -87,13 +87,13 @@ class Released(Site):
 
 @contextlib.contextmanager
 def released(version: str, hosts: int, folders: pytest.TempPathFactory) -> Iterator[Released]:
-    build = _source_tree(COMMITS[version], folders.getbasetemp())
+    build = source_tree(COMMITS[version], folders.getbasetemp())
     with make_lab(hosts, build=build) as lab:
         yield Released(lab, folders.mktemp("project"), build)
         keep_logs(lab)
 
 
-def _source_tree(commit: str, folder: Path) -> Path:
+def source_tree(commit: str, folder: Path) -> Path:
     """One for all tests of a process, so that it is compiled once."""
     tree = folder / f"release-{commit}"
     if not tree.exists():
