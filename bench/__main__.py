@@ -45,7 +45,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "overlay": ("throughput and round trips between hosts: plain, encrypted, bare", overlay.measure),
     "balance": ("a service's VIP beside direct connections, and beside HAProxy in TCP mode", balance.measure),
     "ingress": (
-        "routes beside HAProxy, nginx, Caddy and a bare Envoy; the mesh; how soon a change works",
+        "routes beside Traefik, Caddy, HAProxy, nginx and a bare Envoy; the mesh; how soon a change works",
         ingress.measure,
     ),
     "endpoints": (
@@ -73,7 +73,20 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "scale": ("the leader's CPU for each kind of change, with 50, 250 and 1,000 simulated hosts", scale.measure),
     "idle": ("memory and CPU of fairwayd, idle and with 50 tasks, beside dockerd", idle.measure),
 }
-SIDES = ("fairway", "swarm", "containerd", "runc", "etcd", "dnsmasq", "unbound", "haproxy", "nginx", "caddy", "envoy")
+SIDES = (
+    "fairway",
+    "swarm",
+    "containerd",
+    "runc",
+    "etcd",
+    "dnsmasq",
+    "unbound",
+    "haproxy",
+    "nginx",
+    "caddy",
+    "traefik",
+    "envoy",
+)
 
 
 def _hosts(text: str) -> int:

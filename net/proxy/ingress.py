@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 from net.proxy import forwarded, routes
 from net.proxy.clusters import KEEPALIVE
@@ -11,6 +12,7 @@ from net.proxy.listeners import TLS_INSPECTOR, ingress_chain, listener, tls_for
 from net.proxy.model import INGRESS, SecretName
 from net.proxy.parts import Lacking, Parts
 from net.proxy.paths import doubted_paths, normalizer
+from net.proxy.planned_hosts import PlannedHosts
 from net.proxy.syntax import Json, answer, extension, header, header_is, some
 from net.proxy.table import Entry, certified_as, tcp_of, tls_of, withheld_names
 from net.proxy.tcp import MISDIRECTED, tcp_chains
@@ -23,11 +25,14 @@ Table = Mapping[str, Sequence[Entry]]
 _TO_HTTPS = {"redirect": {"https_redirect": True, "response_code": "PERMANENT_REDIRECT"}}
 
 
-def ingress_routes(parts: Parts, table: Table) -> Json:
+def ingress_routes(parts: Parts, table: Table, planned: PlannedHosts) -> Json:
     alike: dict[tuple[bool, tuple[str, ...]], list[str]] = {}  # host names with the same routes share their limits
     for host, entries in table.items():
         alike.setdefault((bool(certified_as(table, host)), tuple(each.name for each in entries)), []).append(host)
-    hosts = [_virtual_host(parts, names, table[names[0]], secure) for (secure, _), names in alike.items()]
+    hosts = []
+    for (secure, _), names in alike.items():
+        plan = partial(_virtual_host, names=names, entries=table[names[0]], secure=secure)
+        hosts.append(planned.get(parts, (secure, *names), table[names[0]], plan))
     if withheld := withheld_names(table, parts.desired.domains):
         hosts.append({"domains": withheld, "routes": []})
     return routes.route_configuration(
@@ -74,7 +79,6 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
             with contextlib.suppress(Lacking):
                 context = parts.certificate(host, *_certificate(parts, host, tls))
                 ending = tls_for(host, context | {"alpn_protocols": ["h2", "http/1.1"]})
-                ending["transport_socket_connect_timeout"] = f"{settings.header_timeout_s}s"
                 secure += [_joined(each, ending) for each in plain]
                 quic += [_joined(each, _quic_for(host, context)) for each in over_quic]
     served = {name for each in secure for name in each["filter_chain_match"]["server_names"]}
@@ -83,10 +87,14 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
     )
     secure += [_challenge(parts, host, pem) for host, pem in sorted(parts.desired.challenges.items())]
     first = [extension("filters.listener.proxy_protocol.v3.ProxyProtocol")] if settings.proxy_protocol else []
+    patience = f"{settings.header_timeout_s}s"
+    secure = [
+        each | {"transport_socket_connect_timeout": patience} if "transport_socket" in each else each for each in secure
+    ]
     made = [listener("http", settings.addresses, HTTP_PORT, plain, listener_filters=first), normalizer(parts)]
     if secure:
         made.append(listener("https", settings.addresses, HTTPS_PORT, secure, listener_filters=[*first, TLS_INSPECTOR]))
-        made[-1]["tcp_keepalive"] = KEEPALIVE
+        made[-1] |= {"tcp_keepalive": KEEPALIVE, "listener_filters_timeout": patience}
     if quic and not settings.proxy_protocol:
         made.append(
             listener("quic", settings.addresses, HTTPS_PORT, quic, "UDP", udp_listener_config={"quic_options": {}})

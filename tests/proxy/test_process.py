@@ -8,10 +8,14 @@ import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import trio
 
 from bench.programs import wait
+from daemon.host.conditions import PROXY_MEMORY
+from daemon.ingress.traffic import Traffic
 from net.errors import NetworkError
 from net.proxy import memory
 from net.proxy.proxy import Proxy
@@ -56,11 +60,22 @@ def unfinished_requests(lone):
         yield
 
 
-def test_a_full_proxy_refuses_requests_and_recovers(own):
-    own.serve({}, settings={"memory_bytes_max": 32 * MIB})
+def test_a_full_proxy_refuses_requests_says_so_takes_changes_and_recovers(own, monkeypatch):
+    monkeypatch.setattr("daemon.ingress.traffic.SAMPLE_INTERVAL_S", 1e-6)
+    settings, reported = {"memory_bytes_max": 32 * MIB}, {}
+    own.serve({}, settings=settings)
+    traffic = Traffic(own.settings, SimpleNamespace(conditions=reported.__setitem__))
+
+    def conditions() -> list[str]:
+        trio.run(traffic.sample, own.proxy.envoy)
+        return [each.message for each in reported.get(PROXY_MEMORY, ())]
+
+    assert not conditions()
     with unfinished_requests(own):
         wait(lambda: status_of(own) in (0, 503), "requests are refused", 5)
-    wait(lambda: status_of(own) == 200, "requests pass again")
+        assert "proxy.memory_bytes_max" in conditions()[0]
+        own.serve({"respond": {"status": 201}}, settings=settings)
+    wait(lambda: status_of(own) == 201 and not conditions(), "requests pass again")
 
 
 @pytest.mark.release
@@ -137,7 +152,7 @@ def connections_by_thread(lone) -> list[int]:
 
 def test_a_proxy_with_other_settings_and_listeners_is_taken_over_without_a_failed_request(own, monkeypatch):
     with monkeypatch.context() as older:
-        older.setattr(memory, "bounded_to", lambda _: {})
+        older.setattr(memory, "bounded_to", lambda *_: {})
         older.setattr("net.proxy.listeners.BUFFER_BYTES_MAX", MIB)
         older.setattr("net.proxy.listeners.EVEN_THREADS", {})
         own.serve({})
@@ -161,3 +176,21 @@ def test_a_proxy_with_other_settings_and_listeners_is_taken_over_without_a_faile
         begun.sendall(b"b")
         assert begun.recv(12) == b"HTTP/1.1 200"
     assert pid_of(own) != first
+
+
+@pytest.mark.release
+def test_what_many_changes_held_is_freed(own, monkeypatch):
+    def allocated_bytes() -> int:
+        return int(own.proxy.envoy.ask("/memory")["allocated"])
+
+    monkeypatch.setattr("net.proxy.process.DRAIN_S", 2)
+    own.serve({})
+    before, peak = allocated_bytes(), 0
+    for change in range(30):
+        names = [f"{change}-{each}.test" for each in range(10)]
+        own.serve({}, *({"hosts": each, "tls": "cluster", "rate_limit": {"requests": 5}} for each in names))
+        assert own.get(f"https://{names[0]}/").status == 200
+        peak = max(peak, allocated_bytes())
+    assert peak > before + 4 * MIB
+    own.serve({})
+    wait(lambda: allocated_bytes() < before + 2 * MIB, "the memory is freed")
