@@ -1,8 +1,9 @@
-"""Looks at the store, plans, commits: again whenever something relevant changed."""
+"""Plans what is on the agenda and commits it: again whenever something relevant changed."""
 
 from __future__ import annotations
 
 import importlib
+import logging
 import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol, cast
@@ -10,15 +11,24 @@ from typing import TYPE_CHECKING, Protocol, cast
 import trio
 
 from proto import objects_pb2 as objects
+from proto.process import beat
 from raft.store import Change, ChangeBatch, Store
 from raft.transaction import TransactionBuilder
 
 if TYPE_CHECKING:
+    from daemon.orchestration.agenda import Agenda
     from daemon.orchestration.plan import Plan
+    from daemon.orchestration.sweep import Sweep
+
+logger = logging.getLogger(__name__)
 
 RELEVANT_TABLES = frozenset({"apps", "images", "nodes", "services", "tasks", "tenants", "volumes"})
-SHARE_MAX = 0.1  # of the time, while much changes: the larger the store, the rarer the plans
-LOOK_AGAIN_S_MAX = 30.0  # a pass at least this often, whatever was or was not heard
+SHARE_MAX = 0.1  # of the time, while much changes
+LOOK_AGAIN_S_MAX = 30.0  # a pass at least this often, whatever was or was not heard; and the pause between sweeps
+ROUND_S_MAX = 1.0  # of passes without a pause
+SLICE_EVERY_S = 1.0  # of a sweep
+MISSED = "the full pass found work that no change had led to"
+MISSED_SHOWN_MAX = 5
 
 PlanNow = Callable[[Store, int, Callable[[], str]], tuple[TransactionBuilder, "Plan"]]
 
@@ -38,25 +48,54 @@ class Orchestrator:
     def __init__(self, writer: Commits, now_unix_ms: Callable[[], int]) -> None:
         self._writer = writer
         self._now_unix_ms = now_unix_ms
+        self._parts: tuple[Agenda, Sweep] | None = None
+        self._sweep_at_s = trio.current_time() + LOOK_AGAIN_S_MAX
+        self._look_at_s = 0.0
+        self._revision = 0  # of the store at the last pass
 
     async def work(self) -> float:
-        """Plans and commits once; seconds until the next time, if nothing relevant changes before."""
+        """Plans and commits what is due; seconds until the next time, if nothing relevant changes before."""
+        agenda, sweep = self._parts = self._parts or await self._begin()
+        began_s = trio.current_time()
+
+        def plan_now(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, Plan]:
+            self._revision = store.revision
+            planned = agenda.plan(now_unix_ms, new_id)
+            return planned.builder, planned
+
+        more = self._revision != self._writer.store.revision or began_s >= self._look_at_s or not self._wait_s(agenda)
+        while more:
+            self._look_at_s = 0.0  # should it fail
+            planned, _ = await self._writer.commit(plan_now, actor="leader")
+            agenda.committed(planned)
+            more = planned.more or agenda.in_round
+            await trio.lowlevel.checkpoint()
+            if more and trio.current_time() - began_s >= ROUND_S_MAX:
+                return 0.0
+            self._look_at_s = trio.current_time() + LOOK_AGAIN_S_MAX
+        if trio.current_time() >= self._sweep_at_s:
+            self._sweep_at_s = beat.due(SLICE_EVERY_S)
+            if missed := sweep.step(self._now_unix_ms()):
+                logger.warning("%s: %s", MISSED, ", ".join(missed[:MISSED_SHOWN_MAX]))
+                self._look_at_s = 0.0
+            if not sweep.under_way:
+                self._sweep_at_s = trio.current_time() + LOOK_AGAIN_S_MAX
+        return min(self._wait_s(agenda), max(min(self._sweep_at_s, self._look_at_s) - trio.current_time(), 0))
+
+    def _wait_s(self, agenda: Agenda) -> float:
+        wake_at_unix_ms = agenda.wake_at_unix_ms
+        return LOOK_AGAIN_S_MAX if wake_at_unix_ms is None else max(wake_at_unix_ms - self._now_unix_ms(), 0) / 1000
+
+    async def _begin(self) -> tuple[Agenda, Sweep]:
         # The scheduler's NumPy takes 20 MB and some tenths of a second to load: only a host that leads pays for it, and
         # nothing else waits meanwhile.
         if "daemon.orchestration.plan" not in sys.modules:
             await trio.to_thread.run_sync(importlib.import_module, "daemon.orchestration.plan")
-        from daemon.orchestration.plan import plan
+        from daemon.orchestration.agenda import Agenda
+        from daemon.orchestration.sweep import Sweep
 
-        def plan_now(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> tuple[TransactionBuilder, Plan]:
-            planned = plan(store, now_unix_ms, new_id)
-            return planned.builder, planned
-
-        planned, _ = await self._writer.commit(plan_now, actor="leader")
-        if planned.more:
-            return 0.0
-        if planned.wake_at_unix_ms is None:
-            return LOOK_AGAIN_S_MAX
-        return min(max(planned.wake_at_unix_ms - self._now_unix_ms(), 0) / 1000, LOOK_AGAIN_S_MAX)
+        agenda = Agenda(self._writer.store)
+        return agenda, Sweep(self._writer.store, agenda)
 
 
 def relevant(batch: ChangeBatch) -> bool:

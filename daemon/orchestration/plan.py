@@ -1,17 +1,18 @@
-"""One pass of the orchestrator: from all that is wanted and reported to the next transaction. Pure.
+"""One pass of the orchestrator: from what is wanted and reported to the next transaction. Pure.
 
 A plan that has been applied leads to an empty one, until something is reported or the wake-up time comes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 
 from daemon.orchestration.placement.candidate import resolve_image
 from daemon.orchestration.placement.host_pools import settle_host_pools
 from daemon.orchestration.placement.queue import place_pending
 from daemon.orchestration.placement.volumes import VolumePlacement
+from daemon.orchestration.scope import Scope
 from daemon.orchestration.services.absences import plan_absences
 from daemon.orchestration.services.drain import stop_overdue_tasks, stop_tied_tasks
 from daemon.orchestration.services.floating import place_floating_addresses
@@ -24,7 +25,8 @@ from daemon.orchestration.services.removal import (
     remove_volumes,
 )
 from daemon.orchestration.services.replicas import plan_service
-from daemon.orchestration.services.secrets import remove_unused_files
+from daemon.orchestration.services.rest import Unrest, by_slots, unrest_of
+from daemon.orchestration.services.secrets import files_of, remove_unused_files
 from daemon.state.companions import shares
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
@@ -41,37 +43,67 @@ class Plan:
     builder: TransactionBuilder
     wake_at_unix_ms: int | None
     more: bool
+    # For the agenda:
+    planned: Mapping[str, Unrest] = field(default_factory=dict)  # the services that it got through
+    waiting: Scope = field(default_factory=Scope)  # volumes, apps and files that any change may take further
+    last_wake_at_unix_ms: int | None = None  # of the steps that come after the services
 
 
-def plan(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> Plan:
-    """Looks at the whole store; the cost grows with the tasks in it, not with those that change."""
+def plan(store: Store, now_unix_ms: int, new_id: Callable[[], str], scope: Scope | None = None) -> Plan:
+    """Of the whole store, unless a scope is given."""
+    scope = Scope.everything(store) if scope is None else scope
     draft = Draft(store, now_unix_ms, new_id)
-    nodes = {node.meta.id: node for node in store.table(objects.Node)}
-    settle_host_pools(draft, nodes)
-    plan_absences(draft, nodes)
-    for stored in sorted(store.table(objects.Service), key=_turn):
+    nodes = store.table(objects.Node).by_id()
+    settle_host_pools(draft, nodes, scope.nodes)
+    planned = _plan_services(draft, nodes, scope)
+    apps, files = set(scope.apps), set(scope.files)
+    for service_id, service in draft.changed(objects.Service).items() if scope.last else ():
+        stored = store.get(objects.Service, service_id)
+        if stored is not None and stored != service:  # it has gone, or gone back, or its rollout has ended
+            apps.add((stored.meta.tenant, stored.app))
+            files.update(files_of(stored))
+    waiting = Scope(volumes=VolumePlacement(draft, nodes).plan(scope.volumes))
+    if scope.last:
+        stop_tied_tasks(draft, nodes)
+        stop_overdue_tasks(draft, nodes)
+        remove_volumes(draft)
+    waiting.apps = remove_empty_apps(draft, apps) | remove_unused_networks(draft, apps)
+    waiting.files = remove_unused_files(draft, files)
+    if scope.last:
+        place_pending(draft, nodes)
+        place_floating_addresses(draft, nodes)
+    wakes = [draft.wake_at_unix_ms, *(each.wake_at_unix_ms for each in planned.values())]
+    wake_at_unix_ms = min((each for each in wakes if each is not None), default=None)
+    return Plan(draft.builder(), wake_at_unix_ms, draft.full, planned, waiting, draft.wake_at_unix_ms)
+
+
+def turn(store: Store, service_id: str) -> tuple[bool, int, str]:
+    """Sorts services. One whose tasks follow those of another one comes after that."""
+    service = store.get(objects.Service, service_id)
+    if service is None:
+        return False, 0, service_id
+    return shares(service.spec), service.meta.created_unix_ms, service_id
+
+
+def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope) -> dict[str, Unrest]:
+    planned = {}
+    for service_id in sorted(scope.services, key=lambda each: turn(draft.store, each)):
         if draft.full:
             break
-        service = draft.get(objects.Service, stored.meta.id) or stored
-        if service.removing:
+        service, slots = draft.get(objects.Service, service_id), scope.services[service_id]
+        if slots is not None and not by_slots(draft, service, slots):
+            slots = None
+        plan_absences(draft, draft.tasks_of(service_id, slots), nodes)
+        if (service := draft.get(objects.Service, service_id)) is None:
+            remove_orphans(draft, service_id, nodes)
+        elif service.removing:
             remove_service(draft, service, nodes)
         elif is_job(service.spec):
             plan_job(draft, resolve_image(draft, service), nodes)
         else:
-            plan_service(draft, resolve_image(draft, service), nodes)
-    VolumePlacement(draft, nodes).plan()
-    stop_tied_tasks(draft, nodes)
-    stop_overdue_tasks(draft, nodes)
-    remove_orphans(draft, nodes)
-    remove_volumes(draft)
-    remove_empty_apps(draft)
-    remove_unused_networks(draft)
-    remove_unused_files(draft)
-    place_pending(draft, nodes)
-    place_floating_addresses(draft, nodes)
-    return Plan(draft.builder(), draft.wake_at_unix_ms, draft.full)
-
-
-def _turn(service: objects.Service) -> tuple[bool, int, str]:
-    """A service whose tasks follow those of another one comes after that."""
-    return shares(service.spec), service.meta.created_unix_ms, service.meta.id
+            plan_service(draft, resolve_image(draft, service), nodes, slots)
+        unrest = unrest_of(draft, service_id, slots, nodes, draft.take_wake())
+        if not draft.full:
+            planned[service_id] = unrest
+        draft.forget_unchanged(objects.Service, service_id)
+    return planned

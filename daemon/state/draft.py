@@ -6,7 +6,7 @@ decided; each object ends up in the transaction at most once, and only if it rea
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from functools import cached_property
 from itertools import chain
 from typing import Any, TypeVar
@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 
 from daemon.state.leases import LeasePool
 from daemon.state.pools import Pools
-from daemon.state.tasks import age_key, resumable
+from daemon.state.tasks import order_unix_ms, resumable
 from daemon.state.tenants import Strictness
 from proto import objects_pb2 as objects
 from raft.schema import KINDS, meta_of
@@ -40,6 +40,7 @@ class Draft:
         self.wake_at_unix_ms: int | None = None
         self._changed: dict[tuple[str, str], Message | None] = {}
         self._created_tasks: dict[str, list[str]] = {}
+        self._stored_tasks: dict[str, list[tuple[tuple[str, str], int, objects.Task]]] = {}  # key, slot; by service
         self._unweighed: list[tuple[str, str]] = []
         self._bytes = 0
         self._newest_unix_ms: dict[str, int] = {}
@@ -56,18 +57,11 @@ class Draft:
     def strictness(self) -> Strictness:
         return Strictness(self.store)
 
-    def tasks_of_all_tenants(self) -> Iterator[objects.Task]:
-        """As `tasks`, with those that a view hides: they take room on the hosts too."""
-        yield from self.tasks()
-        if whole(self.store) is not self.store:
-            own = self.store.table(objects.Task)
-            yield from (task for task in whole(self.store).table(objects.Task) if task.meta.id not in own)
-
     @cached_property
     def resumable_tasks(self) -> dict[tuple[str, int, int], list[objects.Task]]:
         """As they are stored, by service id, slot and run."""
         found: dict[tuple[str, int, int], list[objects.Task]] = {}
-        for task in filter(resumable, self.store.table(objects.Task)):
+        for task in self.store.table(objects.Task).where(resumable):
             found.setdefault((task.service_id, task.slot, task.run), []).append(task)
         return found
 
@@ -75,7 +69,7 @@ class Draft:
         """Of the stored tasks of a service, as `age_key` sorts them; 0 where it has none."""
         if service_id not in self._newest_unix_ms:
             tasks = self.store.table(objects.Task).by("service", service_id)
-            self._newest_unix_ms[service_id] = max((age_key(task)[0] for task in tasks), default=0)
+            self._newest_unix_ms[service_id] = max(map(order_unix_ms, tasks), default=0)
         return self._newest_unix_ms[service_id]
 
     @property
@@ -91,6 +85,11 @@ class Draft:
         """Asks for another pass at that time, if nothing happens before."""
         if self.wake_at_unix_ms is None or unix_ms < self.wake_at_unix_ms:
             self.wake_at_unix_ms = unix_ms
+
+    def take_wake(self) -> int | None:
+        """The time that was asked for since the last call."""
+        unix_ms, self.wake_at_unix_ms = self.wake_at_unix_ms, None
+        return unix_ms
 
     def get(self, message: type[M], identifier: str) -> M | None:
         """As the plan leaves it so far. Read only: use `edit` to change it."""
@@ -130,15 +129,31 @@ class Draft:
     def delete(self, stored: Message) -> None:
         self._changed[(type(stored).__name__, meta_of(stored).id)] = None
 
-    def tasks_of(self, service_id: str) -> list[objects.Task]:
-        """All tasks of a service as the plan leaves them so far, in no order."""
-        stored = self.store.table(objects.Task).by("service", service_id)
-        found = list(self._overlaid(stored))
-        for identifier in self._created_tasks.get(service_id, ()):
-            task = self.get(objects.Task, identifier)
-            if task is not None:
-                found.append(task)
+    def forget_unchanged(self, message: type[M], identifier: str) -> None:
+        """Takes back an `edit` that has changed nothing, and that nobody holds on to: it need not fill the plan."""
+        key = (message.__name__, identifier)
+        if (edited := self._changed.get(key)) is not None and edited == self.store.get(message, identifier):
+            del self._changed[key]
+
+    def changed(self, message: type[M]) -> dict[str, M | None]:
+        """What the plan has edited, created or deleted (None) so far, by id."""
+        name = message.__name__
+        found: dict[str, Any] = {key[1]: each for key, each in self._changed.items() if key[0] == name}
         return found
+
+    def tasks_of(self, service_id: str, slots: Container[int] | None = None) -> list[objects.Task]:
+        """All tasks of a service, or of these slots of it, as the plan leaves them so far, in no order."""
+        if service_id not in self._stored_tasks:
+            table = self.store.table(objects.Task)
+            keys = (("Task", identifier) for identifier in table.ids_by("service", service_id))
+            stored = table.by("service", service_id)
+            self._stored_tasks[service_id] = [(key, task.slot, task) for key, task in zip(keys, stored, strict=True)]
+        latest = self._changed.get
+        rows = self._stored_tasks[service_id]
+        found: list[Any] = [latest(key, task) for key, slot, task in rows if slots is None or slot in slots]
+        created: Iterator[Any] = (latest(("Task", each)) for each in self._created_tasks.get(service_id, ()))
+        found += (task for task in created if task is not None and (slots is None or task.slot in slots))
+        return [task for task in found if task is not None]
 
     def tasks(self) -> Iterator[objects.Task]:
         """All tasks of the cluster as the plan leaves them so far."""
@@ -181,7 +196,7 @@ class Draft:
         """Of what differs from the store. The newest may still change: it is weighed again later."""
         newest = 0
         for key in self._unweighed:
-            after = self._changed[key]
+            after = self._changed.get(key)
             differs = after is not None and self.store.get(type(after), key[1]) != after
             newest = after.ByteSize() if after is not None and differs else 0
             self._bytes += newest

@@ -87,7 +87,7 @@ def inherited(draft: Draft, task: objects.Task, node_id: str) -> str:
 
 def _last_that_ran(draft: Draft, task: objects.Task) -> objects.Task | None:
     """The newest of the slot's earlier tasks that was started."""
-    tasks = (each for each in draft.tasks_of(task.service_id) if each.slot == task.slot)
+    tasks = draft.tasks_of(task.service_id, (task.slot,))
     ran = [each for each in tasks if each.meta.id != task.meta.id and assigned(each) and each.status.started_unix_ms]
     return max(ran, key=age_key, default=None)
 

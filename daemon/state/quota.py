@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import operator
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from functools import reduce
 from typing import Any, NamedTuple
 
@@ -70,9 +70,12 @@ NOTHING = Use()
 class Quotas:
     """What tenants that have a quota use, as one plan goes on. Costs next to nothing where there is none."""
 
-    def __init__(self, tenants: Iterable[objects.Tenant], tasks: Iterable[objects.Task]) -> None:
+    def __init__(
+        self, tenants: Iterable[objects.Tenant], tasks: Iterable[objects.Task], besides: Mapping[str, Use] | None = None
+    ) -> None:
+        """`besides`: by tenant, what is used by services of which `tasks` has none, and of which none is placed."""
         self._quotas = {tenant.meta.name: tenant.quota for tenant in tenants if tenant.HasField("quota")}
-        self._used: dict[str, Use] = dict.fromkeys(self._quotas, NOTHING)
+        self._used = {name: (besides or {}).get(name, NOTHING) for name in self._quotas}
         self._slots: dict[Key, Use] = {}
         self._log: list[tuple[str, Key, Use, Use]] = []  # tenant, slot, and what both were before
         if self._quotas:

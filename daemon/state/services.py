@@ -76,9 +76,15 @@ def serving_wanted(service: objects.Service, tasks: Iterable[objects.Task]) -> i
     return service.spec.replicas - len({slot for slot in done if slot <= service.spec.replicas})
 
 
-def host_of_slot(slot: int, nodes: Mapping[str, objects.Node]) -> str:
-    """Id of the host that a slot of a service that follows hosts is for; empty where that is gone."""
-    return next((node.meta.id for node in nodes.values() if node.network.ordinal == slot), "")
+def hosts_of_slots(store: Store, slots: Iterable[int], nodes: Mapping[str, objects.Node]) -> dict[str, objects.Node]:
+    """Those of `nodes` that these slots of a service that follows hosts are for."""
+    table = store.table(objects.Node)
+    ids = (node.meta.id for slot in slots for node in table.grouped(_ordinal, slot))
+    return {node_id: nodes[node_id] for node_id in ids if node_id in nodes}
+
+
+def _ordinal(node: objects.Node) -> tuple[int]:
+    return (node.network.ordinal,)
 
 
 def left_out(service: objects.Service, slot: int, nodes: Mapping[str, objects.Node]) -> str:
@@ -144,12 +150,18 @@ def external_ids(
     """Of what services use of other apps: id of the part -> "APP/SERVICE" of one that uses it. `latest`: a service as
     it is now; None: it is gone."""
     found: dict[str, str] = {}
-    for stored in store.table(objects.Service):
+    for stored in store.table(objects.Service).where(uses_external):
         service = latest(stored)
         if service is not None:
             for identifier in _ids(service.spec):
                 found.setdefault(identifier, f"{service.app}/{service.meta.name}")
     return found
+
+
+def uses_external(user: objects.Service | objects.Task) -> bool:
+    """It uses parts of other apps, or an earlier version of it did."""
+    revisions = user.revisions if isinstance(user, objects.Service) else ()
+    return any(each.spec.external_networks or each.spec.external_volumes for each in (user, *revisions))
 
 
 def _ids(spec: objects.ServiceSpec) -> Iterable[str]:

@@ -71,7 +71,7 @@ def stop_and_follow(draft: Draft, task: objects.Task, why: str, inherits: str = 
     """Stops a task that cannot be replaced first. Its successor is of the same version."""
     stop_task(draft, task, why)
     service = draft.get(objects.Service, task.service_id)
-    followed = any(other.slot == task.slot and alive(other) for other in draft.tasks_of(task.service_id))
+    followed = any(map(alive, draft.tasks_of(task.service_id, (task.slot,))))
     if service is not None and not service.removing and not followed:
         like = None if task.generation == service.generation else task
         create_task(draft, service, task.slot, like=like, run=task.run, inherits=inherits)

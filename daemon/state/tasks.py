@@ -112,7 +112,11 @@ def named_volumes(spec: objects.ServiceSpec) -> list[str]:
 
 def age_key(task: objects.Task) -> tuple[int, str]:
     """Sorts tasks from the oldest to the newest, the same on every host."""
-    return (task.order_unix_ms or task.meta.created_unix_ms, task.meta.id)
+    return (order_unix_ms(task), task.meta.id)
+
+
+def order_unix_ms(task: objects.Task) -> int:
+    return task.order_unix_ms or task.meta.created_unix_ms
 
 
 # Whether, when and as which attempt a task that has ended is followed by another.

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from daemon.state.claims import claim_folder, copy_on, grant, note_failure, unbind, whole_copies
 from daemon.state.companions import shares
 from daemon.state.draft import Draft
-from daemon.state.services import follows_hosts, volume_of
+from daemon.state.services import follows_hosts, uses_external, volume_of
 from daemon.state.task_steps import mark_lost
 from daemon.state.tasks import ended, gone, named_volumes
 from daemon.state.volumes import spec_of_slot, uses
@@ -156,9 +156,9 @@ class Group:
 def users_of(draft: Draft, volume: Volume) -> Iterator[tuple[objects.Service, list[Volume]]]:
     """The services that name a volume, each with all that its tasks have together with it."""
     slot = volume.meta.name.rpartition(".")[2]
-    for service in draft.store.table(objects.Service):
-        if service.app != volume.app and not service.spec.external_volumes:
-            continue
+    table, app = draft.store.table(objects.Service), (volume.meta.tenant, volume.app)
+    others = (each for each in table.where(uses_external) if (each.meta.tenant, each.app) != app)
+    for service in (*table.by("app", app), *others):
         spec = spec_of_slot(service.spec, int(slot)) if slot.isdecimal() else service.spec
         stored = (volume_of(draft.store, service.meta.tenant, service.app, spec, name) for name in named_volumes(spec))
         together = [draft.get(Volume, each.meta.id) or each for each in stored if each is not None]

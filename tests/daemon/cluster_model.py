@@ -6,6 +6,7 @@ Time is a number that the test moves; nothing sleeps and nothing is random but w
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
@@ -13,7 +14,8 @@ from daemon.deploying.deploy import plan_deploy
 from daemon.leader.liveness_plan import Signs
 from daemon.leader.report_plan import plan_reports
 from daemon.leader.status_plan import StatusMerge
-from daemon.orchestration.plan import Plan, plan
+from daemon.orchestration.agenda import Agenda
+from daemon.orchestration.plan import Plan
 from daemon.state.tasks import alive, ended, gone, serving
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -22,6 +24,7 @@ from proto.store_pb2 import TransactionResult
 from raft.settings import RaftSettings
 from raft.store import ChangeBatch, Store
 from raft.transaction import TransactionBuilder
+from tests.daemon.full_pass import checked_plan
 
 GIB = 1024**3
 IMAGE = "docker.io/library/web:1"
@@ -30,6 +33,7 @@ IMAGE = "docker.io/library/web:1"
 class ClusterModel:
     def __init__(self, node_count: int = 3) -> None:
         self.store = Store()
+        self.agenda = Agenda(self.store, slice_weight_max=math.inf)
         self.now_unix_ms = 1_000_000
         self._ids = itertools.count(1)
         self.batches: list[ChangeBatch] = []
@@ -104,8 +108,9 @@ class ClusterModel:
         return Signs(last_heard_s, 0.0, first=first, unanswered_s=unanswered_s)
 
     def plan(self) -> Plan:
-        """One pass of the orchestrator, applied."""
-        planned = plan(self.store, self.now_unix_ms, self.new_id)
+        """One pass of the orchestrator, applied. The full pass must come to the same."""
+        planned = checked_plan(self.agenda, self.now_unix_ms, self.new_id)
+        self.agenda.committed(planned)
         if len(planned.builder):
             self.apply(planned.builder)
         return planned
@@ -172,7 +177,7 @@ class ClusterModel:
         for _ in range(rounds_max):
             planned = self.plan()
             moved = self.host_step()
-            if not len(planned.builder) and not moved and planned.wake_at_unix_ms is None:
+            if not len(planned.builder) and not moved and self.agenda.wake_at_unix_ms is None:
                 return
             self.now_unix_ms += step_ms
         raise AssertionError("the cluster does not come to rest")

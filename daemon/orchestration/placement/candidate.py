@@ -13,7 +13,7 @@ from daemon.state.draft import Draft
 from daemon.state.handover import home_of, inherited, waits_for_holder, waits_to_inherit
 from daemon.state.images import SHARED, find_image, image_of_digest, missing_image, replaced_image, scopes_for
 from daemon.state.permissions import permissions_of, scope_on
-from daemon.state.services import follows_hosts, host_of_slot, is_ordered, network_of
+from daemon.state.services import follows_hosts, hosts_of_slots, is_ordered, network_of
 from daemon.state.tasks import assigned, gone, named_volumes, resumable, serving, wanted
 from daemon.state.volumes import bind, leave_host, off_lost_hosts, volume_of
 from proto import objects_pb2 as objects
@@ -73,7 +73,7 @@ def candidate_of(
         return waits_to_inherit(before, nodes)
     node_id = ""
     if follows_hosts(task.spec):
-        node_id = host_of_slot(task.slot, nodes)
+        node_id = next(iter(hosts_of_slots(draft.store, [task.slot], nodes)), "")
         if not node_id:
             return "its host has left the cluster"
     if task.move.node_id and not assigned(task):  # where it has got to, it may leave again

@@ -8,7 +8,7 @@ assignment until nothing of it is left on the host.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from daemon.state.tasks import gone
@@ -17,6 +17,7 @@ from proto.rules.device_rules import parse_property
 
 Requests = Sequence[objects.DeviceRequest]
 RequestsKey = tuple[bytes, ...]
+Offer = tuple[Sequence[objects.HostDevice], Mapping[tuple[str, str], objects.HostDevice]]  # in order, and by name
 _NUMBERS = re.compile(r"(\d+)")
 
 
@@ -32,7 +33,7 @@ class _Row:
     """One host. `version` counts changes of who holds what."""
 
     devices: Sequence[objects.HostDevice]
-    by_name: dict[tuple[str, str], objects.HostDevice] = field(default_factory=dict)
+    by_name: Mapping[tuple[str, str], objects.HostDevice] = field(default_factory=dict)
     holders: dict[str, list[Holder]] = field(default_factory=dict)  # by unit
     version: int = 0
 
@@ -40,12 +41,9 @@ class _Row:
 class DeviceStock:
     """Of all hosts, by their rows."""
 
-    def __init__(self, nodes: Sequence[objects.Node]) -> None:
-        self._rows: dict[int, _Row] = {}
-        for number, node in enumerate(nodes):
-            if devices := node.description.devices:
-                names = {(device.kind, device.name): device for device in devices}
-                self._rows[number] = _Row(sorted(devices, key=_natural_key), names)
+    def __init__(self, offers: Mapping[int, Offer]) -> None:
+        """`offers`: of the hosts that have any."""
+        self._rows = {number: _Row(*offer) for number, offer in offers.items()}
         self._held: dict[str, tuple[int, Sequence[objects.AllottedDevice]]] = {}
         self._possible: dict[tuple[int, RequestsKey], bool] = {}
         self._now: dict[tuple[int, RequestsKey], tuple[int, list[objects.AllottedDevice] | None]] = {}
@@ -113,9 +111,14 @@ class DeviceStock:
                 yield f"{device.kind}={device.name}", list(holders.values())
 
 
+def offer_of(node: objects.Node) -> Offer:
+    devices = node.description.devices
+    return sorted(devices, key=_natural_key), {(device.kind, device.name): device for device in devices}
+
+
 def has_devices(node: objects.Node, tasks: Iterable[objects.Task], requests: Requests) -> bool:
     """Whether the host has it all left beside these tasks."""
-    stock = DeviceStock([node])
+    stock = DeviceStock({0: offer_of(node)})
     for task in tasks:
         if task.devices and not gone(task):
             stock.hold(0, task, task.devices)

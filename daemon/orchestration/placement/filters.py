@@ -19,7 +19,7 @@ from daemon.orchestration.placement.hosts import Flags, Hosts, Numbers
 from daemon.state import constraints
 from daemon.state.host_listeners import listens
 from daemon.state.leases import HostPort, port_text
-from daemon.state.permissions import ANY_SCOPE, TENANT_SCOPE, Ask, Asker, asks, refused
+from daemon.state.permissions import ANY_SCOPE, TENANT_SCOPE, Asker, asks, refused_on
 from daemon.state.reasons import DEVICES_HELD, PORT_TAKEN, Hindrances, Refusal, is_words, pool_refusal
 from daemon.state.tenants import host_refusal, name_for
 from net.features import HOST_NETWORK, SCTP
@@ -333,14 +333,10 @@ def permission_filters(
     if not asked:
         return
     asker = replace(Asker.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
-    lacking: dict[Ask, list[int]] = {}
-    for row, node in enumerate(hosts.nodes):
-        own = node.description.permissions if node.description.HasField("permissions") else None
-        for ask in refused(asked, asker, node.meta.id, own, permissions):
-            lacking.setdefault(ask, []).append(row)
-    for ask, rows in lacking.items():
-        refuses = np.zeros(hosts.count, dtype=np.bool_)
-        refuses[rows] = True
+    key = (*asked, asker, *(each.SerializeToString(deterministic=True) for each in permissions))
+    column, lacking = hosts.column(key, lambda node: frozenset(refused_on(node, asked, asker, permissions)))
+    for ask in dict.fromkeys(ask for refused in lacking for ask in asked if ask in refused):
+        refuses = np.array([ask in refused for refused in lacking], dtype=np.bool_)[column]
         words = f"let it {ask.words}"
         remedy = f"`{ask.command(asker, '{host}')}`"
         yield Filter(Refusal(words, f"does not {words}", f"do not {words}", remedy), refuses)

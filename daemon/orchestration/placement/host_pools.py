@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Set
+
 from daemon.state import constraints
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 
 
-def settle_host_pools(draft: Draft, nodes: dict[str, objects.Node]) -> None:
-    """Puts the changed nodes into `nodes` too."""
+def settle_host_pools(draft: Draft, nodes: dict[str, objects.Node], ids: Set[str]) -> None:
+    """Of the nodes with these ids. Puts the changed nodes into `nodes` too."""
+    if not ids:
+        return
     tenants = sorted(draft.store.table(objects.Tenant), key=lambda tenant: tenant.meta.name)
     pools = [(each, constraints.parse_all(each.host_constraints)) for each in tenants if each.host_constraints]
-    for node_id, node in nodes.items():
-        closed_to, reserved_for = [], []
+    for node_id in sorted(ids & nodes.keys()):
+        node, closed_to, reserved_for = nodes[node_id], [], []
         for tenant, needed in pools:
             if constraints.first_refusal(needed, node) is not None:
                 closed_to.append(tenant.meta.name)

@@ -14,7 +14,8 @@ os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # read as NumPy is loaded: i
 import numpy as np
 from numpy.typing import NDArray
 
-from daemon.orchestration.placement.devices import DeviceStock
+from daemon.orchestration.placement.devices import DeviceStock, Offer, offer_of
+from daemon.orchestration.placement.host_table import HostTable
 from daemon.state.constraints import Constraint, values_of
 from daemon.state.leases import HostPort, clash, task_addresses
 from proto import objects_pb2 as objects
@@ -34,41 +35,43 @@ class Hosts:
     `memory_free_bytes`, `addresses_free` for tasks, ended ones that are not gone included, `task_count`. Free amounts
     are below zero where a host has become smaller than what runs on it."""
 
-    def __init__(self, nodes: Iterable[objects.Node]) -> None:
-        self.nodes = sorted(nodes, key=lambda node: (node.meta.name, node.meta.id))
+    def __init__(self, table: HostTable) -> None:
+        self._table = table
+        self.nodes, self.index = table.nodes, table.index
         self.count = len(self.nodes)
-        self.index = {node.meta.id: number for number, node in enumerate(self.nodes)}
-        self.cpu_millis = self._numbers(node.description.cpu_millis for node in self.nodes)
-        self.memory_bytes = self._numbers(node.description.memory_bytes for node in self.nodes)
-        self.addresses_free = self._numbers(task_addresses(node) for node in self.nodes)
+        self.cpu_millis = self.amounts("CPU", lambda node: node.description.cpu_millis)
+        self.memory_bytes = self.amounts("memory", lambda node: node.description.memory_bytes)
+        self.addresses_free = self.amounts("addresses", task_addresses).copy()
         self.cpu_free_millis = self.cpu_millis.copy()
         self.memory_free_bytes = self.memory_bytes.copy()
         self.task_count = self.zeros()
-        self.devices = DeviceStock(self.nodes)
+        self.devices = DeviceStock(table.once("devices", self._offers))
         self._cpu_divisor = np.maximum(self.cpu_millis, 1)
         self._memory_divisor = np.maximum(self.memory_bytes, 1)
         self._ports: dict[tuple[str, int], dict[int, list[HostPort]]] = {}
-        self._columns: dict[Hashable, Any] = {}
-        self._rows: dict[tuple[str, ...], tuple[Numbers, list[Numbers]]] = {}
 
     def zeros(self) -> Numbers:
         return np.zeros(self.count, dtype=np.int64)
 
+    def take(self, rows: int | slice, cpu_millis: Any, memory_bytes: Any, addresses: Any, tasks: Any) -> None:
+        """Counts so much more as taken on one row; or on several, from arrays."""
+        self.cpu_free_millis[rows] -= cpu_millis
+        self.memory_free_bytes[rows] -= memory_bytes
+        self.addresses_free[rows] -= addresses
+        self.task_count[rows] += tasks
+
     def add(self, host: int, cpu_millis: int, memory_bytes: int, ports: Iterable[HostPort]) -> None:
         """A task on that row."""
-        self.cpu_free_millis[host] -= cpu_millis
-        self.memory_free_bytes[host] -= memory_bytes
-        self.addresses_free[host] -= 1
-        self.task_count[host] += 1
+        self.take(host, cpu_millis, memory_bytes, 1, 1)
+        self.add_ports(host, ports)
+
+    def add_ports(self, host: int, ports: Iterable[HostPort]) -> None:
         for port in ports:
             self._ports.setdefault(port[:2], {}).setdefault(host, []).append(port)
 
     def remove(self, host: int, cpu_millis: int, memory_bytes: int, ports: Iterable[HostPort]) -> None:
         """The reverse of `add`."""
-        self.cpu_free_millis[host] += cpu_millis
-        self.memory_free_bytes[host] += memory_bytes
-        self.addresses_free[host] += 1
-        self.task_count[host] -= 1
+        self.take(host, -cpu_millis, -memory_bytes, -1, -1)
         for port in ports:
             self._ports[port[:2]][host].remove(port)
 
@@ -104,19 +107,28 @@ class Hosts:
         """As `fullness`, of one row."""
         return round(sum(self._reserved_at(host, 0, 0)) * LOAD_PARTS)
 
+    def amounts(self, key: str, of: Callable[[objects.Node], int]) -> Numbers:
+        """A number of each host; see `HostTable.values`. Never alter it."""
+        return self._table.once(key, lambda: self._numbers(self._table.values(key, of)))
+
     def column(self, key: Hashable, of: Callable[[objects.Node], V]) -> tuple[Numbers, Sequence[V]]:
-        """A property of hosts as small numbers, and what each number stands for; worked out once for a `key`."""
-        known: tuple[Numbers, Sequence[V]] | None = self._columns.get(key)
-        if known is None:
+        """A property of hosts as small numbers, and what each number stands for; see `HostTable.values`."""
+
+        def make() -> tuple[Numbers, Sequence[V]]:
             numbers: dict[V, int] = {}
-            column = self._numbers(numbers.setdefault(of(node), len(numbers)) for node in self.nodes)
-            known = self._columns[key] = (column, list(numbers))
-        return known
+            column = self._numbers(numbers.setdefault(each, len(numbers)) for each in self._table.values(key, of))
+            return column, list(numbers)
+
+        return self._table.once(key, make)
 
     def accepting(self, constraint: Constraint) -> Flags:
-        """By host: whether the constraint allows it."""
-        column, values = self.column(constraint.key, lambda node: values_of(constraint.key, node))
-        return np.array([constraint.accepts(one) for one in values], dtype=np.bool_)[column]
+        """By host: whether the constraint allows it. Never alter it."""
+
+        def make() -> Flags:
+            column, values = self.column(constraint.key, lambda node: values_of(constraint.key, node))
+            return np.array([constraint.accepts(one) for one in values], dtype=np.bool_)[column]
+
+        return self._table.once(constraint, make)
 
     def groups(self, keys: tuple[str, ...]) -> tuple[Numbers, int]:
         """Hosts with the same values of all `keys` (of constraints) have the same number; and how many there are."""
@@ -125,13 +137,12 @@ class Hosts:
 
     def rows_like(self, keys: tuple[str, ...], host: int) -> Numbers:
         """All hosts of that host's group, itself included."""
-        known = self._rows.get(keys)
-        if known is None:
-            column, count = self.groups(keys)
-            order = np.argsort(column, kind="stable")
-            bounds = np.cumsum(np.bincount(column, minlength=count))[:-1]
-            known = self._rows[keys] = (column, np.split(order, bounds))
-        rows: Numbers = known[1][known[0][host]]
+        column, count = self.groups(keys)
+
+        def make() -> list[Numbers]:
+            return np.split(np.argsort(column, kind="stable"), np.cumsum(np.bincount(column, minlength=count))[:-1])
+
+        rows: Numbers = self._table.once(("rows", keys), make)[column[host]]
         return rows
 
     def names(self, flags: Flags, count_max: int) -> list[str]:
@@ -148,8 +159,15 @@ class Hosts:
         memory = self.memory_bytes.item(host) - self.memory_free_bytes.item(host) + memory_bytes
         return cpu / self._cpu_divisor.item(host), memory / self._memory_divisor.item(host)
 
+    def _offers(self) -> dict[int, Offer]:
+        return {row: offer for row, offer in enumerate(self._table.values("devices", offer_of)) if offer[0]}
+
     def _numbers(self, values: Iterable[int]) -> Numbers:
         return np.fromiter(values, dtype=np.int64, count=self.count)
+
+
+def table_of(rows: Sequence[Sequence[int]], width: int) -> Numbers:
+    return np.array(rows, dtype=np.int64).reshape(-1, width)
 
 
 class ServiceTasks:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from daemon.orchestration.placement.hosts import Flags, Numbers
+from daemon.orchestration.placement.hosts import Flags, Numbers, table_of
 from daemon.orchestration.placement.priority import Precedences
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.state.companions import shares
@@ -78,7 +78,8 @@ class Held:
 
 
 class Preemption:
-    """Of one plan. `tasks`: all of the cluster as the scheduler has counted them; `spare`: of a service by id."""
+    """Of one plan. `tasks`: as the scheduler has counted them, at least all that end or could be stopped; they are
+    read when room is first needed. `spare`: of a service by id."""
 
     def __init__(
         self,
@@ -114,7 +115,9 @@ class Preemption:
         precedence = self._precedences.of(candidate.task)
         if precedence.never_preempts or precedence.priority <= self._precedences.lowest:
             return None
+        hosts, asked = self._scheduler.hosts, candidate.task.spec.resources
         fits = self._scheduler.fits_but_for_room(candidate)
+        fits &= (hosts.cpu_millis >= asked.cpu_reserved_millis) & (hosts.memory_bytes >= asked.memory_reserved_bytes)
         if not fits.any():
             return None
         there = self._there_now()
@@ -342,7 +345,7 @@ class _There:
             self._rows[task.meta.id] = len(columns)
             self._tasks.setdefault(host, []).append(task)
             columns.append((host, cpu_millis, memory_bytes, ENDING if _ends(task) else precedences.priority(task)))
-        table = np.array(columns, dtype=np.int64).reshape(-1, 4)
+        table = table_of(columns, 4)
         self._host, self._cpu, self._memory, self._priority = (table[:, number].copy() for number in range(4))
 
     def on(self, host: int) -> Sequence[Held]:

@@ -25,7 +25,8 @@ class Unit:
 
 
 class Precedences:
-    """Of all services, as `find` gives them by id."""
+    """Of all services, as `find` gives them by id. `services`: at least one of each tenant and priority; they are read
+    when `lowest` is first needed."""
 
     def __init__(
         self,
@@ -43,10 +44,10 @@ class Precedences:
         known = self._known.get(task.service_id)
         if known is None:
             service = self._find(task.service_id)
-            known = self._known[task.service_id] = self._capped(service) if service is not None else NONE
+            known = self._known[task.service_id] = self.of_service(service) if service is not None else NONE
         return known
 
-    def _capped(self, service: objects.Service) -> objects.Precedence:
+    def of_service(self, service: objects.Service) -> objects.Precedence:
         """A ceiling that was lowered holds at once."""
         asked = service.spec.precedence
         ceiling = self._ceilings.get(service.meta.tenant, asked.priority)
@@ -61,7 +62,7 @@ class Precedences:
     def lowest(self) -> int:
         """Nothing has a lower priority than this."""
         if self._lowest is None:
-            self._lowest = min((self._capped(service).priority for service in self._services), default=0)
+            self._lowest = min((self.of_service(service).priority for service in self._services), default=0)
         return self._lowest
 
     def units(self, pending: Iterable[objects.Task]) -> list[Unit]:

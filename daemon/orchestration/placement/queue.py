@@ -7,11 +7,13 @@ nowhere, so two groups never wait for each other. Its tasks that wait for their 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 
 from daemon.errors import Refused
 from daemon.orchestration.placement.candidate import assign, candidate_of, unplaced
+from daemon.orchestration.placement.census import Census
 from daemon.orchestration.placement.preemption import Preemption, Room, Spare
 from daemon.orchestration.placement.priority import Precedences, Unit
 from daemon.orchestration.placement.scheduler import Candidate, Placement, Scheduler
@@ -20,13 +22,11 @@ from daemon.state.companions import sharing_services
 from daemon.state.dependencies import begun_versions, held_back
 from daemon.state.draft import WHOLE_BYTES_MAX, Draft
 from daemon.state.migration import moves
-from daemon.state.permissions import permissions_of
-from daemon.state.quota import Quotas
 from daemon.state.reasons import Hindrances
 from daemon.state.services import takes_tasks
 from daemon.state.task_steps import stop_task
-from daemon.state.tasks import assigned, ended, serving, wanted
-from daemon.state.tenants import isolated_tenants, name_for
+from daemon.state.tasks import assigned, ended, gone, serving, wanted
+from daemon.state.tenants import name_for
 from proto import objects_pb2 as objects
 from spec.placement import GROUP_TASKS_MAX
 from spec.words import names_text
@@ -41,10 +41,16 @@ UNITS_AHEAD_MAX = 200  # that are counted to answer a question
 
 def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
     """Assigns what can be assigned; what cannot carries the reason in `status.message`."""
+    if draft.full:
+        return
     turns = Turns(draft, nodes)
-    starts_max = STARTING_A_HOST_MAX * sum(map(takes_tasks, nodes.values()))
+    if not turns.units:
+        return
+    starts_max = STARTING_A_HOST_MAX * int(turns.scheduler.hosts.amounts("takes tasks", takes_tasks).sum())
     starting = Counter(
-        task.meta.tenant for task in (turns.tasks if turns.units else ()) if _starting(task, draft.now_unix_ms)
+        task.meta.tenant
+        for task in turns.census.where(_starting)
+        if task.meta.updated_unix_ms + STARTING_MS_MAX > draft.now_unix_ms
     )
     for unit in turns.units:
         tenant = unit.tasks[0].meta.tenant
@@ -94,24 +100,40 @@ class Turns:
     def __init__(self, draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
         self._draft = draft
         self._nodes = nodes
-        self.tasks = tasks = list(draft.tasks())
-        self.precedences = Precedences(
-            self._service, draft.store.table(objects.Service), draft.store.table(objects.Tenant)
-        )
-        pending = [task for task in tasks if _due(draft, task) and self._service(task.service_id) is not None]
+        self.census = Census(draft, nodes)
+        self.precedences = Precedences(self._service, self._one_of_each_priority(), draft.store.table(objects.Tenant))
+        due = (task for task in self.census.where(_pending) if _due(draft, task))
+        pending = [task for task in due if self._service(task.service_id) is not None]
         self.units = self.precedences.units(pending)
-        self.scheduler = Scheduler(
-            nodes.values() if pending else (),
-            tasks if pending else (),
-            draft.now_unix_ms,
-            permissions_of(draft.store),
-            isolated_tenants(draft.store),
-        )
-        self._preemption = Preemption(self.scheduler, tasks, self.precedences, self._spare)
-        self._quotas = Quotas(draft.store.table(objects.Tenant), tasks if pending else ())
+        self._quotas = self.census.quotas(pending)
         self._held: dict[str, tuple[str | None, frozenset[int]]] = {}  # by service: why, and versions that have begun
         self._ahead = 0  # units that `take_ahead` has counted
         self._nowhere: set[tuple[object, ...]] = set()  # what no room can be made for in this plan
+
+    @property
+    def scheduler(self) -> Scheduler:
+        return self.census.scheduler
+
+    @cached_property
+    def _preemption(self) -> Preemption:
+        return Preemption(self.scheduler, self._in_the_way(), self.precedences, self._spare)
+
+    def _one_of_each_priority(self) -> Iterator[objects.Service]:
+        table = self._draft.store.table(objects.Service)
+        for key in table.group_keys(_priority):
+            yield table.grouped(_priority, key)[0]
+
+    def _in_the_way(self) -> Iterator[objects.Task]:
+        """Tasks that end anyway, and those of a lower priority than the first unit's."""
+        table, highest = self._draft.store.table(objects.Service), self.units[0].precedence.priority
+        lower: dict[str, None] = {}
+        for key in table.group_keys(_priority):
+            services = table.grouped(_priority, key)
+            if self.precedences.of_service(services[0]).priority < highest:
+                lower.update(dict.fromkeys(each.meta.id for each in services))
+        lower.update(dict.fromkeys(self._draft.changed(objects.Service)))  # it may have gone back to another priority
+        yield from self.census.of_services(lower)
+        yield from (task for task in self.census.where(_ending) if task.service_id not in lower)
 
     def attempt(self, unit: Unit) -> Attempt:
         """Counts what it places or promises; nothing where it does not fit as a whole."""
@@ -243,15 +265,23 @@ class Turns:
         return self._draft.get(objects.Service, service_id)
 
 
-def _starting(task: objects.Task, now_unix_ms: int) -> bool:
-    if not assigned(task) or not wanted(task) or task.status.state >= objects.TASK_STATE_RUNNING:
-        return False
-    return task.meta.updated_unix_ms + STARTING_MS_MAX > now_unix_ms
+def _priority(service: objects.Service) -> tuple[tuple[str, int]]:
+    return ((service.meta.tenant, service.spec.precedence.priority),)
+
+
+def _pending(task: objects.Task) -> bool:
+    return not assigned(task) and wanted(task) and not ended(task)
+
+
+def _starting(task: objects.Task) -> bool:
+    return task.status.state < objects.TASK_STATE_RUNNING and assigned(task) and wanted(task)
+
+
+def _ending(task: objects.Task) -> bool:
+    return not gone(task) and (ended(task) or not wanted(task))
 
 
 def _due(draft: Draft, task: objects.Task) -> bool:
-    if assigned(task) or ended(task) or not wanted(task):
-        return False
     if task.not_before_unix_ms > draft.now_unix_ms:
         draft.wake_at(task.not_before_unix_ms)
         return False

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from daemon.errors import Refused
-from daemon.orchestration.placement.affinity import Guard, Rules, near
+from daemon.orchestration.placement.affinity import Rules
 from daemon.orchestration.placement.filters import (
     Filter,
     device_filters,
@@ -31,18 +31,19 @@ from daemon.orchestration.placement.filters import (
     runtime_filters,
     volume_filters,
 )
+from daemon.orchestration.placement.host_table import HostTable
 from daemon.orchestration.placement.hosts import Flags, Hosts, Numbers, ServiceTasks
 from daemon.orchestration.placement.ranking import Board
+from daemon.orchestration.placement.whereabouts import Whereabouts
 from daemon.state import constraints
 from daemon.state.leases import HostPort, host_ports
 from daemon.state.reasons import Hindrances, Refusal
-from daemon.state.tasks import assigned, ended, gone, resumable, wanted
+from daemon.state.tasks import ended, gone, resumable, wanted
 from proto import objects_pb2 as objects
 from spec.words import names_text
 
 FAILURE_WINDOW_MS = 300_000
 
-Name = tuple[str, str, str]  # tenant, app, service
 Barred = tuple[tuple[str, Refusal], ...]  # node id, and why it cannot take the task's new volumes
 
 
@@ -84,28 +85,26 @@ class Scheduler:
 
     def __init__(
         self,
-        nodes: Iterable[objects.Node],
+        nodes: Iterable[objects.Node] | Hosts,
         tasks: Iterable[objects.Task],
         now_unix_ms: int = 0,
         permissions: Sequence[objects.Permission] = (),
         isolated: Container[str] = (),
+        related: Callable[[objects.Task], Iterable[objects.Task]] = lambda task: (),
     ) -> None:
-        """`isolated`: the names of those tenants."""
+        """`isolated`: the names of those tenants. `related`: those that matter to a task, of the tasks that are not in
+        `tasks` and whose amounts `nodes` has already (census.py)."""
+        self._related = related
         self._permissions, self._isolated = permissions, isolated
         self._failed_since_unix_ms = now_unix_ms - FAILURE_WINDOW_MS
-        self.hosts = Hosts(nodes)
-        self._services: dict[str, ServiceTasks] = {}
-        self._uncounted: dict[str, list[tuple[int, int]]] = {}  # slot and host, of services nobody asked for as yet
-        self._ids: dict[Name, str] = {}
-        self._asked_for: set[Name] = set()  # by the rules of others
-        self._guards: dict[Name, dict[tuple[str, tuple[str, ...]], Guard]] = {}
-        self._guarded: set[tuple[str, int]] = set()  # versions of services whose tasks were looked at for guards
+        self.hosts = nodes if isinstance(nodes, Hosts) else Hosts(HostTable.of(nodes))
         self._fixed: dict[tuple[str, int, str, Barred], Fixed] = {}
         self._ports: dict[tuple[str, int], tuple[HostPort, ...]] = {}
         self._log: list[int] = []  # the host of each task that was placed
         self._placed: list[objects.Task] = []  # these tasks
         self._boards: dict[tuple[object, ...], Board] = {}
         self._said: dict[tuple[object, ...], tuple[int, tuple[str, Hindrances]]] = {}
+        self._where = Whereabouts(self.hosts, self._boards.clear)
         for task in tasks:
             self._count(task)
 
@@ -126,6 +125,7 @@ class Scheduler:
 
     def promise(self, host: int, task: objects.Task) -> None:
         """Counts the task as placed on that row, whether or not there is room as yet."""
+        self._meet(task)
         self._add(host, task)
         if asked := task.spec.resources.devices:
             self.hosts.devices.hold(host, task, self.hosts.devices.allot(host, asked) or ())
@@ -148,7 +148,7 @@ class Scheduler:
             self.hosts.remove(host, cpu, memory, self.ports_of(task))
             self.hosts.devices.release(task.meta.id)
             if wanted(task):
-                self._service(task.service_id).remove_last(task.slot)
+                self._where.of(task.service_id).remove_last(task.slot)
         self._boards.clear()  # which take room for something that only shrinks
         self._said.clear()
 
@@ -162,11 +162,12 @@ class Scheduler:
 
     def liking(self, task: objects.Task) -> Numbers:
         """By host: how much of what the task prefers to be near it has."""
-        return self._rules(task).liking()
+        self._meet(task)
+        return self._where.rules(task).liking()
 
     def tasks_of(self, service_id: str) -> ServiceTasks:
         """Where the tasks of a service are, with those that were placed."""
-        return self._service(service_id)
+        return self._where.of(service_id)
 
     def move(self, task: objects.Task, source: int, target: int) -> None:
         """Counts a task that is on one row as being on another one."""
@@ -174,7 +175,7 @@ class Scheduler:
         amounts = (resources.cpu_reserved_millis, resources.memory_reserved_bytes, ports)
         self.hosts.remove(source, *amounts)
         self.hosts.add(target, *amounts)
-        self._service(task.service_id).move(task.slot, source, target)
+        self._where.of(task.service_id).move(task.slot, source, target)
         self._boards.clear()
         self._said.clear()
 
@@ -211,68 +212,36 @@ class Scheduler:
             found.append((node, refusals))
         return found
 
-    def _count(self, task: objects.Task) -> None:
-        host = self.hosts.index.get(task.node_id) if assigned(task) else None
+    def _count(self, task: objects.Task, taken: bool = False) -> None:
+        """`taken`: `hosts` has its amounts already."""
+        host = self.hosts.index.get(task.node_id)
         if host is None:
             return
         if task.devices and not gone(task):
             self.hosts.devices.hold(host, task, task.devices)
-        if resumable(task) and self.hosts.nodes[host].state != objects.NODE_STATE_DOWN:
-            self._add(host, task)  # its room is kept until its host has reported it
-        elif ended(task):
-            self.hosts.addresses_free[host] -= not gone(task)
-            lately = task.meta.updated_unix_ms > self._failed_since_unix_ms
-            if task.status.state == objects.TASK_STATE_FAILED and lately and not task.status.end_unseen:
-                self._service(task.service_id).add_failure(host)
-        else:
-            self._add(host, task)
-
-    def _add(self, host: int, task: objects.Task) -> None:
-        resources = task.spec.resources
-        ports = self.ports_of(task)
-        self.hosts.add(host, resources.cpu_reserved_millis, resources.memory_reserved_bytes, ports)
-        if not wanted(task):
+        # The room of a resumable task is kept until its host has reported it.
+        if not ended(task) or (resumable(task) and self.hosts.nodes[host].state != objects.NODE_STATE_DOWN):
+            self._add(host, task, taken)
             return
-        service = self._services.get(task.service_id)
-        if service is not None:
-            service.add(task.slot, host)
-        else:
-            self._uncounted.setdefault(task.service_id, []).append((task.slot, host))
-        name = _name(task, task.service)
-        if self._ids.get(name) != task.service_id:
-            if name in self._asked_for:
-                self._boards.clear()  # some of them know the service by another id, or as one without tasks
-            self._ids[name] = task.service_id
-        if (task.service_id, task.generation) not in self._guarded:
-            self._guarded.add((task.service_id, task.generation))
-            self._guard(task)
+        self.hosts.addresses_free[host] -= not (taken or gone(task))
+        lately = task.meta.updated_unix_ms > self._failed_since_unix_ms
+        if task.status.state == objects.TASK_STATE_FAILED and lately and not task.status.end_unseen:
+            self._where.of(task.service_id).add_failure(host)
 
-    def _guard(self, task: objects.Task) -> None:
-        for affinity in task.spec.placement.affinities:
-            if affinity.required and affinity.anti and affinity.service not in ("", task.service):
-                guards = self._guards.setdefault(_name(task, affinity.service), {})
-                key = (task.service_id, near(affinity))
-                if key not in guards:
-                    guards[key] = Guard(task.service, key[1], self._service(task.service_id))
+    def _add(self, host: int, task: objects.Task, taken: bool = False) -> None:
+        if not taken:
+            resources = task.spec.resources
+            self.hosts.take(host, resources.cpu_reserved_millis, resources.memory_reserved_bytes, 1, 1)
+        self.hosts.add_ports(host, self.ports_of(task))
+        if wanted(task):
+            self._where.add(host, task)
 
-    def _service(self, service_id: str) -> ServiceTasks:
-        known = self._services.get(service_id)
-        if known is None:
-            known = self._services[service_id] = ServiceTasks(self.hosts)
-            for slot, host in self._uncounted.pop(service_id, ()):
-                known.add(slot, host)
-        return known
-
-    def _of_app(self, task: objects.Task) -> Callable[[str], ServiceTasks]:
-        def find(service: str) -> ServiceTasks:
-            name = _name(task, service)
-            self._asked_for.add(name)
-            return self._service(self._ids.get(name, ""))
-
-        return find
+    def _meet(self, task: objects.Task) -> None:
+        for other in self._related(task):
+            self._count(other, taken=True)
 
     def ports_of(self, task: objects.Task) -> tuple[HostPort, ...]:
-        """What the task publishes on its host; read once a version of a service, as all are counted in every pass."""
+        """What the task publishes on its host; read once a version of a service."""
         key = (task.service_id, task.generation)
         known = self._ports.get(key)
         if known is None:
@@ -281,6 +250,7 @@ class Scheduler:
 
     def _fixed_of(self, candidate: Candidate) -> Fixed:
         task = candidate.task
+        self._meet(task)
         key = (task.service_id, task.generation, candidate.image.manifest_digest, candidate.barred)
         known = self._fixed.get(key)
         if known is None:
@@ -301,15 +271,8 @@ class Scheduler:
             known = self._fixed[key] = Fixed(filters, allowed, absent if told else None)
         return known
 
-    def _rules(self, task: objects.Task) -> Rules:
-        own = self._service(task.service_id)
-        guards = self._guards.get(_name(task, task.service), {}) if self._guards else {}
-        others = [guard for guard in guards.values() if guard.tasks is not own]
-        slot = task.slot if own.has_slot(task.slot) else 0
-        return Rules(self.hosts, task, slot, own, self._of_app(task), others)
-
     def _filters(self, task: objects.Task, fixed: Fixed) -> list[Filter]:
-        return [*fixed.filters, *self._moving_filters(task, self._rules(task))]
+        return [*fixed.filters, *self._moving_filters(task, self._where.rules(task))]
 
     def _moving_filters(self, task: objects.Task, rules: Rules) -> list[Filter]:
         """Those that placing other tasks changes."""
@@ -319,7 +282,9 @@ class Scheduler:
         return [*rules.filters(), *devices, *room_filters(self.hosts, cpu, memory, self.ports_of(task))]
 
     def _tied_place(self, task: objects.Task, fixed: Fixed, host: int) -> int | None:
-        if not fixed.allowed[host] or any(one.refuses[host] for one in self._moving_filters(task, self._rules(task))):
+        if not fixed.allowed[host] or any(
+            one.refuses[host] for one in self._moving_filters(task, self._where.rules(task))
+        ):
             return None
         return host
 
@@ -327,16 +292,15 @@ class Scheduler:
         task = candidate.task
         resources = task.spec.resources
         asked = (resources.cpu_reserved_millis, resources.memory_reserved_bytes)
-        name = _name(task, task.service)
         key = (
             task.service_id,
             task.generation,
             candidate.image.manifest_digest,
             *asked,
             candidate.barred,
-            len(self._guards.get(name, ())),
+            len(self._where.guards_against(task)),
         )
-        if task.spec.HasField("placement") and self._service(task.service_id).has_slot(task.slot):
+        if task.spec.HasField("placement") and self._where.of(task.service_id).has_slot(task.slot):
             return self._board(task, fixed).best()  # the rules do not count its own slot: a board of its own
         board = self._boards.get(key)
         if board is None:
@@ -344,7 +308,7 @@ class Scheduler:
         return board.best()
 
     def _board(self, task: objects.Task, fixed: Fixed) -> Board:
-        rules = self._rules(task)
+        rules = self._where.rules(task)
         return Board(
             self.hosts,
             task,
@@ -408,7 +372,3 @@ class Scheduler:
     def _node_name(self, node_id: str) -> str:
         host = self.hosts.index.get(node_id)
         return self.hosts.nodes[host].meta.name if host is not None else "a host that is gone"
-
-
-def _name(task: objects.Task, service: str) -> Name:
-    return (task.meta.tenant, task.app, service)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property
 
+from daemon.orchestration.placement.census import Census
 from daemon.orchestration.placement.filters import availability_refusals
 from daemon.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.orchestration.placement.volume_search import follow_search, stop_users
@@ -13,7 +14,6 @@ from daemon.state.budget import may_disrupt
 from daemon.state.cordons import comes_back
 from daemon.state.draft import Draft
 from daemon.state.images import image_of_digest, scopes_for
-from daemon.state.permissions import permissions_of
 from daemon.state.reasons import ZONE_LABEL
 from daemon.state.task_steps import stop_and_follow
 from daemon.state.tasks import alive, resumable
@@ -36,29 +36,44 @@ class VolumePlacement:
     def __init__(self, draft: Draft, nodes: Mapping[str, Node]) -> None:
         self._draft = draft
         self._nodes = nodes
+        self._waiting: set[str] = set()
 
-    def plan(self) -> None:
+    def plan(self, ids: Iterable[str]) -> set[str]:
+        """Of these volumes. Returns those that wait for more than a change to themselves or to their hosts."""
         draft, seen = self._draft, set[str]()
-        for stored in self._restless():
+        for stored in self._restless(ids):
             if draft.full:
-                return
+                break
             if (volume := draft.get(Volume, stored.meta.id)) is not None and volume.HasField("search"):
                 follow_search(draft, volume, self._nodes)
             for step in (self._tidy, lambda volume: self._change_host(volume, seen), self._keep_copies):
                 volume = draft.get(Volume, stored.meta.id)
                 if volume is not None and volume.HasField("claim") and not volume.search.restored:
                     step(volume)
+            if (volume := draft.get(Volume, stored.meta.id)) is not None and self._waits(volume):
+                self._waiting.add(stored.meta.id)
+        return self._waiting
 
-    def _restless(self) -> list[Volume]:
+    def _restless(self, ids: Iterable[str]) -> list[Volume]:
         """Those that may need a step. A new reason for one must also be added to the index in raft/schema.py."""
         table = self._draft.store.table(Volume)
-        well = {
-            node_id
-            for node_id, node in self._nodes.items()
-            if node.state != objects.NODE_STATE_DOWN and node.availability != objects.AVAILABILITY_DRAINING
-        }
-        found = (each for key in table.index_keys("rests_on") if key not in well for each in table.by("rests_on", key))
+        stored = (volume for each in ids if (volume := table.get(each)) is not None)
+        found = (each for each in stored if not all(map(self._is_well, table.kind.indexes["rests_on"](each))))
         return sorted(found, key=lambda each: (each.meta.created_unix_ms, each.meta.id))
+
+    def _is_well(self, node_id: object) -> bool:
+        node = self._nodes.get(str(node_id))
+        if node is None:
+            return False
+        return node.state != objects.NODE_STATE_DOWN and node.availability != objects.AVAILABILITY_DRAINING
+
+    def _waits(self, volume: Volume) -> bool:
+        if any(map(volume.HasField, ("search", "conversion", "move"))) or volume.problem or claims.is_lost(volume):
+            return True
+        if volume.claim.revoked or volume.claim.state == Claim.STATE_EXPIRED:
+            return True
+        hosts = filter(None, (volume.node_id, *(each.node_id for each in volume.copies)))
+        return not all(map(self._is_well, hosts)) or any(each.problem for each in volume.copies)
 
     def refusals(self, group: Group, failover: bool) -> dict[str, str]:
         """For every other host: why it cannot take the group, to follow its name; empty where it can."""
@@ -75,14 +90,7 @@ class VolumePlacement:
 
     @cached_property
     def _scheduler(self) -> Scheduler:
-        draft = self._draft
-        return Scheduler(
-            self._nodes.values(),
-            draft.tasks_of_all_tenants(),
-            draft.now_unix_ms,
-            permissions_of(draft.store),
-            draft.strictness.isolated,
-        )
+        return Census(self._draft, self._nodes).scheduler
 
     def _candidates(self, group: Group) -> Iterator[Candidate]:
         for task in filter(alive, group.tasks):
@@ -275,6 +283,7 @@ class VolumePlacement:
         free = [node for node in self._nodes.values() if node.meta.id not in taken and not availability_refusals(node)]
         free = [node for node in free if draft.pools.refusal(node, [volume]) is None]
         if not free:
+            self._waiting.add(volume.meta.id)
             return None
         group = Group(draft, volume, self._nodes)
         fits = [self._scheduler.fits_but_for_room(each) for each in self._candidates(group)]

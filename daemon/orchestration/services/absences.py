@@ -12,7 +12,7 @@ still become of it:
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from daemon.orchestration.services.job_runs import reopen_run
 from daemon.state.draft import Draft
@@ -35,10 +35,9 @@ from proto.storage_pb2 import Claim
 REPORT_WAIT_MS_MAX = 60_000  # from a host's return
 
 
-def plan_absences(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
-    """Comes before the planners of services."""
-    absent = [task for task in draft.store.table(objects.Task) if task.HasField("absence")]
-    for task in sorted(absent, key=lambda task: bool(task.shares_with)):  # owners first
+def plan_absences(draft: Draft, tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> None:
+    """Of tasks of one service, before the rest is planned for it."""
+    for task in [task for task in tasks if task.HasField("absence")]:
         if draft.full:
             return
         _plan_absence(draft, task, nodes.get(task.node_id))
@@ -49,8 +48,8 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -
     if node is None or service is None or service.removing or task.fenced or not _holds_volumes(draft, task):
         draft.edit(task).ClearField("absence")
         return
-    others = [each for each in draft.tasks_of(task.service_id) if each.meta.id != task.meta.id]
-    in_slot = [each for each in others if (each.slot, each.run) == (task.slot, task.run)]
+    of_slot = draft.tasks_of(task.service_id, (task.slot,))
+    in_slot = [each for each in of_slot if each.run == task.run and each.meta.id != task.meta.id]
     back = node.state != objects.NODE_STATE_DOWN
     may_resume = resumable(task) and _has_place(draft, task, service, in_slot)
     if resumable(task) and not may_resume and is_job(service.spec):
@@ -63,6 +62,7 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -
         may_resume = draft.now_unix_ms < until_unix_ms and not task.absence.reported.end_unseen
         if may_resume:
             draft.wake_at(until_unix_ms)
+    others = (each for each in draft.tasks_of(task.service_id) if each.meta.id != task.meta.id)
     relieved = any(serving(each) and gets_traffic(service, each) for each in others)
     stands_in = task.absence.reachable and not back and not relieved and _is_in_range(task, service)
     if gone(task) or not (may_resume or stands_in):

@@ -7,7 +7,7 @@ stop all the same, the task is replaced at once: nobody stays in namespaces whos
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 from daemon.state.budget import draft_refusal
 from daemon.state.companions import left, newest_running, owner_service, sharers_of
@@ -21,15 +21,15 @@ TOLD_MS_MAX = 1_000  # from the end of a task to the news of the one that it sha
 KILLED = 137  # as the kernel ends all of a process id namespace with its first process (pid_namespaces(7))
 
 
-def follow_owners(draft: Draft, service: objects.Service) -> None:
+def follow_owners(draft: Draft, service: objects.Service, slots: Container[int] | None) -> None:
     """All that is due for one service, before the rest is planned for it."""
-    joined = [task for task in draft.tasks_of(service.meta.id) if task.shares_with]
+    joined = [task for task in draft.tasks_of(service.meta.id, slots) if task.shares_with]
     for task in sorted(joined, key=age_key):
         if draft.full:
             return
         if not wanted(task) or _over(task):
             continue
-        here = [each for each in draft.tasks_of(service.meta.id) if each.slot == task.slot and wanted(each)]
+        here = list(filter(wanted, draft.tasks_of(service.meta.id, (task.slot,))))
         like = None if task.generation == service.generation else task
         if why := left(draft, task):
             stop_task(draft, task, why)
@@ -45,7 +45,7 @@ def goes_over(draft: Draft, task: objects.Task) -> bool:
     owner = owner_service(draft, task) if task.shares_with and alive(task) else None
     if owner is None or owner.HasField("traffic"):
         return False
-    there = newest_running(each for each in draft.tasks_of(owner.meta.id) if each.slot == task.slot)
+    there = newest_running(iter(draft.tasks_of(owner.meta.id, (task.slot,))))
     return there is not None and there.meta.id != task.shares_with and settled(there, draft.now_unix_ms)
 
 

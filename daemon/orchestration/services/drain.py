@@ -28,8 +28,8 @@ from spec.words import duration_text
 
 def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
     """For each draining host on which nothing else is wanted any more."""
-    for node in nodes.values():
-        if node.availability != objects.AVAILABILITY_DRAINING or node.state == objects.NODE_STATE_DOWN:
+    for node in _draining(draft, nodes):
+        if node.availability != objects.AVAILABILITY_DRAINING:
             continue
         tasks = []
         for stored in draft.store.table(objects.Task).by("node", node.meta.id):
@@ -37,7 +37,7 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
             if task is not None and alive(task):
                 tasks.append(task)
         tied = (waits_for_data(task, node) or task.shares_with or _has_no_place(draft, task, node) for task in tasks)
-        if not all(tied):
+        if not tasks or not all(tied):
             continue
         moving = [each for each in draft.volumes() if each.node_id == node.meta.id and each.HasField("move")]
         for task in sorted(tasks, key=age_key):
@@ -51,9 +51,9 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
 def stop_overdue_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
     """An isolated tenant holds up a drain only for so long, whether by a budget or by a replacement that never gets
     ready."""
-    for node in nodes.values():
+    for node in _draining(draft, nodes) if draft.strictness.isolated else ():
         began = [each.since_unix_ms for each in cordons_of(node) if each.availability == objects.AVAILABILITY_DRAINING]
-        if not any(began) or node.state == objects.NODE_STATE_DOWN:
+        if not any(began):
             continue
         for stored in sorted(draft.store.table(objects.Task).by("node", node.meta.id), key=age_key):
             task, tenant = draft.get(objects.Task, stored.meta.id), isolated_tenant(draft.store, stored.meta.tenant)
@@ -67,6 +67,15 @@ def stop_overdue_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
                 stop_task(draft, task, why)
             else:
                 stop_and_follow(draft, task, why, _inherits(task, node))
+
+
+def _draining(draft: Draft, nodes: Mapping[str, objects.Node]) -> list[objects.Node]:
+    return [nodes[node.meta.id] for node in draft.store.table(objects.Node).where(_drains)]
+
+
+def _drains(node: objects.Node) -> bool:
+    asked = (node.availability, *(each.availability for each in cordons_of(node)))
+    return objects.AVAILABILITY_DRAINING in asked and node.state != objects.NODE_STATE_DOWN
 
 
 def _inherits(task: objects.Task, node: objects.Node) -> str:
@@ -85,7 +94,7 @@ def lasting_hindrances(task: objects.Task) -> Hindrances:
 
 
 def _has_no_place(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
-    others = (other for other in draft.tasks_of(task.service_id) if other.slot == task.slot and alive(other))
+    others = filter(alive, draft.tasks_of(task.service_id, (task.slot,)))
     waiting = [other for other in others if not assigned(other)]
     refused = any(other.status.message and not other.attempt for other in waiting)
     if refused and any(each.allow_downtime for each in cordons_of(node)):

@@ -7,6 +7,7 @@ hold one for long.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 
 from daemon.state.draft import Draft
@@ -28,16 +29,14 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
     }
     for address in sorted(held.keys() - wanted.keys()):
         draft.delete(held[address])
-    counts = {node_id: 0 for node_id, node in nodes.items() if _fit(node)}
-    for address in held.keys() & wanted.keys():
-        if held[address].holder_id in counts:
-            counts[held[address].holder_id] += 1
+    counts = Counter(held[address].holder_id for address in held.keys() & wanted.keys())
     for address in sorted(wanted):
         lease = held.get(address)
         services = filter(None, (draft.store.get(objects.Service, each) for each in wanted[address]))
         routed = any(each.spec.http.routes for each in services)
-        able = [node_id for node_id in counts if not routed or serves_ingress(nodes[node_id])]
-        if not able or (lease is not None and lease.holder_id in able):
+        if lease is not None and lease.holder_id in nodes and _fit(nodes[lease.holder_id], routed):
+            continue
+        if not (able := [node_id for node_id, node in nodes.items() if _fit(node, routed)]):
             continue
         ready = _ready_tasks(draft, wanted[address])
         best = min(able, key=lambda node_id: (-ready.get(node_id, 0), counts[node_id], nodes[node_id].meta.name))
@@ -53,15 +52,19 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
 def _wanted(draft: Draft) -> dict[str, list[str]]:
     """Services' ids by the address that they ask for."""
     found: dict[str, list[str]] = {}
-    for stored in draft.store.table(objects.Service):
-        if stored.spec.floating_addresses and not stored.removing:
-            for address in stored.spec.floating_addresses:
-                found.setdefault(address, []).append(stored.meta.id)
+    for stored in draft.store.table(objects.Service).where(_asks):
+        for address in stored.spec.floating_addresses:
+            found.setdefault(address, []).append(stored.meta.id)
     return found
 
 
-def _fit(node: objects.Node) -> bool:
-    return node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_DRAINING
+def _asks(service: objects.Service) -> bool:
+    return bool(service.spec.floating_addresses) and not service.removing
+
+
+def _fit(node: objects.Node, routed: bool) -> bool:
+    well = node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_DRAINING
+    return well and (not routed or serves_ingress(node))
 
 
 def _ready_tasks(draft: Draft, service_ids: list[str]) -> dict[str, int]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from daemon.orchestration.services import job_runs
 from daemon.state import tasks as restart_plan
@@ -31,12 +32,19 @@ class Run:
     of: objects.JobRun
     tasks: list[objects.Task] = field(default_factory=list)
 
+    @cached_property
+    def _by_slot(self) -> dict[int, list[objects.Task]]:
+        found: dict[int, list[objects.Task]] = {}
+        for task in self.tasks:
+            found.setdefault(task.slot, []).append(task)
+        return found
+
     def of_slot(self, slot: int) -> list[objects.Task]:
-        return [task for task in self.tasks if task.slot == slot]
+        return self._by_slot.get(slot, [])
 
     def newest(self, slot: int) -> objects.Task | None:
         """The slot's task that is wanted."""
-        return next((task for task in reversed(self.tasks) if task.slot == slot and wanted(task)), None)
+        return next((task for task in reversed(self.of_slot(slot)) if wanted(task)), None)
 
 
 def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.Node]) -> None:

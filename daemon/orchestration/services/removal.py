@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
+from daemon.orchestration.scope import AppName
 from daemon.orchestration.services.rollout import tracked
 from daemon.state.draft import Draft
 from daemon.state.leases import leases_held_by
-from daemon.state.services import external_ids, is_ordered
+from daemon.state.services import external_ids, is_ordered, uses_external
 from daemon.state.task_steps import lose_tasks_of_lost_hosts, stop_task
 from daemon.state.tasks import assigned, ended, gone, named_volumes
 from daemon.state.volumes import clones_of
@@ -39,13 +40,11 @@ def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, o
     draft.delete(service)
 
 
-def remove_orphans(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
-    """Tasks whose service is gone."""
-    for task in draft.store.table(objects.Task):
+def remove_orphans(draft: Draft, service_id: str, nodes: Mapping[str, objects.Node]) -> None:
+    """The tasks of a service that is gone."""
+    for task in draft.store.table(objects.Task).by("service", service_id):
         if draft.full:
             return
-        if draft.store.get(objects.Service, task.service_id) is not None:
-            continue
         lose_tasks_of_lost_hosts(draft, [task], nodes)
         stop_task(draft, task, "its service is removed")
         latest = draft.get(objects.Task, task.meta.id)
@@ -53,14 +52,17 @@ def remove_orphans(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
             draft.delete(latest)
 
 
-def remove_empty_apps(draft: Draft) -> None:
-    """Apps without a service, with their networks, when no volume of them is being removed any more."""
+def remove_empty_apps(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
+    """Those of them without a service, with their networks, when no volume of them is being removed any more. Returns
+    the empty ones that have to stay."""
     used: dict[str, str] | None = None
-    for app in draft.store.table(objects.App):
-        key = (app.meta.tenant, app.meta.name)
-        services = draft.store.table(objects.Service).by("app", key)
-        if any(draft.get(objects.Service, service.meta.id) is not None for service in services):
+    staying = set()
+    for key in sorted(apps):
+        app = draft.store.table(objects.App).unique("name", key)
+        services = draft.store.table(objects.Service).ids_by("app", key)
+        if app is None or any(draft.get(objects.Service, each) is not None for each in services):
             continue
+        staying.add(key)
         if used is None:
             used = external_ids(draft.store, lambda service: draft.get(objects.Service, service.meta.id))
         if _parts_used(draft, key, used):
@@ -71,6 +73,8 @@ def remove_empty_apps(draft: Draft) -> None:
             draft.delete(network)
         if not any(_stays(draft, volume) for volume in draft.store.table(objects.Volume).by("app", key)):
             draft.delete(app)
+            staying.remove(key)
+    return staying
 
 
 def _stays(draft: Draft, volume: objects.Volume) -> bool:
@@ -87,33 +91,37 @@ def _parts_used(draft: Draft, app: tuple[str, str], used: Collection[str]) -> bo
     )
 
 
-def remove_unused_networks(draft: Draft) -> None:
-    """Networks that no service names, nor goes back to should its rollout fail, and that no task is on any more."""
-    used: set[str] | None = None
-
-    named: dict[tuple[str, str], set[str] | None] = {}  # by the services of an app; None: it has none
+def remove_unused_networks(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
+    """Networks of these apps that no service names, nor goes back to should its rollout fail, and that no task is on
+    any more. Returns the apps with one that only tasks or other apps keep."""
+    staying = set()
 
     def latest(service: objects.Service) -> objects.Service | None:
         return draft.get(objects.Service, service.meta.id)  # it may have gone back in this very pass
 
-    for network in draft.store.table(objects.Network):
-        key = (network.meta.tenant, network.app)
-        if key not in named:
-            of_app = draft.store.table(objects.Service).by("app", key)
-            services = [now for one in of_app if (now := latest(one)) is not None]
-            named[key] = (
-                {name for one in services for spec in _versions(one) for name in _own(spec)} if services else None
-            )
-        names = named[key]
-        if names is None or network.meta.name in names:
-            continue
-        if used is None:
-            used = {one for task in draft.tasks() if not gone(task) for one in task.networks}
-            used.update(external_ids(draft.store, latest))
-        if network.meta.id not in used:
+    for key in sorted(apps):
+        unnamed = {network.meta.name: network for network in draft.store.table(objects.Network).by("app", key)}
+        has_services = False
+        for service in filter(None, map(latest, draft.store.table(objects.Service).by("app", key))):
+            has_services = True
+            for name in (name for spec in _versions(service) for name in _own(spec)):
+                unnamed.pop(name, None)
+            if not unnamed:
+                break
+        for network in unnamed.values() if has_services else ():
+            tasks = draft.store.table(objects.Task).grouped(_networks, network.meta.id)
+            now = (draft.get(objects.Task, task.meta.id) for task in tasks)
+            if any(task and not gone(task) for task in now) or network.meta.id in external_ids(draft.store, latest):
+                staying.add(key)
+                continue
             for lease in leases_held_by(draft.store, network.meta.id):
                 draft.delete(lease)
             draft.delete(network)
+    return staying
+
+
+def _networks(task: objects.Task) -> Iterable[str]:
+    return () if gone(task) else task.networks
 
 
 def _versions(service: objects.Service) -> list[objects.ServiceSpec]:
@@ -150,7 +158,7 @@ def remove_volumes(draft: Draft) -> None:
     removing = [volume for each in marked if (volume := draft.get(objects.Volume, each)) is not None]
     if not removing:
         return
-    used, external = _used(draft)
+    used, external = _used(draft, {(volume.meta.tenant, volume.app) for volume in removing})
     names = {_name(volume) for volume in removing}
     for volume in removing:
         if draft.full:
@@ -170,20 +178,26 @@ def remove_volumes(draft: Draft) -> None:
             draft.delete(volume)  # what slots had of it is gone, so the name is free for a new one
 
 
-def _used(draft: Draft) -> tuple[set[Name], set[str]]:
-    """Names of volumes that services and tasks have of their own apps, and ids of those that are other apps'."""
+def _used(draft: Draft, apps: Collection[AppName]) -> tuple[set[Name], set[str]]:
+    """Names of volumes that services and tasks of these apps have, and ids of those that any have of other apps."""
     used: set[Name] = set()
     external: set[str] = set()
-    stored = draft.store.table(objects.Service)
+    table, tasks = draft.store.table(objects.Service), draft.store.table(objects.Task)
+    stored = [*table.where(uses_external), *(each for app in apps for each in table.by("app", app))]
+    present = [*tasks.where(_has_external_volumes), *(each for app in apps for each in tasks.by("app", app))]
     services = [service for each in stored if (service := draft.get(objects.Service, each.meta.id)) is not None]
     users: list[objects.Service | objects.Task] = [*services]
-    users += [task for task in draft.store.table(objects.Task) if not gone(task) and not task.fenced]
+    users += [task for task in present if not gone(task) and not task.fenced]
     for user in users:
         external.update(user.spec.external_volumes.values())
         for name in named_volumes(user.spec):
             if name not in user.spec.external_volumes:
                 used.add((user.meta.tenant, user.app, name))
     return used, external
+
+
+def _has_external_volumes(task: objects.Task) -> bool:
+    return bool(task.spec.external_volumes)
 
 
 def _name(volume: objects.Volume) -> Name:

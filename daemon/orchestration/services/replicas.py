@@ -54,6 +54,7 @@ from daemon.state.services import (
     closed_slots,
     follows_hosts,
     has_own_volumes,
+    hosts_of_slots,
     is_ordered,
     kept_until_unix_ms,
     left_out,
@@ -92,6 +93,7 @@ class Slots:
     gaps: set[int] = field(default_factory=set)  # slots that wait for that
     course: Course = field(default_factory=lambda: course_of(objects.Service(), 0))
     kept_until_unix_ms: int | None = None  # of a blue/green change that has switched
+    has_older: bool = False  # a wanted task may be of an older version
     held_back: bool = False  # the new version waits for a service that it depends on
     misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that is to move -> why, in words
     keepers: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
@@ -125,19 +127,24 @@ class Slots:
         return task.generation == self.service.generation
 
 
-def plan_service(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
-    """All steps for one service that is not being removed."""
-    lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id), nodes)
-    follow_owners(draft, service)
+def plan_service(
+    draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node], only: Set[int] | None = None
+) -> None:
+    """All steps for one service that is not being removed. `only`: these slots, as rest.py allows."""
+    lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id, only), nodes)
+    follow_owners(draft, service, only)
     service = begin_rollout(draft, service)
     held = False
     if tracked(service):
         service = draft.edit(service)
         held = waits_for_others(draft, service)
-    slots = _observe(draft, service)
+    slots = _observe(draft, service, only)
     slots.held_back = held
     slots.misfits = misfits(slots.tasks, nodes)
-    filled = slots_of(service, nodes, slots.tasks)
+    hosts = nodes if only is None or not follows_hosts(service.spec) else hosts_of_slots(draft.store, only, nodes)
+    filled = slots_of(service, hosts, slots.tasks)
+    if only is not None:
+        filled = {slot for slot in only if slot in filled}
     slots.course = course_of(service, len(filled))
     if judge(draft, service, slots.course, len(filled), slots.failed):
         return
@@ -152,24 +159,25 @@ def plan_service(draft: Draft, service: objects.Service, nodes: Mapping[str, obj
                 continue  # the one above it is not gone yet, or the next pass does it
             for task in leaving:
                 if not _draining(task, nodes) or may_disrupt(draft, task, nodes):
-                    stop_task(draft, task, left_out(service, slot, nodes))
+                    stop_task(draft, task, left_out(service, slot, hosts_of_slots(draft.store, [slot], nodes)))
             in_turn = is_ordered(service.spec)
     for slot in sorted(filled):
         if draft.full:
             break
         _plan_slot(draft, slots, slot, nodes)
-    _update(draft, slots, len(filled), closed_slots(service, nodes))
+    _update(draft, slots, len(filled), closed_slots(service, hosts))
     _drain(draft, slots, nodes)
-    forget_tasks(draft, draft.tasks_of(service.meta.id), filled)
+    forget_tasks(draft, draft.tasks_of(service.meta.id, only), filled)
 
 
-def _observe(draft: Draft, service: objects.Service) -> Slots:
-    slots = Slots(service, sorted(draft.tasks_of(service.meta.id), key=age_key))
+def _observe(draft: Draft, service: objects.Service, only: Set[int] | None) -> Slots:
+    slots = Slots(service, sorted(draft.tasks_of(service.meta.id, only), key=age_key))
     for task in slots.tasks:
         if task.status.started_unix_ms:
             slots.keepers[task.slot] = task
         if wanted(task):
             slots.wanted.setdefault(task.slot, []).append(task)
+            slots.has_older = slots.has_older or not slots.current(task)
             if slots.current(task) and _failed(task) and not may_have_ended_with_owner(draft, task):
                 slots.failed.append(task)
         elif assigned(task) and not ended(task):
@@ -312,7 +320,8 @@ def _pattern(slots: Slots, slot: int) -> objects.Task | None:
     spec = slots.service.spec
     # A task of a version that is held back would leave the slot empty.
     last = slots.keepers.get(slot) if slots.held_back else None
-    if has_own_volumes(spec) or not slots.at_limit:
+    slots.has_older = slots.has_older or last is not None
+    if has_own_volumes(spec) or not slots.has_older or not slots.at_limit:
         return last
     old = [tasks[-1] for tasks in slots.wanted.values() if not slots.current(tasks[-1])]
     return old[0] if old else last

@@ -26,28 +26,37 @@ def missing_files(store: Store, spec: objects.ServiceSpec) -> list[str]:
     return [words_of(mount) for mount in all_files(spec) if store.get(objects.TaskFile, mount.file_id) is None]
 
 
-def remove_unused_files(draft: Draft) -> None:
-    """Versions that no service is or could go back to, and no task runs with: of an app's own all of them, of an
-    operator's those that a newer one has replaced."""
-    table = draft.store.table(objects.TaskFile)
-    if not len(table):
-        return
-    used: set[str] = set()
-    for service in draft.store.table(objects.Service):
-        latest = draft.get(objects.Service, service.meta.id)
-        if latest is not None:
-            used |= _ids(all_files(latest.spec))
-            for revision in latest.revisions:
-                used |= _ids(revision.spec.container.files)
-    unused = [file for file in table if file.meta.id not in used and (file.app or _replaced(draft.store, file))]
-    if not unused:
-        return
-    for task in draft.tasks():
-        if task.spec.container.files and not gone(task):
-            used |= _ids(task.spec.container.files)
-    for file in unused:
-        if file.meta.id not in used and not draft.full:
+def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
+    """Of these, the versions that no service is or could go back to, and no task runs with: of an app's own all of
+    them, of an operator's those that a newer one has replaced. Returns those that only tasks keep."""
+    store, staying = draft.store, set[str]()
+    changed = None
+    for identifier in sorted(ids):
+        file = store.get(objects.TaskFile, identifier)
+        if file is None or not (file.app or _replaced(store, file)):
+            continue
+        services = store.table(objects.Service).grouped(files_of, identifier)
+        if any(draft.get(objects.Service, each.meta.id) is each for each in services):
+            continue
+        if changed is None:
+            changed = {one for each in draft.changed(objects.Service).values() if each for one in files_of(each)}
+        if identifier in changed:
+            continue
+        tasks = store.table(objects.Task).grouped(_mounted, identifier)
+        if draft.full or any(_mounted(now) for each in tasks if (now := draft.get(objects.Task, each.meta.id))):
+            staying.add(identifier)
+        else:
             draft.delete(file)
+    return staying
+
+
+def files_of(service: objects.Service) -> set[str]:
+    """Ids of the versions that it has, or could go back to."""
+    return _ids(all_files(service.spec)).union(*(_ids(each.spec.container.files) for each in service.revisions))
+
+
+def _mounted(task: objects.Task) -> set[str]:
+    return set() if gone(task) else _ids(task.spec.container.files)
 
 
 def _replaced(store: Store, file: objects.TaskFile) -> bool:

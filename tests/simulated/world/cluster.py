@@ -16,6 +16,7 @@ from proto import objects_pb2 as objects
 from proto.control_pb2_grpc import ControlStub, LocalStub
 from raft.store import Store
 from tests.simulated.judge import Judge
+from tests.simulated.judge.plans import compared_with_full_passes
 from tests.simulated.world.containerd.container import Container
 from tests.simulated.world.containerd.images import IMAGE, write_archive
 from tests.simulated.world.history import History, logged
@@ -258,7 +259,7 @@ def simulated_cluster(
 ) -> Iterator[Cluster]:
     """Steady, with `hosts` that may vote and then `workers`; all but the first have `labels`. An error leaves it with
     the end of the story as a note."""
-    with simulated(seed) as simulation, logged(simulation) as log:
+    with simulated(seed) as simulation, logged(simulation) as log, compared_with_full_passes():
         cluster = Cluster(simulation, folder, log, **settings)
         try:
             for number in range(hosts + workers):

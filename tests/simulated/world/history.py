@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 
 import trio
 
+from daemon.orchestration.orchestrator import MISSED
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.watch import Change, ChangeBatch
@@ -87,6 +88,8 @@ class _Log(logging.Handler):
         self._lines.append((simulation.now_s, who, f"{record.levelname} {message}"))
         if record.exc_info:
             simulation.fail(f"{who} logged an unexpected error: {message}", record.exc_info[1])
+        elif message.startswith(MISSED):
+            simulation.fail(f"{who}: {message}")
 
 
 @contextlib.contextmanager

@@ -1,0 +1,192 @@
+"""What the tasks of the cluster take of hosts and quotas, for one plan, without a walk through them. Pure.
+
+A ledger that follows the store has the sums. A plan corrects them by the tasks that it has changed, and the scheduler
+is told of other tasks only when they matter to one that it places: by service, affinity, port or device.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from functools import cached_property
+
+from daemon.orchestration.placement.host_table import HostTable
+from daemon.orchestration.placement.hosts import Hosts, Numbers, table_of
+from daemon.orchestration.placement.scheduler import Scheduler
+from daemon.orchestration.placement.whereabouts import Name, guarding, name_in_app
+from daemon.state.draft import Draft
+from daemon.state.leases import host_ports
+from daemon.state.permissions import permissions_of
+from daemon.state.quota import NOTHING, Quotas, Use, used_by_tasks
+from daemon.state.tasks import assigned, ended, gone, resumable, wanted
+from proto.objects_pb2 import NODE_STATE_DOWN, Node, Service, Task, Tenant
+from raft.store import Table
+from raft.view import whole
+
+Taken = tuple[int, int, int, int]  # see `Hosts.take`
+
+
+class Ledger:
+    """For `Table.derived`, of tasks."""
+
+    def __init__(self) -> None:
+        self._taken: dict[str, Taken] = {}  # by node id
+        self._table = HostTable({})
+        self._rows: Numbers = table_of([], 4)  # the same by the rows of `_table`
+        self._behind: set[str] = set()  # nodes whose row is out of date
+
+    def change(self, identifier: str, before: Task | None, after: Task | None) -> None:
+        for task, sign in ((before, -1), (after, 1)):
+            if task is None or not (node_id := task.node_id):
+                continue
+            one, was = _taken_by(task), self._taken.pop(node_id, (0, 0, 0, 0))
+            now = (was[0] + sign * one[0], was[1] + sign * one[1], was[2] + sign * one[2], was[3] + sign * one[3])
+            if any(now):
+                self._taken[node_id] = now
+            if node_id in self._table.index:
+                self._behind.add(node_id)
+
+    def hosts(self, nodes: Mapping[str, Node]) -> Hosts:
+        """With all stored tasks on them."""
+        if nodes != self._table.by_id:
+            self._table = HostTable(dict(nodes), self._table)
+            taken = [self._taken.get(node_id, (0, 0, 0, 0)) for node_id in self._table.index]
+            self._rows = table_of(taken, 4)
+        else:
+            for node_id in self._behind:
+                self._rows[self._table.index[node_id]] = self._taken.get(node_id, (0, 0, 0, 0))
+        self._behind.clear()
+        hosts = Hosts(self._table)
+        hosts.take(slice(None), *self._rows.T)
+        return hosts
+
+
+class TenantUse:
+    """For `Table.derived`, of tasks: what each tenant uses of a quota, and each of its services."""
+
+    def __init__(self) -> None:
+        self._tenants: dict[str, Use] = {}
+        self._services: dict[str, Use] = {}
+        self._behind: dict[str, str] = {}  # service id -> tenant
+
+    def change(self, identifier: str, before: Task | None, after: Task | None) -> None:
+        for task in (before, after):
+            if task is not None:
+                self._behind[task.service_id] = task.meta.tenant
+
+    def besides(self, table: Table[Task], services: Mapping[str, str]) -> dict[str, Use]:
+        """By tenant, without these services (id -> tenant)."""
+        for service_id, tenant in self._behind.items():
+            was, now = self._services.pop(service_id, NOTHING), used_by_tasks(table.by("service", service_id))
+            self._tenants[tenant] = self._tenants.get(tenant, NOTHING).plus(now.beyond(was))
+            if now != NOTHING:
+                self._services[service_id] = now
+        self._behind.clear()
+        used = dict(self._tenants)
+        for service_id, tenant in services.items():
+            used[tenant] = used.get(tenant, NOTHING).beyond(self._services.get(service_id, NOTHING))
+        return used
+
+
+class Census:
+    """The tasks of all tenants, as a plan has them when this is made."""
+
+    def __init__(self, draft: Draft, nodes: Mapping[str, Node]) -> None:
+        self._draft = draft
+        self._nodes = nodes
+        self._store = whole(draft.store)
+        self._table = self._store.table(Task)
+        self._changed = draft.changed(Task)
+        self._told: set[str] = set()  # ids of the tasks that the scheduler has counted
+        self._asked: set[Hashable] = set()
+
+    def where(self, matches: Callable[[Task], bool]) -> list[Task]:
+        """As `Table.where`."""
+        return self._laid_over(self._table.where(matches), matches)
+
+    def of_services(self, ids: Collection[str]) -> list[Task]:
+        stored = (task for service_id in ids for task in self._table.by("service", service_id))
+        return self._laid_over(stored, lambda task: task.service_id in ids)
+
+    @cached_property
+    def scheduler(self) -> Scheduler:
+        hosts = self._table.derived(Ledger).hosts(self._nodes)
+        waited_for = (
+            task
+            for task in self._table.where(resumable)
+            if (node := self._nodes.get(task.node_id)) is not None and node.state != NODE_STATE_DOWN
+        )
+        differing: dict[str, Task | None] = {task.meta.id: task for task in waited_for}
+        differing.update(self._changed)
+        for identifier in differing:
+            stored = self._table.get(identifier)
+            if stored is not None and (row := hosts.index.get(stored.node_id)) is not None:
+                hosts.take(row, *(-amount for amount in _taken_by(stored)))
+        self._told.update(differing)
+        draft, tasks = self._draft, (task for task in differing.values() if task is not None)
+        permissions, isolated = permissions_of(draft.store), draft.strictness.isolated
+        return Scheduler(hosts, tasks, draft.now_unix_ms, permissions, isolated, self._related)
+
+    def quotas(self, pending: Iterable[Task]) -> Quotas:
+        """For placing these."""
+        tenants = [tenant for tenant in self._store.table(Tenant) if tenant.HasField("quota")]
+        bounded = {tenant.meta.name for tenant in tenants}
+        services = {task.service_id: task.meta.tenant for task in pending if task.meta.tenant in bounded}
+        if not services:
+            return Quotas(tenants, ())
+        for identifier, changed in self._changed.items():
+            task = changed or self._table.get(identifier)
+            if task is not None and task.meta.tenant in bounded:
+                services[task.service_id] = task.meta.tenant
+        besides = self._table.derived(TenantUse).besides(self._table, services)
+        return Quotas(tenants, self.of_services(services), besides)
+
+    def _laid_over(self, stored: Iterable[Task], matches: Callable[[Task], bool]) -> list[Task]:
+        if not self._changed:
+            return list(stored)
+        found = [task for task in stored if task.meta.id not in self._changed]
+        return found + [task for task in self._changed.values() if task is not None and matches(task)]
+
+    def _related(self, task: Task) -> Iterator[Task]:
+        """The stored tasks that matter to this one, each once in a plan."""
+        if not self._is_new((task.service_id, task.generation, bool(task.spec.resources.devices))):
+            return
+        table, ids = self._table, [task.service_id]
+        names = (name_in_app(task, affinity.service) for affinity in task.spec.placement.affinities)
+        ids += [other.meta.id for name in names if (other := self._store.table(Service).unique("name", name))]
+        ids += [each.service_id for each in table.grouped(_keeps_away, name_in_app(task, task.service))]
+        found = [each for one in ids if self._is_new(one) for each in table.by("service", one)]
+        for port in host_ports(task.spec):
+            found += table.grouped(_ports, port[:2]) if self._is_new(port[:2]) else ()
+        if task.spec.resources.devices and self._is_new(_has_devices):
+            found += table.where(_has_devices)
+        for each in found:
+            if (identifier := each.meta.id) not in self._told:
+                self._told.add(identifier)
+                yield each
+
+    def _is_new(self, question: Hashable) -> bool:
+        new = question not in self._asked
+        self._asked.add(question)
+        return new
+
+
+def _taken_by(task: Task) -> Taken:
+    """As the scheduler counts a task on a host, unless it is waited for."""
+    if ended(task):
+        return 0, 0, int(not gone(task)), 0
+    resources = task.spec.resources
+    return resources.cpu_reserved_millis, resources.memory_reserved_bytes, 1, 1
+
+
+def _keeps_away(task: Task) -> list[Name]:
+    if not task.spec.HasField("placement") or not wanted(task) or not assigned(task):
+        return []
+    return [name_in_app(task, affinity.service) for affinity in guarding(task)]
+
+
+def _ports(task: Task) -> list[tuple[str, int]]:
+    return [port[:2] for port in host_ports(task.spec)]
+
+
+def _has_devices(task: Task) -> bool:
+    return bool(task.devices) and not gone(task)

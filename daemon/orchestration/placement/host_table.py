@@ -1,0 +1,60 @@
+"""What hosts are, whatever runs on them: one row a host, in the order of their names. Pure.
+
+A table lasts for as many plans as no node changes. The next one looks again only at the nodes that have.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable
+from typing import Any, TypeVar
+
+from proto import objects_pb2 as objects
+
+V = TypeVar("V")
+
+KEPT_MAX = 256  # of properties and of what is made of them; beyond, all are worked out again
+
+
+class HostTable:
+    """`before`: the table of the same cluster that this one replaces."""
+
+    def __init__(self, nodes: dict[str, objects.Node], before: HostTable | None = None) -> None:
+        self.by_id = nodes
+        self._values: dict[Hashable, dict[str, Any]] = {}
+        self._made: dict[Hashable, Any] = {}
+        if before is not None:
+            self._values, before._values = before._values, {}
+            changed = [node_id for node_id, node in before.by_id.items() if nodes.get(node_id) is not node]
+            for values in self._values.values():
+                for node_id in changed:
+                    values.pop(node_id, None)
+        self._ids = list(nodes)
+        self._ids = [node_id for _, node_id in sorted(self.values("name", _name))]
+        self.nodes = [nodes[node_id] for node_id in self._ids]
+        self.index = {node_id: row for row, node_id in enumerate(self._ids)}
+
+    @classmethod
+    def of(cls, nodes: Iterable[objects.Node]) -> HostTable:
+        return cls({node.meta.id: node for node in nodes})
+
+    def values(self, key: Hashable, of: Callable[[objects.Node], V]) -> list[V]:
+        """By row. `of` is asked once for a `key` and a node, so the key must name all else that it depends on."""
+        if key not in self._values and len(self._values) >= KEPT_MAX:
+            self._values.clear()
+        known = self._values.setdefault(key, {})
+        if len(known) < len(self._ids):
+            known.update({node_id: of(self.by_id[node_id]) for node_id in self._ids if node_id not in known})
+        return list(map(known.__getitem__, self._ids))
+
+    def once(self, key: Hashable, make: Callable[[], V]) -> V:
+        """What `make` gave for this key and this table. Never alter it."""
+        if key not in self._made:
+            if len(self._made) >= KEPT_MAX:
+                self._made.clear()
+            self._made[key] = make()
+        made: V = self._made[key]
+        return made
+
+
+def _name(node: objects.Node) -> tuple[str, str]:
+    return node.meta.name, node.meta.id

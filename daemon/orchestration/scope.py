@@ -1,0 +1,52 @@
+"""What one pass of the orchestrator looks at. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from proto import objects_pb2 as objects
+from raft.store import Store
+
+AppName = tuple[str, str]  # tenant, app
+
+
+@dataclass
+class Scope:
+    """Ids, which need not exist any more."""
+
+    services: dict[str, set[int] | None] = field(default_factory=dict)  # with their slots; None: the whole service
+    nodes: set[str] = field(default_factory=set)  # for the host pools of tenants
+    volumes: set[str] = field(default_factory=set)
+    apps: set[AppName] = field(default_factory=set)  # which may be empty, or have unused networks
+    files: set[str] = field(default_factory=set)  # which may be unused
+    last: bool = True  # the steps that come after all services are taken too: drains, placement, floating addresses
+
+    @classmethod
+    def everything(cls, store: Store) -> Scope:
+        services = (*store.table(objects.Service).by_id(), *store.table(objects.Task).index_keys("service"))
+        apps = {(app.meta.tenant, app.meta.name) for app in store.table(objects.App)}
+        return cls(
+            dict.fromkeys(map(str, services)),
+            set(store.table(objects.Node).by_id()),
+            set(store.table(objects.Volume).by_id()),
+            apps.union(store.table(objects.Network).index_keys("app")),  # type: ignore[arg-type]
+            set(store.table(objects.TaskFile).by_id()),
+        )
+
+    def __bool__(self) -> bool:
+        return bool(self.services or self.nodes or self.volumes or self.apps or self.files)
+
+    def add_service(self, service_id: str, slots: Iterable[int] | None) -> None:
+        if slots is None:
+            self.services[service_id] = None
+        elif (known := self.services.setdefault(service_id, set())) is not None:
+            known.update(slots)
+
+    def add(self, other: Scope) -> None:
+        for service_id, slots in other.services.items():
+            self.add_service(service_id, slots)
+        self.nodes |= other.nodes
+        self.volumes |= other.volumes
+        self.apps |= other.apps
+        self.files |= other.files

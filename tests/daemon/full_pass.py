@@ -1,0 +1,39 @@
+"""Compares a pass that looks only at the agenda with one that looks at everything."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from dataclasses import replace
+
+from daemon.orchestration.agenda import Agenda
+from daemon.orchestration.plan import Plan, plan
+
+_plan_of = Agenda.plan  # the simulated cluster replaces it
+
+
+def checked_plan(agenda: Agenda, now_unix_ms: int, new_id: Callable[[], str]) -> Plan:
+    """The agenda's next plan, with the wake-up time of the full one."""
+    drawn: list[str] = []
+
+    def draw() -> str:
+        drawn.append(new_id())
+        return drawn[-1]
+
+    store, sliced = agenda.store, agenda.in_round
+    planned = _plan_of(agenda, now_unix_ms, draw)
+    if sliced or agenda.in_round or planned.more:
+        return planned
+    full = plan(store, now_unix_ms, itertools.chain(drawn, map("missed-{}".format, itertools.count())).__next__)
+    ours, theirs = (
+        {(change.table, change.id): change.after for change in each.builder.changes(store.get)}
+        for each in (planned, full)
+    )
+    for key in {**ours, **theirs}:
+        assert ours.get(key, "nothing") == theirs.get(key, "nothing"), (
+            f"of {key}, the agenda's pass writes {ours.get(key, 'nothing')}, the full one {theirs.get(key, 'nothing')}"
+        )
+    if full.wake_at_unix_ms is not None:
+        wakes = (planned.wake_at_unix_ms, *(agenda.unrest_of(each).wake_at_unix_ms for each in full.planned))
+        assert any(each is not None and each <= full.wake_at_unix_ms for each in wakes), "the agenda misses a time"
+    return replace(planned, wake_at_unix_ms=full.wake_at_unix_ms)
