@@ -25,11 +25,11 @@ def peer_of(node: objects.Node) -> Peer:
 
 def may_vote(store: Store) -> dict[str, Peer]:
     """Node id -> place of every node of role voter."""
-    return {
-        node.meta.id: peer_of(node)
-        for node in store.table(objects.Node)
-        if node.role == objects.NODE_ROLE_VOTER and node.address
-    }
+    return {node.meta.id: peer_of(node) for node in store.table(objects.Node).where(has_voter_role) if node.address}
+
+
+def has_voter_role(node: objects.Node) -> bool:
+    return node.role == objects.NODE_ROLE_VOTER
 
 
 async def keep_peers_known(member: Member) -> None:

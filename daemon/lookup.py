@@ -14,10 +14,9 @@ from spec.volumes.storage import full_name
 
 def find_node(store: Store, text: str) -> objects.Node:
     """A node by name, id or unique beginning of its id; Refused where none or several match."""
-    nodes = list(store.table(objects.Node))
-    for node in nodes:
-        if text in (node.meta.name, node.meta.id):
-            return node
+    nodes = store.table(objects.Node)
+    if (named := nodes.get(text) or nodes.unique("name", text)) is not None:
+        return named
     matches = [node for node in nodes if text and node.meta.id.startswith(text)]
     if len(matches) == 1:
         return matches[0]
@@ -36,12 +35,17 @@ def find_tenant(store: Store, name: str) -> objects.Tenant:
     return tenant
 
 
+def _app_of(service: objects.Service) -> tuple[str]:
+    return (service.app,)
+
+
 def find_services(store: Store, target: str, app: str = "") -> list[objects.Service]:
     """Services by NAME, APP/NAME, `container_name` or id; all of `app` (or of the cluster) where `target` is empty."""
-    services = [s for s in nameable(store).table(objects.Service) if not app or s.app == app]
+    wanted_app, slash, name = target.rpartition("/")
+    table, only = nameable(store).table(objects.Service), app or wanted_app
+    services = table.grouped(_app_of, only) if only else list(table)
     if not target:
         return services
-    wanted_app, slash, name = target.rpartition("/")
     found = [
         service
         for service in services
@@ -53,7 +57,7 @@ def find_services(store: Store, target: str, app: str = "") -> list[objects.Serv
     ]
     if not found:
         where = f" in app {app!r}" if app else ""
-        hint = did_you_mean(target, _names((s.app, s.meta.name) for s in services))
+        hint = did_you_mean(target, _names((s.app, s.meta.name) for s in table if not app or s.app == app))
         raise Refused(
             f"there is no service {target!r}{where}{hint}; `fairway service ls` lists them",
             Kind.NOT_FOUND,
@@ -84,10 +88,12 @@ def find_app(store: Store, name: str) -> objects.App:
 def find_tasks(store: Store, target: str) -> list[objects.Task]:
     """Tasks by id, unique beginning of an id, SERVICE.SLOT or APP/SERVICE.SLOT; else those of a service."""
     wanted_app, slash, name = target.rpartition("/")
-    tasks = [task for task in nameable(store).table(objects.Task) if not slash or task.app == wanted_app]
-    exact = [task for task in tasks if target == task.meta.id]
-    if exact:
-        return exact
+    table = nameable(store).table(objects.Task)
+    if (exact := table.get(target)) is not None:
+        return [exact]
+    tasks = list(table)
+    if slash:
+        tasks = [task for task in tasks if task.app == wanted_app]
     named = [task for task in tasks if task.meta.name == name]
     if named:
         _require_one_tenant(target, named)

@@ -179,7 +179,8 @@ class _Office:
     def _unheard(self) -> set[str]:
         """Names of the hosts that have not told this leader their symptoms."""
         told = self.leading.sessions.symptoms
-        return {node.meta.name for node in self._store.table(objects.Node) if node.meta.id not in told}
+        nodes = self._store.table(objects.Node).by_id()
+        return {nodes[node_id].meta.name for node_id in nodes.keys() - told.keys()}
 
     def _voters(self) -> dict[str, bool]:
         status = self._voter.member.status()

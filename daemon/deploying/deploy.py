@@ -145,7 +145,7 @@ class _Deploy:
         self._replaced: set[str] = set()  # names of services whose tasks are
         self.leases = LeasePool(self.store)
         self.ports = PortLeases(self.store, self.leases)
-        self.nodes = {node.meta.id: node for node in self.store.table(objects.Node)}
+        self.nodes = self.store.table(objects.Node).by_id()
         self._settle_references()
         self._settle_files()
 

@@ -41,7 +41,8 @@ HOST_CAPABILITIES = (ALL_CAPABILITIES, "SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "
 
 def check_permissions(store: Store, app: control.AppSpec) -> None:
     """Raises Refused (DENIED) with all that is missing for all services, each with the command that allows it."""
-    nodes = sorted(store.table(objects.Node), key=lambda node: node.meta.name)
+    asking = any(asks(spec.container) for spec in app.services.values())
+    nodes = sorted(store.table(objects.Node), key=lambda node: node.meta.name) if asking else []
     permissions = permissions_of(store)
     missing: list[str] = []
     allowing: list[tuple[Ask, Asker, str]] = []

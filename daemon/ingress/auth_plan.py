@@ -45,11 +45,15 @@ def check_auth(store: Store, tenant: str, app: str, https: Mapping[str, Http], c
         raise Refused(f"the routes of a tenant can fetch keys from {TENANT_KEY_SETS_MAX} URLs", Kind.EXHAUSTED)
 
 
+def _fetches_keys(service: objects.Service) -> bool:
+    return any(route.jwt_auth.url for route in service.spec.http.routes)
+
+
 def wanted_key_sets(store: Store, without: tuple[str, str] | None = None) -> dict[Key, JwtAuth]:
     """Of the routes that share one, the one that refreshes it most often. `without`: a tenant and its app."""
     found = [
         ((tenant_of(service), key_set_name(route.jwt_auth)), route.jwt_auth)
-        for service in store.table(objects.Service)
+        for service in store.table(objects.Service).where(_fetches_keys)
         for route in service.spec.http.routes
         if route.jwt_auth.url and (tenant_of(service), service.app) != without
     ]

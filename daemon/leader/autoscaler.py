@@ -34,7 +34,7 @@ class Autoscaler:
     async def work(self) -> None:
         """One look at all services."""
         store = self._writer.store
-        if not any(scaled(service) for service in store.table(objects.Service)):
+        if not store.table(objects.Service).where(scaled):
             self._histories.clear()
             return
         now_ms = int(self._clock() * 1000)
@@ -52,9 +52,7 @@ def scaled(service: objects.Service) -> bool:
 def look(store: Store, loads: Mapping[str, TaskLoad], histories: dict[str, History], now_ms: int) -> Asking:
     """What each service's load asks for; `histories` are brought up to now."""
     asking: Asking = {}
-    for service in store.table(objects.Service):
-        if not scaled(service):
-            continue
+    for service in store.table(objects.Service).where(scaled):
         found = loads_of(service, store.table(objects.Task).by("service", service.meta.id), loads)
         asked = ask(found, service.spec.replicas)
         asking[service.meta.id] = (asked, found)

@@ -35,8 +35,7 @@ class Judge:
             (service.meta.id, service.generation): look_at(
                 service, store.table(objects.Task).by("service", service.meta.id), loads
             )
-            for service in store.table(objects.Service)
-            if is_checked(service)
+            for service in store.table(objects.Service).where(is_checked)
         }
         bad = [key for key, look in self.looks.items() if look.state == objects.CHECK_STATE_BAD]
         self.bad_since_ms = {key: self.bad_since_ms.get(key, now_ms) for key in bad}
@@ -88,7 +87,7 @@ class RolloutChecks:
 
     async def work(self) -> None:
         """One look at all canaries."""
-        if not any(is_checked(service) for service in self._writer.store.table(objects.Service)):
+        if not self._writer.store.table(objects.Service).where(is_checked):
             self._judge = Judge()
             return
         now_ms = int(self._clock() * 1000)

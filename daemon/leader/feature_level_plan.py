@@ -37,7 +37,7 @@ def next_level(store: Store, voters: Iterable[str], known: int) -> int:
     """
     present = level_of(store)
     chosen = set(voters)
-    nodes = {node.meta.id: node for node in store.table(objects.Node)}
+    nodes = store.table(objects.Node).by_id()
     if not chosen or not all(
         node_id in nodes and nodes[node_id].state == objects.NODE_STATE_READY for node_id in chosen
     ):

@@ -20,7 +20,7 @@ async def keep_image_ages(writer: Writer, keep_days: int) -> None:
     """Waits for the next look, and looks."""
     await trio.sleep(FULL_LOOK_S)
     waited_s = FULL_LOOK_S
-    while waited_s < LOOK_S and not any(disk_is_full(node) for node in writer.store.table(objects.Node)):
+    while waited_s < LOOK_S and not writer.store.table(objects.Node).where(disk_is_full):
         await trio.sleep(FULL_LOOK_S)
         waited_s += FULL_LOOK_S
     if not len(writer.store.table(objects.Image)):

@@ -54,7 +54,7 @@ def plan_image_ages(store: Store, now_unix_ms: int, keep_days: int) -> tuple[Tra
         unused_ms = now_unix_ms - since.get(image.meta.id, now_unix_ms)
         if is_project_files(image.meta.name) and unused_ms >= SHIPPED_UNUSED_MS:
             going[image.meta.id] = "no version of a service has these files"
-    full = {node.meta.id: node.meta.name for node in store.table(objects.Node) if disk_is_full(node)}
+    full = {node.meta.id: node.meta.name for node in store.table(objects.Node).where(disk_is_full)}
     if full:
         old = [
             image
@@ -81,10 +81,9 @@ def plan_image_ages(store: Store, now_unix_ms: int, keep_days: int) -> tuple[Tra
 def _used_last(store: Store) -> dict[tuple[ImageScope, str], int]:
     """Scope and manifest digest -> when the last of its tasks that are remembered ended."""
     found: dict[tuple[ImageScope, str], int] = {}
-    for task in store.table(objects.Task):
-        if ended(task):
-            for key in itertools.product(scopes_for(store, task), digests_of(task)):
-                found[key] = max(found.get(key, 0), task.status.finished_unix_ms)
+    for task in store.table(objects.Task).where(ended):
+        for key in itertools.product(scopes_for(store, task), digests_of(task)):
+            found[key] = max(found.get(key, 0), task.status.finished_unix_ms)
     return found
 
 

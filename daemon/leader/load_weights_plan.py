@@ -28,9 +28,7 @@ def is_weighed(service: objects.Service) -> bool:
 def plan_weights(store: Store, loads: Mapping[str, TaskLoad]) -> TransactionBuilder:
     """`loads` by task, those that are fresh. No operations where nothing changes."""
     builder = TransactionBuilder()
-    for service in store.table(objects.Service):
-        if not is_weighed(service):
-            continue
+    for service in store.table(objects.Service).where(is_weighed):
         tasks = [
             task
             for task in store.table(objects.Task).by("service", service.meta.id)

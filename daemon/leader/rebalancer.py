@@ -39,7 +39,7 @@ class Rebalancer:
 
     async def relieve(self) -> None:
         """Moves a few tasks away from hosts in trouble."""
-        if not any(map(in_trouble, self._writer.store.table(objects.Node))):
+        if not self._writer.store.table(objects.Node).where(in_trouble):
             return
         from daemon.orchestration.balancing.relief import plan_relief
 

@@ -12,13 +12,10 @@ HOLDER = "shutdown"
 
 def plan_shutdowns(store: Store, now_unix_ms: int) -> TransactionBuilder:
     builder = TransactionBuilder()
-    for node in store.table(objects.Node):
-        asks = node.life.stop == objects.DaemonLife.STOP_HOST_DRAINED
-        if asks == any(each.holder == HOLDER for each in node.cordons):
-            continue
+    for node in store.table(objects.Node).where(_differs):
         after = objects.Node()
         after.CopyFrom(node)
-        if asks:
+        if _asks(node):
             cordon = objects.Cordon(
                 holder=HOLDER,
                 owner=HOLDER,
@@ -32,3 +29,11 @@ def plan_shutdowns(store: Store, now_unix_ms: int) -> TransactionBuilder:
             remove_cordon(after, HOLDER)
         builder.update(after)
     return builder
+
+
+def _asks(node: objects.Node) -> bool:
+    return node.life.stop == objects.DaemonLife.STOP_HOST_DRAINED
+
+
+def _differs(node: objects.Node) -> bool:
+    return _asks(node) != any(each.holder == HOLDER for each in node.cordons)

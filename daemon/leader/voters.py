@@ -14,7 +14,7 @@ from collections.abc import Callable
 import trio
 
 from daemon.known_peers import may_vote, peer_of
-from daemon.leader.voters_plan import VoterStep, plan_voters, record_voters
+from daemon.leader.voters_plan import VoterStep, concerned, plan_voters, record_voters
 from daemon.leader.writer import Writer
 from proto import objects_pb2 as objects
 from proto.process import beat
@@ -43,8 +43,8 @@ class Voters:
 
     async def work(self) -> float | None:
         """The next step, if one is due; see `Loop`. Raises NotServed, Refused, trio.TooSlowError."""
-        nodes = list(self._writer.store.table(objects.Node))
         status = self._member.status()
+        nodes = concerned(self._writer.store, status.voters)
         await self._tell(status)
         await self._place(nodes, status)
         if status.lost_logs:

@@ -165,11 +165,21 @@ def _zone(node: objects.Node) -> str:
     return node.meta.labels.get(ZONE_LABEL, "") or f"host {node.meta.id}"
 
 
+def concerned(store: Store, voters: Iterable[str]) -> list[objects.Node]:
+    """The nodes that vote, may vote, or are noted as voters."""
+    table = store.table(objects.Node)
+    return [*table.where(_has_a_part), *(node for node in map(table.get, voters) if node and not _has_a_part(node))]
+
+
+def _has_a_part(node: objects.Node) -> bool:
+    return node.voter or node.role == objects.NODE_ROLE_VOTER
+
+
 def record_voters(store: Store, voters: Iterable[str]) -> TransactionBuilder:
     """Notes in every Node whether it votes; no operations where all is noted."""
     builder = TransactionBuilder()
     chosen = set(voters)
-    for node in store.table(objects.Node):
+    for node in concerned(store, sorted(chosen)):
         if node.voter != (node.meta.id in chosen):
             changed = objects.Node()
             changed.CopyFrom(node)

@@ -31,8 +31,8 @@ class Try:
 def wanted_images(store: Store) -> dict[Importer, list[str]]:
     """The names in services that have no image and may be pulled; each once for whom it is pulled, sorted."""
     by_app: dict[ImageScope, set[str]] = {}
-    for service in store.table(objects.Service):
-        for name in unknown_images(service) if not service.removing else ():
+    for service in store.table(objects.Service).where(_lacks_image):
+        for name in unknown_images(service):
             if find_image(store, scopes_for(store, service), name) is None:
                 by_app.setdefault(ImageScope(tenant_of(service), service.app), set()).add(name)
     if not by_app:
@@ -45,6 +45,10 @@ def wanted_images(store: Store) -> dict[Importer, list[str]]:
         scope = app if app in granted else tenant_scope(store, app.tenant)
         wanted.setdefault(Importer(app.tenant, (scope,), limited=app.tenant in strict), set()).update(names)
     return {importer: sorted(names) for importer, names in wanted.items()}
+
+
+def _lacks_image(service: objects.Service) -> bool:
+    return not service.removing and next(unknown_images(service), None) is not None
 
 
 def settings_version(store: Store, tenant: str) -> frozenset[tuple[str, int]]:

@@ -38,6 +38,8 @@ def check_listeners(store: Store, app: control.AppSpec, own_services: Iterable[s
     `own_services`: ids of the app's services as they are; their tasks may share a host's network and end with this
     deploy. A port of mode host is refused where no host has it free: else the scheduler finds one.
     """
+    if not any(port.published for spec in app.services.values() for port in spec.ports):
+        return
     nodes = [node for node in store.table(objects.Node) if node.state != objects.NODE_STATE_DOWN]
     own = set(own_services)
     for name in sorted(app.services):

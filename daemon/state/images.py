@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from daemon.state.tasks import gone
 from daemon.state.tenants import isolated_tenant, tenant_of
@@ -174,14 +174,19 @@ def images_in_use(store: Store) -> set[tuple[ImageScope, str]]:
     """The manifest digests that services, their earlier revisions and tasks are made of, each with the scopes in which
     its users look for it. Covers all tenants, since some share their images."""
     store = whole(store)
-    by_app: dict[tuple[str, str], set[str]] = {}
-    for task in store.table(objects.Task):
-        if not gone(task) or task.status.state < objects.TASK_STATE_EXITED:
-            by_app.setdefault((tenant_of(task), task.app), set()).update(digests_of(task))
-    for service in store.table(objects.Service):
-        found = by_app.setdefault((tenant_of(service), service.app), set())
-        found.update(digests_of(service), *map(digests_of, service.revisions))
-    return {(scope, digest) for app, found in by_app.items() for scope in app_scopes(store, *app) for digest in found}
+    uses: list[Any] = store.table(objects.Task).group_keys(_of_task)
+    uses += store.table(objects.Service).group_keys(_of_service)
+    return {(scope, digest) for tenant, app, digest in set(uses) for scope in app_scopes(store, tenant, app)}
+
+
+def _of_task(task: objects.Task) -> list[tuple[str, str, str]]:
+    present = not gone(task) or task.status.state < objects.TASK_STATE_EXITED
+    return [(tenant_of(task), task.app, digest) for digest in digests_of(task)] if present else []
+
+
+def _of_service(service: objects.Service) -> list[tuple[str, str, str]]:
+    digests = digests_of(service).union(*map(digests_of, service.revisions))
+    return [(tenant_of(service), service.app, digest) for digest in digests]
 
 
 def digests_of(user: objects.Service | objects.Revision | objects.Task) -> set[str]:

@@ -40,7 +40,15 @@ def serves_ingress(node: objects.Node) -> bool:
 
 def routed_services(store: Store) -> list[objects.Service]:
     """The services that have routes, and Fairway's own page in the form of one."""
-    return [each for each in store.table(objects.Service) if each.spec.http.routes] + _page_services(store)
+    return store.table(objects.Service).where(has_routes) + _page_services(store)
+
+
+def has_routes(service: objects.Service) -> bool:
+    return bool(service.spec.http.routes)
+
+
+def _uses_ingress_ports(service: objects.Service) -> bool:
+    return has_routes(service) or any(_publishing({"": service.spec}))
 
 
 def _page_services(store: Store) -> list[objects.Service]:
@@ -58,7 +66,7 @@ def _page_services(store: Store) -> list[objects.Service]:
 def check_page_route(store: Store, route: Route) -> None:
     """The page has its host name to itself: any other content there could act as its users. Raises Refused."""
     host = route.hosts[0]
-    for other in whole(store).table(objects.Service):
+    for other in whole(store).table(objects.Service).where(has_routes):
         if any(host in each.hosts for each in other.spec.http.routes):
             raise Refused(f"{_name(store, other)} has a route for {host}; choose another name", Kind.CONFLICT)
     spec = objects.ServiceSpec(http=Http(routes=[route]))
@@ -71,7 +79,7 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
     publishing = next(_publishing(specs), "")
     if not routes and not publishing:
         return
-    everybody = [*whole(store).table(objects.Service), *_page_services(store)]
+    everybody = [*whole(store).table(objects.Service).where(_uses_ingress_ports), *_page_services(store)]
     others = [
         each
         for each in everybody

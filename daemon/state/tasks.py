@@ -54,6 +54,11 @@ def alive(task: objects.Task) -> bool:
     return wanted(task) and not ended(task)
 
 
+def pending(task: objects.Task) -> bool:
+    """It waits for a host."""
+    return not assigned(task) and alive(task)
+
+
 def serving(task: objects.Task) -> bool:
     """Running, wanted and ready for traffic."""
     return alive(task) and task.status.state == objects.TASK_STATE_RUNNING and task.status.ready

@@ -17,18 +17,17 @@ from dataclasses import dataclass
 import numpy as np
 
 from daemon.orchestration.placement.candidate import candidate_of
+from daemon.orchestration.placement.census import Census
 from daemon.orchestration.placement.hosts import LOAD_PARTS, Flags, Numbers
 from daemon.orchestration.placement.ranking import spread_keys
-from daemon.orchestration.placement.scheduler import Scheduler
 from daemon.orchestration.services.rollout import tracked
 from daemon.state.budget import bounded, standing_of, stops_first
 from daemon.state.companions import owner_name, shared_words, shares, sharing_services
 from daemon.state.draft import Draft
 from daemon.state.leases import host_ports
 from daemon.state.migration import READY_MS_MAX, begin_move, moves, wanted_at_all
-from daemon.state.permissions import permissions_of
 from daemon.state.services import follows_hosts, is_job
-from daemon.state.tasks import age_key, assigned, data_mounts, ended, named_volumes, settled, wanted
+from daemon.state.tasks import age_key, assigned, data_mounts, ended, named_volumes, pending, settled, wanted
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
@@ -92,9 +91,7 @@ class Balance:
     def __init__(self, draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
         self._draft = draft
         self._nodes = nodes
-        self._scheduler = Scheduler(
-            nodes.values(), draft.tasks(), draft.now_unix_ms, permissions_of(draft.store), draft.strictness.isolated
-        )
+        self._scheduler = Census(draft, nodes).scheduler
         self._tasks: dict[str, list[objects.Task]] = {}
         self._loads: Numbers | None = None  # of all hosts, until a move is made
 
@@ -324,13 +321,12 @@ def _look(draft: Draft, cluster: objects.Cluster, round_: Round, out_of_time: Ou
     pause_ms = 60_000 // (cluster.rebalance.moves_a_minute_max or MOVES_A_MINUTE_MAX)
     if state.moved_unix_ms + pause_ms > now:
         return state.moved_unix_ms + pause_ms, round_
-    tasks = list(draft.tasks())
-    moving = [task for task in tasks if under_way(draft, task)]
+    moving = [task for task in draft.store.table(objects.Task).where(moves) if under_way(draft, task)]
     if len(moving) >= MOVES_AT_ONCE_MAX:
         return now, round_
-    nodes = {node.meta.id: node for node in draft.store.table(objects.Node)}
+    nodes = draft.store.table(objects.Node).by_id()
     after_ms = 0 if state.asked else cluster.rebalance.after_ms or AFTER_MS
-    if not state.asked and not _quiet(draft, tasks, nodes.values(), after_ms):
+    if not state.asked and not _quiet(draft, nodes.values(), after_ms):
         return now, round_
     services = in_scope(draft.store, state.service_id if state.asked else "")
     balance = Balance(draft, nodes)
@@ -374,12 +370,12 @@ def under_way(draft: Draft, task: objects.Task) -> bool:
         return False
     if not settled(task, now):
         return True
-    others = (other for other in draft.tasks_of(task.service_id) if other.slot == task.slot)
+    others = draft.tasks_of(task.service_id, (task.slot,))
     return any(other.meta.id != task.meta.id and not ended(other) for other in others)
 
 
-def _quiet(draft: Draft, tasks: Sequence[objects.Task], nodes: Iterable[objects.Node], after_ms: int) -> bool:
+def _quiet(draft: Draft, nodes: Iterable[objects.Node], after_ms: int) -> bool:
     """No host has come or gone lately, and no task waits for one."""
     if any(node.state_since_unix_ms > draft.now_unix_ms - after_ms for node in nodes):
         return False
-    return not any(wanted(task) and not assigned(task) for task in tasks)
+    return not draft.store.table(objects.Task).where(pending)

@@ -12,12 +12,11 @@ from collections.abc import Callable, Collection, Mapping
 from daemon.host.conditions import BARRING, barring, left_since_unix_ms
 from daemon.orchestration.balancing.rebalance import left_alone, under_way
 from daemon.orchestration.placement.candidate import candidate_of
+from daemon.orchestration.placement.census import Census
 from daemon.orchestration.placement.scheduler import Scheduler
 from daemon.state.draft import Draft
-from daemon.state.migration import begin_move
-from daemon.state.permissions import permissions_of
+from daemon.state.migration import begin_move, moves
 from daemon.state.tasks import age_key, wanted
-from daemon.state.tenants import isolated_tenants
 from proto import objects_pb2 as objects
 from raft.features import WORKLOADS_LEVEL
 from raft.store import Store
@@ -44,15 +43,14 @@ def hosts_to_leave(nodes: Collection[objects.Node], now_unix_ms: int) -> list[ob
 def plan_relief(store: Store, now_unix_ms: int, new_id: Callable[[], str]) -> TransactionBuilder:
     """Begins the next move away from such a host, if it is time and there is one."""
     draft = Draft(store, now_unix_ms, new_id)
-    nodes = {node.meta.id: node for node in store.table(objects.Node)}
+    nodes = store.table(objects.Node).by_id()
     leaving = hosts_to_leave(nodes.values(), now_unix_ms)
     cluster = next(iter(store.table(objects.Cluster)), None)
     if not leaving or cluster is None or cluster.rebalancing.moved_unix_ms + EVERY_MS > now_unix_ms:
         return TransactionBuilder()
-    tasks = list(draft.tasks())
-    if sum(under_way(draft, task) for task in tasks) >= AT_ONCE_MAX:
+    if sum(under_way(draft, task) for task in store.table(objects.Task).where(moves)) >= AT_ONCE_MAX:
         return TransactionBuilder()
-    scheduler = Scheduler(nodes.values(), tasks, now_unix_ms, permissions_of(store), isolated_tenants(store))
+    scheduler = Census(draft, nodes).scheduler
     for source in leaving:
         if _move_one(draft, source, nodes, scheduler):
             draft.edit(cluster).rebalancing.moved_unix_ms = now_unix_ms

@@ -35,7 +35,7 @@ def why(store: Store, request: why_pb2.WhyRequest, now_unix_ms: int) -> why_pb2.
     store = whole(store)  # the tasks of all tenants take room; the reasons name only those of the task's own
     found = [store.get(objects.Task, task.meta.id) or task for task in found]
     found.sort(key=lambda task: (task.app, task.service, task.slot, task.generation))
-    nodes = {node.meta.id: node for node in store.table(objects.Node)}
+    nodes = store.table(objects.Node).by_id()
     draft = Draft(store, now_unix_ms, lambda: "unused")
     turns = Turns(draft, nodes)
     found.sort(key=turns.precedences.priority, reverse=True)  # stable

@@ -25,7 +25,7 @@ from daemon.state.migration import moves
 from daemon.state.reasons import Hindrances
 from daemon.state.services import takes_tasks
 from daemon.state.task_steps import stop_task
-from daemon.state.tasks import assigned, ended, gone, serving, wanted
+from daemon.state.tasks import assigned, ended, gone, pending, serving, wanted
 from daemon.state.tenants import name_for
 from proto import objects_pb2 as objects
 from spec.placement import GROUP_TASKS_MAX
@@ -102,10 +102,10 @@ class Turns:
         self._nodes = nodes
         self.census = Census(draft, nodes)
         self.precedences = Precedences(self._service, self._one_of_each_priority(), draft.store.table(objects.Tenant))
-        due = (task for task in self.census.where(_pending) if _due(draft, task))
-        pending = [task for task in due if self._service(task.service_id) is not None]
-        self.units = self.precedences.units(pending)
-        self._quotas = self.census.quotas(pending)
+        due = (task for task in self.census.where(pending) if _due(draft, task))
+        waiting = [task for task in due if self._service(task.service_id) is not None]
+        self.units = self.precedences.units(waiting)
+        self._quotas = self.census.quotas(waiting)
         self._held: dict[str, tuple[str | None, frozenset[int]]] = {}  # by service: why, and versions that have begun
         self._ahead = 0  # units that `take_ahead` has counted
         self._nowhere: set[tuple[object, ...]] = set()  # what no room can be made for in this plan
@@ -267,10 +267,6 @@ class Turns:
 
 def _priority(service: objects.Service) -> tuple[tuple[str, int]]:
     return ((service.meta.tenant, service.spec.precedence.priority),)
-
-
-def _pending(task: objects.Task) -> bool:
-    return not assigned(task) and wanted(task) and not ended(task)
 
 
 def _starting(task: objects.Task) -> bool:

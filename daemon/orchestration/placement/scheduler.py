@@ -194,22 +194,24 @@ class Scheduler:
                 fits &= ~one.refuses
         return fits
 
-    def examine(self, candidate: Candidate) -> list[tuple[objects.Node, list[Refusal]]]:
-        """All hosts by name, each with everything that keeps the task from it; nothing where it fits. Places nothing.
-        Raises Refused where the task can be on no host whatever the hosts are."""
+    def examine(
+        self, candidate: Candidate, among: Iterable[str] | None = None
+    ) -> list[tuple[objects.Node, list[Refusal]]]:
+        """All hosts by name, or those with these ids, each with everything that keeps the task from it; nothing where
+        it fits. Places nothing. Raises Refused where the task can be on no host whatever the hosts are."""
         tied = self._tied_to(candidate)
         if isinstance(tied, Placement):
             raise Refused(tied.reason)
         filters = self._filters(candidate.task, self._fixed_of(candidate))
         found = []
-        for host, node in enumerate(self.hosts.nodes):
+        for host in range(self.hosts.count) if among is None else map(self.hosts.index.__getitem__, among):
             refusals = list(dict.fromkeys(one.of(host) for one in filters if one.refuses[host]))
             if candidate.node_id and host != tied:
                 refusals.insert(0, Refusal("other", "has a task of its own", "have tasks of their own"))
             elif tied is not None and host != tied:
                 words = f"not hold volume {self._volumes_text(candidate)}, as {self.hosts.nodes[tied].meta.name} does"
                 refusals.insert(0, Refusal("volume", f"does {words}", f"do {words}"))
-            found.append((node, refusals))
+            found.append((self.hosts.nodes[host], refusals))
         return found
 
     def _count(self, task: objects.Task, taken: bool = False) -> None:

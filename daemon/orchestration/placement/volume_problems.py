@@ -38,7 +38,7 @@ class Surroundings:
     def __init__(self, store: Store, now_unix_ms: int, takeovers: dict[str, str]) -> None:
         self.takeovers = takeovers
         self.draft = Draft(store, now_unix_ms, str)
-        self.nodes: Mapping[str, Node] = {node.meta.id: node for node in store.table(Node)}
+        self.nodes: Mapping[str, Node] = store.table(Node).by_id()
 
     @cached_property
     def placement(self) -> VolumePlacement:
@@ -56,7 +56,7 @@ class Surroundings:
     @cached_property
     def fence_kills(self) -> dict[str, objects.Task]:
         """By volume id, the last task that the fence has killed lately."""
-        killed = (task for task in self.draft.store.table(objects.Task) if task.status.fenced_volume_id)
+        killed = self.draft.store.table(objects.Task).where(_was_fenced)
         lately = (task for task in killed if self.draft.now_unix_ms < task.status.finished_unix_ms + FENCED_MS)
         return {task.status.fenced_volume_id: task for task in sorted(lately, key=age_key)}
 
@@ -69,6 +69,10 @@ def problems_of(volume: Volume, around: Surroundings) -> list[VolumeProblem]:
     if volume.removing:
         return []
     return sorted((each for check in _CHECKS for each in check(volume, around)), key=lambda each: -each.level)
+
+
+def _was_fenced(task: objects.Task) -> bool:
+    return bool(task.status.fenced_volume_id)
 
 
 def _has(volume: Volume, kind: str) -> bool:
@@ -148,10 +152,10 @@ def _why_no_takeover(volume: Volume, around: Surroundings) -> str:
     group = Group(around.draft, volume, around.nodes)
     if why := group.why_pinned(by_itself=True) or why_no_majority_without(volume.node_id, around.nodes):
         return why
-    refusals = around.placement.refusals(group, failover=True)
+    hosts = [each.node_id for each in claims.whole_copies(volume)]
+    refusals = around.placement.refusals(group, failover=True, among=hosts)
     if "" in refusals.values():
         return ""
-    hosts = (each.node_id for each in claims.whole_copies(volume))
     return "; ".join(sorted(f"{around.name_of(each)} {refusals[each]}" for each in hosts if each in refusals))
 
 

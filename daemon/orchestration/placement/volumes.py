@@ -75,16 +75,16 @@ class VolumePlacement:
         hosts = filter(None, (volume.node_id, *(each.node_id for each in volume.copies)))
         return not all(map(self._is_well, hosts)) or any(each.problem for each in volume.copies)
 
-    def refusals(self, group: Group, failover: bool) -> dict[str, str]:
-        """For every other host: why it cannot take the group, to follow its name; empty where it can."""
+    def refusals(self, group: Group, failover: bool, among: Iterable[str] | None = None) -> dict[str, str]:
+        """For every other host, or these: why it cannot take the group, to follow its name; empty where it can."""
         found = {}
-        for node in self._nodes.values():
+        for node in self._nodes.values() if among is None else filter(None, map(self._nodes.get, among)):
             if node.meta.id != group.node_id:
                 why = next(iter(availability_refusals(node)), None) or self._draft.pools.refusal(node, group.volumes)
                 found[node.meta.id] = why.verb_one if why else _lacks_data(group, node) if failover else ""
         for candidate in self._candidates(group) if "" in found.values() else ():
-            for node, against in self._scheduler.examine(candidate):
-                if against and found.get(node.meta.id) == "":
+            for node, against in self._scheduler.examine(candidate, [each for each, why in found.items() if not why]):
+                if against:
                     found[node.meta.id] = f"{against[0].verb_one}, for {candidate.task.meta.name}"
         return found
 
