@@ -197,9 +197,8 @@ class Agenda:
             self._wake(each.service_id for each in store.table(Task).grouped(_absent_from, volume.node_id))
 
     def _touch_by_nodes(self) -> bool:
-        due, store, ordinals = self._due, self.store, {}
-        for node in self._versions(Node):
-            ordinals[node.network.ordinal, node.meta.id] = None
+        due, store = self._due, self.store
+        ordinals = dict.fromkeys((node.network.ordinal, node.meta.id) for node in self._versions(Node))
         for _, node_id in ordinals:
             due.nodes.add(node_id)
             due.volumes.update(each.meta.id for each in store.table(Volume).grouped(_hosts_of, node_id))

@@ -68,9 +68,10 @@ class VolumePlacement:
         return node.state != objects.NODE_STATE_DOWN and node.availability != objects.AVAILABILITY_DRAINING
 
     def _waits(self, volume: Volume) -> bool:
-        if any(map(volume.HasField, ("search", "conversion", "move"))) or volume.problem or claims.is_lost(volume):
+        if volume.HasField("search") or volume.HasField("conversion") or volume.HasField("move"):
             return True
-        if volume.claim.revoked or volume.claim.state == Claim.STATE_EXPIRED:
+        claim = volume.claim
+        if volume.problem or claims.is_lost(volume) or claim.revoked or claim.state == Claim.STATE_EXPIRED:
             return True
         hosts = filter(None, (volume.node_id, *(each.node_id for each in volume.copies)))
         return not all(map(self._is_well, hosts)) or any(each.problem for each in volume.copies)
