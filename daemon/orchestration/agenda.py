@@ -1,7 +1,7 @@
 """What the orchestrator has to look at: what changes have touched, and what waits for a time. Pure, but for its notes.
 
 The services that are due at one moment make a round. A large round is planned in slices, and its last one places the
-pending tasks: so those of all services compete by priority, and what changes meanwhile cannot put that off.
+pending tasks, so that those of all services compete. A round that takes too long ends early, and the next goes on.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from daemon.orchestration.plan import Plan, plan, turn
+from daemon.orchestration.plan import Plan, plan
 from daemon.orchestration.scope import AppName, Scope
 from daemon.orchestration.services.rest import Unrest, has_separate_slots
 from daemon.orchestration.services.secrets import files_of, versions_of
@@ -28,6 +28,7 @@ KINDS = (Task, Service, Node, Volume, Image, Tenant, App, Network, TaskFile)
 SLICE_WEIGHT_MAX = 600  # of a round; the unit is about the work for one task
 SERVICE_WEIGHT = 5  # besides its tasks
 SLOT_WEIGHT = 3
+ROUND_MS_MAX = 2_000
 
 _AT_REST = Unrest(frozenset())
 
@@ -42,6 +43,7 @@ class Agenda:
         self._now_unix_ms = 0
         self._due = Scope()
         self._round: deque[str] = deque()  # services of `_due`
+        self._round_unix_ms = 0
         self._open: Scope | None = None  # of a plan that is not known to be committed
         self._waiting = Scope()
         self._unrest: dict[str, Unrest] = {}  # of services that are restless or wait for a time
@@ -52,8 +54,8 @@ class Agenda:
 
     @property
     def in_round(self) -> bool:
-        """The next pass should follow at once."""
-        return bool(self._round)
+        """Services are known to be due, so the next pass should follow at once."""
+        return bool(self._due.services)
 
     @property
     def wake_at_unix_ms(self) -> int | None:
@@ -82,7 +84,8 @@ class Agenda:
         self._collect(now_unix_ms)
         due = self._due
         if not self._round:
-            self._round.extend(sorted(due.services, key=lambda each: turn(self.store, each)))
+            self._round.extend(sorted(due.services, key=self._urgency))
+            self._round_unix_ms = now_unix_ms
         self._open = scope = Scope(nodes=due.nodes)
         due.nodes, weight = set(), 0
         while self._round and weight < self._slice_weight_max:
@@ -91,6 +94,8 @@ class Agenda:
                 scope.add_service(service_id, due.services.pop(service_id))
                 scope.add_service(service_id, self.unrest_of(service_id).slots)
                 weight += weight_of(self.store, service_id, scope.services[service_id])
+        if not 0 <= now_unix_ms - self._round_unix_ms < ROUND_MS_MAX:
+            self._round.clear()
         scope.last = not self._round
         if scope.last:
             scope.add(Scope(volumes=due.volumes, apps=due.apps, files=due.files))
@@ -109,6 +114,11 @@ class Agenda:
             self._put_back(scope)
         elif scope.last:
             self._waiting, self._last_wake_at_unix_ms = planned.waiting, planned.last_wake_at_unix_ms
+
+    def _urgency(self, service_id: str) -> tuple[int, bool]:
+        """By priority; then single slots, where something has happened to a task, before whole services."""
+        service = self.store.get(Service, service_id)
+        return -service.spec.precedence.priority if service else 0, self._due.services[service_id] is None
 
     def _put_back(self, scope: Scope) -> None:
         self._due.add(scope)
@@ -180,10 +190,11 @@ class Agenda:
             yield task.meta.tenant, task.app
 
     def _touch_by_services(self) -> Iterator[AppName]:
+        has_files = len(self.store.table(TaskFile))
         for service in self._versions(Service):
             self._due.add_service(service.meta.id, None)
             self._due.apps.add(app := (service.meta.tenant, service.app))
-            self._due.files.update(files_of(service))
+            self._due.files.update(files_of(service) if has_files else ())
             yield app
 
     def _touch_by_parts(self) -> None:

@@ -61,7 +61,7 @@ def plan(store: Store, now_unix_ms: int, new_id: Callable[[], str], scope: Scope
         stored = store.get(objects.Service, service_id)
         if stored is not None and stored != service:  # it has gone, or gone back, or its rollout has ended
             apps.add((stored.meta.tenant, stored.app))
-            files.update(files_of(stored))
+            files.update(files_of(stored) if len(store.table(objects.TaskFile)) else ())
     waiting = Scope(volumes=VolumePlacement(draft, nodes).plan(scope.volumes))
     if scope.last:
         stop_tied_tasks(draft, nodes)
@@ -77,8 +77,8 @@ def plan(store: Store, now_unix_ms: int, new_id: Callable[[], str], scope: Scope
     return Plan(draft.builder(), wake_at_unix_ms, draft.full, planned, waiting, draft.wake_at_unix_ms)
 
 
-def turn(store: Store, service_id: str) -> tuple[bool, int, str]:
-    """Sorts services. One whose tasks follow those of another one comes after that."""
+def _turn(store: Store, service_id: str) -> tuple[bool, int, str]:
+    """A service whose tasks follow those of another one comes after that."""
     service = store.get(objects.Service, service_id)
     if service is None:
         return False, 0, service_id
@@ -87,7 +87,7 @@ def turn(store: Store, service_id: str) -> tuple[bool, int, str]:
 
 def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope) -> dict[str, Unrest]:
     planned = {}
-    for service_id in sorted(scope.services, key=lambda each: turn(draft.store, each)):
+    for service_id in sorted(scope.services, key=lambda each: _turn(draft.store, each)):
         if draft.full:
             break
         service, slots = draft.get(objects.Service, service_id), scope.services[service_id]

@@ -20,9 +20,9 @@ def checked_plan(agenda: Agenda, now_unix_ms: int, new_id: Callable[[], str]) ->
         drawn.append(new_id())
         return drawn[-1]
 
-    store, sliced = agenda.store, agenda.in_round
+    store = agenda.store
     planned = _plan_of(agenda, now_unix_ms, draw)
-    if sliced or agenda.in_round or planned.more:
+    if agenda.in_round or planned.more:
         return planned
     full = plan(store, now_unix_ms, itertools.chain(drawn, map("missed-{}".format, itertools.count())).__next__)
     ours, theirs = (

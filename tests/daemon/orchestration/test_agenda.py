@@ -249,6 +249,20 @@ def test_more_jobs_than_a_pass_may_change_hold_up_nothing(monkeypatch: pytest.Mo
     assert len(plan(model.store, model.now_unix_ms, model.new_id).builder) >= 2
 
 
+def test_a_restart_does_not_wait_for_a_long_round() -> None:
+    model = filled(3, 1, 1)
+    agenda = Agenda(model.store, slice_weight_max=20)
+    one_pass(model, agenda)
+    model.deploy(app_spec("many", **{f"s{number}": service_spec(0) for number in range(100)}))
+    one_pass(model, agenda)
+    restart(model)
+    for _ in range(6):
+        model.now_unix_ms += 1_000
+        one_pass(model, agenda)
+    assert agenda.in_round
+    assert [task.attempt for task in model.alive() if task.node_id] == [1]
+
+
 def filled(hosts: int, services: int, replicas: int) -> ClusterModel:
     model = ClusterModel(hosts)
     reserving = objects.Resources(memory_reserved_bytes=1 << 20)
