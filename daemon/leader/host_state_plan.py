@@ -8,6 +8,7 @@ a change of the store that hosts have no use for wakes up nobody.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import cast
@@ -24,7 +25,8 @@ from raft.schema import KINDS, Kind, kind_of_table, meta_of, without_secrets
 from raft.store import Change, ChangeBatch, Store
 from spec.http.service import INGRESS_LABEL
 
-OwnItem = tuple[str, HostItem | None, str]  # key, None where there is none any more, node id
+Source = objects.Task | objects.Volume  # the store's own object, of which an own item is made when it is sent
+OwnItem = tuple[str, Source | None, str]  # key, None where there is none any more, node id
 
 
 @dataclass(frozen=True)
@@ -37,34 +39,38 @@ class Deltas:
 
 
 class HostStates:
-    """Follows `store` by change batches."""
+    """Follows `store` by change batches. It keeps no messages of its own: each would take kilobytes."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self.revision = store.revision
-        self._common: dict[str, HostItem] = {}
-        self._own: dict[str, dict[str, HostItem]] = {}  # by node id
+        self._common: dict[str, bytes] = {}  # serialised
+        self._own: dict[str, dict[str, Source]] = {}  # by node id
         self._holder: dict[str, str] = {}  # key of an own item -> node id
         self._partial = partial_by_default(store)
-        self._common.update(_all_common(store))
+        self._common.update((key, _serialised(item)) for key, item in _all_common(store))
         for own in _all_own(store):
             self._set_own(*own)
 
     def common_items(self) -> Iterable[HostItem]:
-        return self._common.values()
+        return map(HostItem.FromString, self._common.values())
 
     def common_item(self, key: str) -> HostItem | None:
-        return self._common.get(key)
+        return HostItem.FromString(self._common[key]) if key in self._common else None
 
-    def own_items(self, node_id: str) -> Iterable[HostItem]:
-        return self._own.get(node_id, {}).values()
+    def own_items(self, node_id: str) -> list[HostItem]:
+        return [_own_item(key, source) for key, source in self._own.get(node_id, {}).items()]
 
-    def own_item(self, node_id: str, key: str) -> HostItem | None:
-        return self._own.get(node_id, {}).get(key)
+    def task_ids(self, node_id: str) -> list[str]:
+        """Of those that the host is told of."""
+        return [key.removeprefix("task/") for key in self._own.get(node_id, ()) if key.startswith("task/")]
+
+    def task(self, node_id: str, task_id: str) -> objects.Task | None:
+        return cast(objects.Task | None, self._own.get(node_id, {}).get(f"task/{task_id}"))
 
     def complete(self, node_id: str) -> HostState:
         """All that one host may have to know: with every endpoint."""
-        state = HostState(complete=True, revision=self.revision, put=self._common.values(), names_logs=True)
+        state = HostState(complete=True, revision=self.revision, put=self.common_items(), names_logs=True)
         state.put.extend(self.own_items(node_id))
         return state
 
@@ -81,7 +87,7 @@ class HostStates:
                 if put is None:
                     state.removed_keys.append(own[0])
                 else:
-                    state.put.append(put)
+                    state.put.append(_own_item(own[0], put))
         return deltas
 
     def _owned(self, batch: ChangeBatch) -> Iterable[OwnItem]:
@@ -159,21 +165,21 @@ class HostStates:
         return items
 
     def _set_common(self, deltas: Deltas, key: str, item: HostItem | None) -> None:
-        before = self._common.get(key)
-        if before == item:
+        before, after = self._common.get(key), _serialised(item) if item is not None else b""
+        if (before or b"") == after:
             return
         if before is not None:
-            deltas.before[key] = before
+            deltas.before[key] = HostItem.FromString(before)
         if item is None:
             del self._common[key]
             deltas.common.removed_keys.append(key)
         else:
-            self._common[key] = item
+            self._common[key] = after
             deltas.common.put.append(item)
 
-    def _set_own(self, key: str, item: HostItem | None, node_id: str) -> list[tuple[str, HostItem | None]]:
+    def _set_own(self, key: str, item: Source | None, node_id: str) -> list[tuple[str, Source | None]]:
         """Puts an own item where it belongs; (node id, item or None for removal) of each host concerned."""
-        concerned: list[tuple[str, HostItem | None]] = []
+        concerned: list[tuple[str, Source | None]] = []
         holder = self._holder.get(key, "")
         if holder and (item is None or holder != node_id):
             del self._holder[key]
@@ -184,39 +190,48 @@ class HostStates:
             before = own.get(key)
             own[key] = item
             self._holder[key] = node_id
-            if before is None or _differs_for_host(before, item):
+            if before is None or _differs_for_host(key, before, item):
                 concerned.append((node_id, item))
         return concerned
 
 
-def _differs_for_host(before: HostItem, after: HostItem) -> bool:
+def _serialised(item: HostItem) -> bytes:
+    return item.SerializeToString(deterministic=True)
+
+
+def _own_item(key: str, source: Source) -> HostItem:
+    if isinstance(source, objects.Volume):
+        return HostItem(key=key, volume=source)
+    return HostItem(key=key) if key.startswith("log/") else HostItem(key=key, task=_as_its_host_sees(source))
+
+
+def _differs_for_host(key: str, before: Source, after: Source) -> bool:
     """Whether a host must hear of a change. What it reported itself it knows: that comes back to it only in a
     complete state."""
-    if before == after:
+    if before is after or key.startswith("log/"):
         return False
-    if after.WhichOneof("item") != "task":
-        return True
-    known = objects.Task()
-    known.CopyFrom(before.task)
-    known.status.CopyFrom(after.task.status)
-    known.meta.CopyFrom(after.task.meta)
-    known.address = after.task.address
-    return known != after.task
+    if isinstance(before, objects.Volume) or isinstance(after, objects.Volume):
+        return before != after
+    known, now = objects.Task(), _as_its_host_sees(after)
+    known.CopyFrom(_as_its_host_sees(before))
+    known.status.CopyFrom(now.status)
+    known.meta.CopyFrom(now.meta)
+    known.address = now.address
+    return known != now
 
 
 def _all_common(store: Store) -> Iterator[tuple[str, HostItem]]:
-    items: list[HostItem | None] = [
-        _plain_item(kind, each) for kind in KINDS if kind.for_hosts for each in store.table(kind.message)
-    ]
-    items += _node_items(store)
-    items += [_tenant_item(tenant) for tenant in store.table(objects.Tenant)]
-    items += [_frontend_item(store, service) for service in store.table(objects.Service)]
-    items += [_alerts_item(service) for service in store.table(objects.Service)]
-    items += [_endpoint_item(store, task.meta.id) for task in store.table(objects.Task)]
-    items += [_sought_item(volume) for volume in store.table(objects.Volume)]
-    for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS):
-        items += _floating_items(lease.meta.id, lease).values()
-    for item in items:
+    leases = store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
+    for item in itertools.chain(
+        (_plain_item(kind, each) for kind in KINDS if kind.for_hosts for each in store.table(kind.message)),
+        _node_items(store),
+        map(_tenant_item, store.table(objects.Tenant)),
+        (_frontend_item(store, service) for service in store.table(objects.Service)),
+        map(_alerts_item, store.table(objects.Service)),
+        (_endpoint_item(store, task.meta.id) for task in store.table(objects.Task)),
+        map(_sought_item, store.table(objects.Volume)),
+        (item for lease in leases for item in _floating_items(lease.meta.id, lease).values()),
+    ):
         if item is not None:
             yield item.key, item
 
@@ -322,8 +337,7 @@ def _task_items(task_id: str, task: objects.Task | None) -> list[OwnItem]:
     key, log_key = f"task/{task_id}", f"log/{task_id}"
     if task is None or not task.node_id:
         return [(key, None, ""), (log_key, None, "")]
-    item = HostItem(key=key, task=_as_its_host_sees(task)) if not gone(task) else None
-    return [(key, item, task.node_id), (log_key, HostItem(key=log_key), task.node_id)]
+    return [(key, None if gone(task) else task, task.node_id), (log_key, task, task.node_id)]
 
 
 def _as_its_host_sees(task: objects.Task) -> objects.Task:
@@ -354,4 +368,4 @@ def _volume_items(volume: objects.Volume | None) -> list[OwnItem]:
     if volume is None:
         return []
     keys = {f"volume/{volume.meta.id}": volume.node_id, **{f"copy/{each.id}": each.node_id for each in volume.copies}}
-    return [(key, HostItem(key=key, volume=volume), node_id) for key, node_id in keys.items() if node_id]
+    return [(key, volume, node_id) for key, node_id in keys.items() if node_id]

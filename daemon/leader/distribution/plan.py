@@ -77,19 +77,13 @@ class Distribution:
             self._parts.set(part_of(item), item.key, item)
             if item.HasField("endpoint"):
                 self._count(item.endpoint, 1)
-        for service_id in self._networks:
-            self._scopes.offer(service_id, self._offered(service_id))
         for node in self._store.table(objects.Node):
             node_id = node.meta.id
-            self._tasks[node_id] = self._tasks_of(node_id)
-            for reason in (_NODE, *self._tasks[node_id]):
-                self._scopes.subscribe(node_id, reason, self._subscribed(node_id, reason))
+            self._resubscribe((node_id, reason) for reason in (_NODE, *self._states.task_ids(node_id)))
             if host_is_up(node):
                 self.confirmations.set_up(node_id)
-
-    def _tasks_of(self, node_id: str) -> dict[str, str]:
-        tasks = (item.task for item in self._states.own_items(node_id) if item.HasField("task"))
-        return {task.meta.id: task.service_id for task in tasks}
+        for service_id in self._networks:
+            self._scopes.set_offer(service_id, self._offered(service_id))
 
     def whole(self, node_id: str, digests: Mapping[str, int]) -> bytes:
         """A complete `HostState`, without the parts that the host has according to `digests`."""
@@ -238,7 +232,7 @@ class Distribution:
         return reasons
 
     def _reasons_touched(self, service_ids: set[str], common: Iterable[str]) -> set[tuple[str, str]]:
-        reasons = {(each, reason) for each in _ids(common, "node") for reason in (_NODE, *self._tasks_of(each))}
+        reasons = {(each, reason) for each in _ids(common, "node") for reason in (_NODE, *self._states.task_ids(each))}
         for node_id in {each for one in service_ids for each in self._scopes.hosts_on(channels.service_channel(one))}:
             reasons.update((node_id, each) for each, of in self._tasks.get(node_id, {}).items() if of in service_ids)
         return reasons
@@ -250,9 +244,9 @@ class Distribution:
             gained, lost = self._scopes.subscribe(node_id, reason, subscribed)
             self._rescope(sorted(gained), [node_id], gain=True)
             self._rescope(sorted(lost), [node_id], gain=False)
-            task = self._states.own_item(node_id, f"task/{reason}")
+            task = self._states.task(node_id, reason)
             if subscribed and task is not None:
-                self._tasks.setdefault(node_id, {})[reason] = task.task.service_id
+                self._tasks.setdefault(node_id, {})[reason] = task.service_id
             elif subscribed:
                 self._tasks.setdefault(node_id, {})
             elif reason == _NODE:
@@ -266,13 +260,15 @@ class Distribution:
             return frozenset()
         if reason == _NODE:
             return channels.of_node(node)
-        task = self._states.own_item(node_id, f"task/{reason}")
-        return self._channels.of_task(task.task, node.node) if task is not None else frozenset()
+        task = self._states.task(node_id, reason)
+        return self._channels.of_task(task, node.node) if task is not None else frozenset()
 
     def _rescope(self, service_ids: Collection[str], node_ids: Collection[str], *, gain: bool) -> None:
         """A host goes on counting for withdrawals until it has confirmed that it has dropped a service."""
+        if not service_ids or not node_ids:
+            return
         entries: Entries = {}
-        for part in map(endpoints_part, service_ids if node_ids else ()):
+        for part in map(endpoints_part, service_ids):
             if gain:
                 entries |= self._parts.entries(part)
                 entries |= self._parts.stamp(part)

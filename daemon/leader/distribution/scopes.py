@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
+from functools import lru_cache
 
 Channel = tuple[str, str]  # kind, and an id where the kind has several
 
@@ -31,14 +32,17 @@ class Scopes:
     def services_of(self, node_id: str) -> set[str]:
         return _members(self._services, self._subscribed.get(node_id, ()))
 
+    def set_offer(self, service_id: str, channels: frozenset[Channel]) -> None:
+        before = self._offered.pop(service_id, frozenset())
+        _move(self._services, service_id, channels - before, before - channels)
+        if channels:
+            self._offered[service_id] = channels
+
     def offer(self, service_id: str, channels: frozenset[Channel]) -> tuple[set[str], set[str]]:
-        """The hosts that gain the service, and those that lose it."""
+        """As `set_offer`. The hosts that gain the service, and those that lose it."""
         before = self.channels_of(service_id)
         added, removed = channels - before, before - channels
-        _move(self._services, service_id, added, removed)
-        self._offered[service_id] = channels
-        if not channels:
-            del self._offered[service_id]
+        self.set_offer(service_id, channels)
         gained = {each for each in _members(self._hosts, added) if not _meet(before, self._subscribed[each])}
         lost = {each for each in _members(self._hosts, removed) if not _meet(channels, self._subscribed[each])}
         return gained, lost
@@ -47,7 +51,7 @@ class Scopes:
         """All that a host needs for one reason, such as a task. The services that it gains, and those that it loses."""
         before = self._reasons.pop((node_id, reason), frozenset())
         if channels:
-            self._reasons[node_id, reason] = channels
+            self._reasons[node_id, reason] = _shared(channels)
         if before == channels:
             return set(), set()
         counts = self._subscribed.setdefault(node_id, Counter())
@@ -63,6 +67,12 @@ class Scopes:
         if not counts:
             del self._subscribed[node_id]
         return gained, lost
+
+
+@lru_cache(maxsize=4096)
+def _shared(channels: frozenset[Channel]) -> frozenset[Channel]:
+    """The tasks of a service have equal ones."""
+    return channels
 
 
 def _meet(offered: Iterable[Channel], subscribed: Mapping[Channel, int]) -> bool:
