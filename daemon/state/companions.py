@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from daemon.state.draft import Draft
-from daemon.state.services import slots_of
+from daemon.state.services import hosts_of_slots, slots_of
 from daemon.state.tasks import age_key, alive, assigned, ended, serving, wanted
 from proto import objects_pb2 as objects
 
@@ -43,11 +43,11 @@ def to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node])
     owner = owner_service(draft, task)
     if owner is None or owner.removing:
         return f"there is no service {name}, whose {shared} it shares"
-    tasks = draft.tasks_of(owner.meta.id)
-    found = newest_running(each for each in tasks if each.slot == task.slot and each.node_id in nodes)
+    tasks = draft.tasks_of(owner.meta.id, (task.slot,))
+    found = newest_running(each for each in tasks if each.node_id in nodes)
     if found is not None:
         return found
-    if task.slot not in slots_of(owner, nodes, tasks):
+    if task.slot not in slots_of(owner, hosts_of_slots(draft.store, (task.slot,), nodes), tasks):
         return f"there is no {name}.{task.slot}, whose {shared} it shares"
     return f"{name}.{task.slot}, whose {shared} it shares, does not run yet"
 
@@ -87,6 +87,6 @@ def sharers_of(draft: Draft, task: objects.Task) -> Iterator[tuple[objects.Servi
     if owner is None or not assigned(task):
         return
     for service in sharing_services(draft, owner):
-        for other in draft.tasks_of(service.meta.id):
+        for other in draft.tasks_of(service.meta.id, (task.slot,)):
             if other.shares_with == task.meta.id and alive(other):
                 yield service, other

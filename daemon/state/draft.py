@@ -6,7 +6,7 @@ decided; each object ends up in the transaction at most once, and only if it rea
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from itertools import chain
 from typing import Any, TypeVar
@@ -39,8 +39,7 @@ class Draft:
         self.leases = LeasePool(store)
         self.wake_at_unix_ms: int | None = None
         self._changed: dict[tuple[str, str], Message | None] = {}
-        self._created_tasks: dict[str, list[str]] = {}
-        self._stored_tasks: dict[str, list[tuple[tuple[str, str], int, objects.Task]]] = {}  # key, slot; by service
+        self._tasks: dict[str, dict[int, list[tuple[tuple[str, str], objects.Task]]]] = {}  # by service and slot
         self._unweighed: list[tuple[str, str]] = []
         self._bytes = 0
         self._newest_unix_ms: dict[str, int] = {}
@@ -117,7 +116,7 @@ class Draft:
         self._changed[key] = fresh
         self._unweighed.append(key)
         if isinstance(fresh, objects.Task):
-            self._created_tasks.setdefault(fresh.service_id, []).append(fresh.meta.id)
+            self._slots_of(fresh.service_id).setdefault(fresh.slot, []).append((key, fresh))
         return fresh
 
     def update(self, changed: Message) -> None:
@@ -141,28 +140,17 @@ class Draft:
         found: dict[str, Any] = {key[1]: each for key, each in self._changed.items() if key[0] == name}
         return found
 
-    def tasks_of(self, service_id: str, slots: Container[int] | None = None) -> list[objects.Task]:
+    def tasks_of(self, service_id: str, slots: Iterable[int] | None = None) -> list[objects.Task]:
         """All tasks of a service, or of these slots of it, as the plan leaves them so far, in no order."""
-        if service_id not in self._stored_tasks:
-            table = self.store.table(objects.Task)
-            keys = (("Task", identifier) for identifier in table.ids_by("service", service_id))
-            stored = table.by("service", service_id)
-            self._stored_tasks[service_id] = [(key, task.slot, task) for key, task in zip(keys, stored, strict=True)]
-        latest = self._changed.get
-        rows = self._stored_tasks[service_id]
-        found: list[Any] = [latest(key, task) for key, slot, task in rows if slots is None or slot in slots]
-        created: Iterator[Any] = (latest(("Task", each)) for each in self._created_tasks.get(service_id, ()))
-        found += (task for task in created if task is not None and (slots is None or task.slot in slots))
+        by_slot, latest = self._slots_of(service_id), self._changed.get
+        rows = by_slot.values() if slots is None else (by_slot.get(slot, ()) for slot in slots)
+        found: list[Any] = [latest(key, task) for row in rows for key, task in row]
         return [task for task in found if task is not None]
 
     def tasks(self) -> Iterator[objects.Task]:
         """All tasks of the cluster as the plan leaves them so far."""
-        yield from self._overlaid(self.store.table(objects.Task))
-        for service_id in self._created_tasks:
-            for identifier in self._created_tasks[service_id]:
-                task = self.get(objects.Task, identifier)
-                if task is not None:
-                    yield task
+        tasks = self.store.table(objects.Task).by_id() | self.changed(objects.Task)
+        return (task for task in tasks.values() if task is not None)
 
     def volumes(self) -> Iterator[objects.Volume]:
         """All volumes of the cluster as the plan leaves them so far."""
@@ -204,12 +192,10 @@ class Draft:
         self._bytes -= newest
         return self._bytes + newest
 
-    def _overlaid(self, stored: Any) -> Iterator[objects.Task]:
-        for task in stored:
-            key = ("Task", task.meta.id)
-            if key in self._changed:
-                laid_over: Any = self._changed[key]
-                if laid_over is not None:
-                    yield laid_over
-            else:
-                yield task
+    def _slots_of(self, service_id: str) -> dict[int, list[tuple[tuple[str, str], objects.Task]]]:
+        by_slot = self._tasks.get(service_id)
+        if by_slot is None:
+            by_slot, table = self._tasks.setdefault(service_id, {}), self.store.table(objects.Task)
+            for task_id, task in zip(table.ids_by("service", service_id), table.by("service", service_id), strict=True):
+                by_slot.setdefault(task.slot, []).append((("Task", task_id), task))
+        return by_slot

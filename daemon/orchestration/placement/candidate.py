@@ -81,7 +81,7 @@ def candidate_of(
         if node_id not in nodes:
             return "the target host has left the cluster"
     if not shares(task.spec):
-        return Candidate(task, image, volumes, node_id, home=home, barred=_barred(draft, volumes, nodes))
+        return Candidate(task, image, volumes, node_id, home=home, barred=_barred(draft, volumes, nodes, node_id))
     owner = to_join(draft, task, nodes)
     if isinstance(owner, str):
         return owner
@@ -92,7 +92,20 @@ def candidate_of(
                 f"volume {volume.meta.name} is on {where or 'a host that is gone'}, and {owner.meta.name}, whose "
                 f"{shared_words(task.spec)} it shares, on {here}"
             )
-    return Candidate(task, image, volumes, owner.node_id, owner.meta.id, barred=_barred(draft, volumes, nodes))
+    return Candidate(
+        task, image, volumes, owner.node_id, owner.meta.id, barred=_barred(draft, volumes, nodes, owner.node_id)
+    )
+
+
+def ignores_slots(spec: objects.ServiceSpec) -> bool:
+    """Whether `candidate_of` gives the same for all its tasks that begin their slots afresh."""
+    return not (named_volumes(spec) or spec.HasField("stateful") or follows_hosts(spec) or shares(spec))
+
+
+def begins_afresh(draft: Draft, task: objects.Task) -> bool:
+    """Nothing of an earlier task of its slot is left on a host, and it takes over from none."""
+    in_slot = draft.tasks_of(task.service_id, (task.slot,))
+    return not task.inherits and not task.HasField("move") and all(map(gone, in_slot))
 
 
 def unplaced(volumes: Iterable[objects.Volume]) -> list[objects.Volume]:
@@ -100,10 +113,11 @@ def unplaced(volumes: Iterable[objects.Volume]) -> list[objects.Volume]:
     return [volume for volume in volumes if not volume.node_id and needs_claim(volume)]
 
 
-def _barred(draft: Draft, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> Barred:
+def _barred(draft: Draft, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node], only: str) -> Barred:
+    """`only`: the one host that the task may be on, if there is one."""
     if not (new := unplaced(volumes)):
         return ()
-    return tuple((node_id, why) for node_id, node in nodes.items() if (why := draft.pools.refusal(node, new)))
+    return tuple((each, why) for each in ([only] if only else nodes) if (why := draft.pools.refusal(nodes[each], new)))
 
 
 def assign(
@@ -160,9 +174,8 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
     volumes, stateful = set(named_volumes(task.spec)), task.spec.HasField("stateful")
     if not volumes and not stateful:
         return ""
-    tasks = draft.tasks_of(task.service_id)
-    for other in tasks:
-        if other.slot != task.slot or not assigned(other) or gone(other) or other.fenced:
+    for other in draft.tasks_of(task.service_id, (task.slot,)):
+        if not assigned(other) or gone(other) or other.fenced:
             continue
         shared = sorted(volumes.intersection(named_volumes(other.spec)))
         node = nodes.get(other.node_id)
@@ -181,16 +194,16 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
             )
         if stateful:
             return f"waits until the previous task of {task.meta.name} has ended on {node.meta.name}"
-    return _waits_for_lower_slots(draft, task, tasks) if is_ordered(task.spec) else ""
+    return _waits_for_lower_slots(draft, task) if is_ordered(task.spec) else ""
 
 
-def _waits_for_lower_slots(draft: Draft, task: objects.Task, tasks: Sequence[objects.Task]) -> str:
-    ready = {other.slot for other in tasks if serving(other)}
-    missing = next((slot for slot in range(1, task.slot) if slot not in ready), None)
+def _waits_for_lower_slots(draft: Draft, task: objects.Task) -> str:
+    lower = range(1, task.slot)
+    missing = next((slot for slot in lower if not any(map(serving, draft.tasks_of(task.service_id, (slot,))))), None)
     if missing is None:
         return ""
     words = f"waits until {task.service}.{missing} is ready: its tasks start one after the other"
-    if not any(other.slot == task.slot and assigned(other) for other in tasks):
+    if not any(map(assigned, draft.tasks_of(task.service_id, (task.slot,)))):
         return words
     service = draft.get(objects.Service, task.service_id)
     if service is not None and service.spec.stateful.unordered_restarts:

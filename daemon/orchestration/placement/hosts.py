@@ -7,7 +7,9 @@ this file, so it is imported where a plan is made: hosts that do not lead never 
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from itertools import chain
 from typing import Any, TypeVar
 
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # read as NumPy is loaded: it would start threads for nothing
@@ -48,7 +50,7 @@ class Hosts:
         self.devices = DeviceStock(table.once("devices", self._offers))
         self._cpu_divisor = np.maximum(self.cpu_millis, 1)
         self._memory_divisor = np.maximum(self.memory_bytes, 1)
-        self._ports: dict[tuple[str, int], dict[int, list[HostPort]]] = {}
+        self._ports: dict[tuple[str, int], dict[HostPort, Counter[int]]] = {}  # with how often each row has it
 
     def zeros(self) -> Numbers:
         return np.zeros(self.count, dtype=np.int64)
@@ -67,13 +69,16 @@ class Hosts:
 
     def add_ports(self, host: int, ports: Iterable[HostPort]) -> None:
         for port in ports:
-            self._ports.setdefault(port[:2], {}).setdefault(host, []).append(port)
+            self._ports.setdefault(port[:2], {}).setdefault(port, Counter())[host] += 1
 
     def remove(self, host: int, cpu_millis: int, memory_bytes: int, ports: Iterable[HostPort]) -> None:
         """The reverse of `add`."""
         self.take(host, -cpu_millis, -memory_bytes, -1, -1)
         for port in ports:
-            self._ports[port[:2]][host].remove(port)
+            rows = self._ports[port[:2]][port]
+            rows[host] -= 1
+            if not rows[host]:
+                del rows[host]
 
     def has_port(self, host: int, port: HostPort) -> bool:
         """Whether a task on that row publishes it, or one that clashes."""
@@ -81,11 +86,11 @@ class Hosts:
 
     def count_port(self, host: int, port: HostPort) -> int:
         """Ports of tasks on that row that are it, or clash with it."""
-        return sum(clash(port, taken) for taken in self._ports.get(port[:2], {}).get(host, ()))
+        return sum(rows[host] for rows in self._clashing(port))
 
     def hosts_with(self, port: HostPort) -> list[int]:
         """Rows where it is taken."""
-        return [host for host in self._ports.get(port[:2], ()) if self.has_port(host, port)]
+        return list(chain.from_iterable(self._clashing(port)))
 
     def load(self, hosts: Numbers, cpu_millis: int, memory_bytes: int) -> Numbers:
         """Of those rows, with another task that reserves so much: the reserved part of the scarcer of CPU and memory,
@@ -158,6 +163,9 @@ class Hosts:
         cpu = self.cpu_millis.item(host) - self.cpu_free_millis.item(host) + cpu_millis
         memory = self.memory_bytes.item(host) - self.memory_free_bytes.item(host) + memory_bytes
         return cpu / self._cpu_divisor.item(host), memory / self._memory_divisor.item(host)
+
+    def _clashing(self, port: HostPort) -> list[Counter[int]]:
+        return [rows for taken, rows in self._ports.get(port[:2], {}).items() if clash(port, taken)]
 
     def _offers(self) -> dict[int, Offer]:
         return {row: offer for row, offer in enumerate(self._table.values("devices", offer_of)) if offer[0]}

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 from daemon.errors import Refused
-from daemon.orchestration.placement.candidate import assign, candidate_of, unplaced
+from daemon.orchestration.placement.candidate import assign, begins_afresh, candidate_of, ignores_slots, unplaced
 from daemon.orchestration.placement.census import Census
 from daemon.orchestration.placement.preemption import Preemption, Room, Spare
 from daemon.orchestration.placement.priority import Precedences, Unit
@@ -107,6 +107,8 @@ class Turns:
         self.units = self.precedences.units(waiting)
         self._quotas = self.census.quotas(waiting)
         self._held: dict[str, tuple[str | None, frozenset[int]]] = {}  # by service: why, and versions that have begun
+        # By version of a service: when a task was refused, and why. So are its others, until something is placed.
+        self._refused: dict[tuple[str, int, str], tuple[tuple[int, int, int], str, Hindrances]] = {}
         self._ahead = 0  # units that `take_ahead` has counted
         self._nowhere: set[tuple[object, ...]] = set()  # what no room can be made for in this plan
 
@@ -137,7 +139,11 @@ class Turns:
 
     def attempt(self, unit: Unit) -> Attempt:
         """Counts what it places or promises; nothing where it does not fit as a whole."""
-        before = self._mark()
+        before, first = self._mark(), unit.tasks[0]
+        key = (first.service_id, first.generation, first.image_digest)
+        plain = not unit.precedence.group and begins_afresh(self._draft, first)
+        if plain and (known := self._refused.get(key)) is not None and known[0] == before:
+            return Attempt(reasons={first.meta.id: known[1]}, hindrances=known[2])
         may_preempt = self._preemption.victim_count < VICTIMS_PER_PASS_MAX
         found = Attempt()
         failed, reason = unit.tasks[0], _too_large(unit)
@@ -146,6 +152,8 @@ class Turns:
                 failed, reason = task, self._step(task, found, len(unit.tasks) == 1, may_preempt)
                 if reason:
                     break
+            if reason and plain and ignores_slots(first.spec):
+                self._refused[key] = (before, reason, found.hindrances)
         if not reason and not found.rooms:
             failed, reason = self._lease(found)
         if reason:

@@ -7,7 +7,7 @@ stop all the same, the task is replaced at once: nobody stays in namespaces whos
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from daemon.state.budget import draft_refusal
 from daemon.state.companions import left, newest_running, owner_service, sharers_of
@@ -21,7 +21,7 @@ TOLD_MS_MAX = 1_000  # from the end of a task to the news of the one that it sha
 KILLED = 137  # as the kernel ends all of a process id namespace with its first process (pid_namespaces(7))
 
 
-def follow_owners(draft: Draft, service: objects.Service, slots: Container[int] | None) -> None:
+def follow_owners(draft: Draft, service: objects.Service, slots: Iterable[int] | None) -> None:
     """All that is due for one service, before the rest is planned for it."""
     joined = [task for task in draft.tasks_of(service.meta.id, slots) if task.shares_with]
     for task in sorted(joined, key=age_key):
@@ -61,10 +61,8 @@ def _is_kept(draft: Draft, task: objects.Task, newest: objects.Task, nodes: Mapp
     for service, sharer in sharers_of(draft, task):
         if not serving(sharer) or not goes_over(draft, sharer):
             continue
-        tasks = draft.tasks_of(service.meta.id)
-        others = [
-            each for each in tasks if each.slot == sharer.slot and wanted(each) and each.meta.id != sharer.meta.id
-        ]
+        tasks = draft.tasks_of(service.meta.id, (sharer.slot,))
+        others = [each for each in tasks if wanted(each) and each.meta.id != sharer.meta.id]
         if not others:
             return True  # it is made at once
         last = max(others, key=age_key)

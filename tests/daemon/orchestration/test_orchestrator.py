@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
 
+import pytest
 import trio
 import trio.testing
 
+from daemon.commands.quotas import plan_set_quota
+from daemon.commands.services import plan_remove_service
 from daemon.errors import Kind, Refused
 from daemon.leader.loops import Loop, Loops
 from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, PlanNow, relevant
 from daemon.orchestration.plan import Plan
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
 from raft.store import Store
+from raft.transaction import TransactionBuilder
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
 
 
@@ -23,6 +30,7 @@ class ModelWriter:
         self.refusals = 0
         self.crashes = 0
         self.passes = 0
+        self.meanwhile: list[Callable[[], object]] = []  # what happens between a plan and its commit
 
     @property
     def store(self) -> Store:
@@ -38,6 +46,8 @@ class ModelWriter:
             self.crashes -= 1
             raise RuntimeError("a planner is broken")
         builder, value = plan(self.store, self.model.now_unix_ms, self.model.new_id)
+        while self.meanwhile:
+            self.meanwhile.pop()()
         if len(builder):
             self.model.apply(builder)
         return value, self.store.revision
@@ -112,3 +122,74 @@ def test_it_does_nothing_while_nothing_changes() -> None:
         assert writer.passes - before <= 1
 
     run(lambda model, writer: None, scenario)
+
+
+async def runs_within_a_second(model: ClusterModel, service: str, count: int) -> None:
+    """Long before the pass that is made in any case."""
+    with trio.fail_after(1):
+        while len(model.serving(service)) != count:
+            model.host_step()
+            await trio.sleep(0.1)
+
+
+@pytest.mark.parametrize("kind", [objects.SERVICE_KIND_REPLICATED, objects.SERVICE_KIND_GLOBAL])
+def test_a_pending_task_gets_the_room_of_a_removed_service_at_once(kind: objects.ServiceKind.ValueType) -> None:
+    resources = objects.Resources(cpu_reserved_millis=3000)
+
+    async def scenario(model: ClusterModel, writer: ModelWriter) -> None:
+        roomy = control.SetQuotaRequest(tenant="default", quota=objects.Quota(tasks=100))
+        model.apply(plan_set_quota(model.store, roomy, model.new_id)[1])
+        await runs_within_a_second(model, "big", 2)
+        replicas = 0 if kind == objects.SERVICE_KIND_GLOBAL else 2
+        model.deploy(app_spec("other", late=service_spec(replicas, kind=kind, resources=resources)))
+        await trio.sleep(1)
+        assert len(model.alive("late")) == 2
+        assert not model.hosts("late")
+        model.apply(plan_remove_service(model.store, model.service("big")))
+        await runs_within_a_second(model, "late", 2)
+
+    run(lambda model, writer: model.deploy(app_spec(big=service_spec(2, resources=resources))), scenario)
+
+
+def test_a_host_that_joins_during_a_commit_is_not_missed() -> None:
+    def body(model: ClusterModel, writer: ModelWriter) -> None:
+        model.deploy(app_spec(web=service_spec(3, placement=objects.Placement(per_node_max=1))))
+        writer.meanwhile.append(lambda: model.add_node("host-3"))
+
+    run(body, lambda model, writer: runs_within_a_second(model, "web", 3))
+
+
+def test_a_placement_that_was_not_committed_takes_no_room() -> None:
+    def refuse() -> None:
+        raise Refused("no majority", Kind.UNAVAILABLE)
+
+    def body(model: ClusterModel, writer: ModelWriter) -> None:
+        model.deploy(app_spec(web=service_spec(2, resources=objects.Resources(cpu_reserved_millis=4000))))
+        writer.meanwhile += [refuse, refuse]
+
+    run(body, lambda model, writer: runs_within_a_second(model, "web", 2))
+
+
+def test_a_pending_task_is_placed_as_soon_as_it_is_allowed() -> None:
+    def allow(model: ClusterModel, *permissions: objects.Permission) -> None:
+        (cluster,) = map(deepcopy, model.store.table(objects.Cluster))
+        cluster.ClearField("permissions")
+        cluster.permissions.extend(permissions)
+        model.apply(TransactionBuilder().update(cluster))
+
+    privileged = objects.Permission(kind=objects.Permission.KIND_PRIVILEGED)
+
+    def body(model: ClusterModel, writer: ModelWriter) -> None:
+        for name in ("host-1", "host-2"):
+            model.change_node(name, description=objects.NodeDescription(permissions={}))
+        allow(model, privileged)
+        model.deploy(app_spec(web=service_spec(container={"privileged": True})))
+        allow(model)
+
+    async def scenario(model: ClusterModel, writer: ModelWriter) -> None:
+        await trio.sleep(1)
+        assert not model.hosts("web")
+        allow(model, privileged)
+        await runs_within_a_second(model, "web", 1)
+
+    run(body, scenario)
