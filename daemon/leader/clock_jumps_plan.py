@@ -43,7 +43,7 @@ def plan_correction(store: Store, now_unix_ms: int) -> TransactionBuilder:
     draft = Draft(store, now_unix_ms, str)
     for kind, paths in _TIMES.items():
         stored: Any
-        for stored in store.table(kind):
+        for stored in _ahead(store, now_unix_ms) if kind is objects.Task else store.table(kind):
             if draft.full:
                 return draft.builder()
             if any(getattr(part, name) > now_unix_ms + SKEW_MS_MAX for part, name in _fields(stored, paths)):
@@ -55,6 +55,11 @@ def plan_correction(store: Store, now_unix_ms: int) -> TransactionBuilder:
             if kind is objects.Service and _is_scheduled_too_far(stored, now_unix_ms):
                 draft.edit(stored).scheduled_to_unix_ms = 0
     return draft.builder()
+
+
+def _ahead(store: Store, now_unix_ms: int) -> list[objects.Task]:
+    """Every new leader asks, and `_fields` would take ten times as long."""
+    return [task for task in store.table(objects.Task) if task.meta.updated_unix_ms > now_unix_ms + SKEW_MS_MAX]
 
 
 def _fields(stored: Message, paths: Sequence[str]) -> Iterator[tuple[Any, str]]:
