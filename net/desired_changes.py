@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo
+from net import model
+from net.keyed import Follower, Pair, count
+from net.model import DesiredNetwork, Endpoint, Frontend, Host, LocalTask, NetworkInfo
 
 T = TypeVar("T")
 
@@ -62,40 +64,41 @@ class DesiredIndex:
         self.tasks: dict[str, LocalTask] = {}
         self.local_networks: dict[str, set[str]] = {}  # network id -> addresses of local tasks in it
         self._by_service: dict[str, dict[str, Endpoint]] = defaultdict(dict)
+        # Each has only the keys that occur.
+        self.addresses: Counter[str] = Counter()  # of endpoints
+        self.endpoint_hosts: Counter[str] = Counter()  # node ids
+        self.host_addresses: Counter[str] = Counter()  # on underlay and overlay, of `hosts`
+        self._members: Counter[str] = Counter()  # network id -> endpoints in it
+        self._hosts = Follower[Host](model.HOST_KEY)
+        self._frontends = Follower[Frontend](model.FRONTEND_KEY)
+        self._endpoints = Follower[Endpoint](model.ENDPOINT_KEY)
+        self._networks = Follower[NetworkInfo](model.NETWORK_KEY)
 
     def endpoints_of(self, service_id: str) -> Collection[Endpoint]:
         return self._by_service.get(service_id, {}).values()
 
     def reused(self, addresses: Collection[str], change: Change) -> set[str]:
         """Those of these addresses that have an endpoint, or that `change` gave to a task of this host."""
-        if not addresses:
-            return set()
-        return {each.address for each in self.endpoints.values()}.union(change.taken).intersection(addresses)
+        return set(filter(self.addresses.__contains__, addresses)) | set(change.taken).intersection(addresses)
 
     def has_members(self, networks: set[str]) -> bool:
         """Whether any task, here or elsewhere, is in one of these networks."""
-        return not networks.isdisjoint(self.local_networks) or any(
-            not networks.isdisjoint(each.networks) for each in self.endpoints.values()
-        )
+        return any(each in self.local_networks or each in self._members for each in networks)
 
     def advance(self, desired: DesiredNetwork) -> Change:
-        old = self.desired
+        old, hosts = self.desired, self._hosts.advance(desired.hosts)
         change = Change(
             settings=old is None or old.config != desired.config or old.local != desired.local,
-            hosts=old is None
-            or not _same(old.hosts, desired.hosts)
-            or old.floating_addresses != desired.floating_addresses,
+            hosts=old is None or bool(hosts) or old.floating_addresses != desired.floating_addresses,
+            services=_take(self.frontends, self._frontends.advance(desired.frontends), model.FRONTEND_KEY),
+            networks=_take(self.networks, self._networks.advance(desired.networks), model.NETWORK_KEY),
         )
-        if old is None or old.endpoints is not desired.endpoints:
-            self._advance_endpoints(old.endpoints if old is not None else (), desired.endpoints, change)
-        if old is None or old.frontends is not desired.frontends:
-            wanted = {each.service_id: each for each in desired.frontends}
-            change.services.update(_changed_keys(self.frontends, wanted))
-            self.frontends = wanted
-        if old is None or not _same(old.networks, desired.networks):
-            networks = {each.network_id: each for each in desired.networks}
-            change.networks.update(_changed_keys(self.networks, networks))
-            self.networks = networks
+        for pair in hosts:
+            for host, step in zip(pair, (-1, 1), strict=True):
+                count(self.host_addresses, (host.address, host.tunnel_address) if host else (), step)
+        endpoints = self._endpoints.advance(desired.endpoints)
+        _take(self.endpoints, endpoints, model.ENDPOINT_KEY)
+        self._take_endpoints(endpoints, change)
         if old is None or not _same(old.tasks, desired.tasks):
             known = self.tasks
             self._advance_tasks(desired.tasks)
@@ -108,23 +111,10 @@ class DesiredIndex:
         self.desired = desired
         return change
 
-    def _advance_endpoints(self, old: tuple[Endpoint, ...], new: tuple[Endpoint, ...], change: Change) -> None:
-        replaced = _replaced(old, new)
-        if replaced is not None:
-            self._take_endpoints([(before, after) for before, after in replaced if before != after], change)
-            self.endpoints.update((after.task_id, after) for _, after in replaced)
-            return
-        wanted = {each.task_id: each for each in new}
-        changed = _changed_keys(self.endpoints, wanted)
-        self._take_endpoints([(self.endpoints.get(each), wanted.get(each)) for each in changed], change)
-        self.endpoints = wanted
-
-    def _take_endpoints(self, pairs: Iterable[tuple[Endpoint | None, Endpoint | None]], change: Change) -> None:
-        """`pairs`: each endpoint that changed, before (None: came) and after (None: went)."""
+    def _take_endpoints(self, pairs: Iterable[Pair[Endpoint]], change: Change) -> None:
         for before, after in pairs:
             if before is not None:
-                change.services.add(before.service_id)
-                change.memberships.append((before.networks, before.address, -1))
+                self._count(before, -1, change)
                 self._by_service[before.service_id].pop(before.task_id, None)
                 if not self._by_service[before.service_id]:
                     del self._by_service[before.service_id]
@@ -133,9 +123,15 @@ class DesiredIndex:
                 elif before.ready and not after.ready:
                     change.withdrawn.append(before.address)
             if after is not None:
-                change.services.add(after.service_id)
-                change.memberships.append((after.networks, after.address, +1))
+                self._count(after, +1, change)
                 self._by_service[after.service_id][after.task_id] = after
+
+    def _count(self, endpoint: Endpoint, step: int, change: Change) -> None:
+        change.services.add(endpoint.service_id)
+        change.memberships.append((endpoint.networks, endpoint.address, step))
+        count(self.addresses, (endpoint.address,), step)
+        count(self.endpoint_hosts, (endpoint.node_id,), step)
+        count(self._members, endpoint.networks, step)
 
     def _advance_tasks(self, tasks: tuple[LocalTask, ...]) -> None:
         self.tasks = {each.task_id: each for each in tasks}
@@ -149,19 +145,13 @@ def _same(old: tuple[T, ...], new: tuple[T, ...]) -> bool:
     return old is new or old == new
 
 
-def _replaced(old: tuple[Endpoint, ...], new: tuple[Endpoint, ...]) -> list[tuple[Endpoint, Endpoint]] | None:
-    """What differs where `new` has the same endpoints at the same places, found by identity; None: it has others."""
-    if len(old) != len(new):
-        return None
-    pairs = [pair for pair in zip(old, new, strict=True) if pair[0] is not pair[1]]
-    return pairs if all(before.task_id == after.task_id for before, after in pairs) else None
-
-
-def _changed_keys(old: dict[str, T], new: dict[str, T]) -> set[str]:
-    """Keys that came, went or have another value; `==` is asked only where the object is another."""
-    get = old.get
-    changed = {key for key, value in new.items() if (before := get(key)) is not value and before != value}
-    came = sum(1 for key in changed if key not in old)
-    if len(old) + came != len(new):
-        changed.update(old.keys() - new.keys())
-    return changed
+def _take(known: dict[str, T], pairs: Iterable[Pair[T]], key: Callable[[T], str]) -> set[str]:
+    """Applies `pairs` to `known`, and returns their keys."""
+    keys = set()
+    for before, after in pairs:
+        if after is not None:
+            known[changed := key(after)] = after
+        elif before is not None:
+            del known[changed := key(before)]
+        keys.add(changed)
+    return keys

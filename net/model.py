@@ -3,13 +3,15 @@
 Addresses are IPv4 in dotted form, MACs in colon form, pools and blocks in CIDR form; IPv6 addresses are derived from
 those (`net/addresses.py`), only a host's own on the underlay may be one. The planners take an object that is the *same*
 object as last time as unchanged without looking into it, so who builds a `DesiredNetwork` should keep the parts that
-did not change.
+did not change, and give the large ones as `Keyed` collections (net/keyed.py), by the keys below.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Collection
 from dataclasses import dataclass, field
+from operator import attrgetter
 
 from net.policy import Policy
 
@@ -17,6 +19,8 @@ from net.policy import Policy
 MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT = 7450, 7451, 7452
 WEB_PAGE_PORT = 7454  # of voters, for the proxies; 7453 is in dns_ports.py
 PROBE_PORT = 7447  # UDP: probes of paths, and heartbeats
+HOST_KEY, FRONTEND_KEY = attrgetter("node_id"), attrgetter("service_id")
+ENDPOINT_KEY, NETWORK_KEY = attrgetter("task_id"), attrgetter("network_id")
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,10 +162,10 @@ class DesiredNetwork:
 
     config: NetworkConfig
     local: Host
-    hosts: tuple[Host, ...] = ()  # with or without the local one
-    frontends: tuple[Frontend, ...] = ()
-    endpoints: tuple[Endpoint, ...] = ()
-    networks: tuple[NetworkInfo, ...] = ()
+    hosts: Collection[Host] = ()  # with or without the local one
+    frontends: Collection[Frontend] = ()
+    endpoints: Collection[Endpoint] = ()
+    networks: Collection[NetworkInfo] = ()
     tasks: tuple[LocalTask, ...] = ()
     policies: tuple[Policy, ...] = ()
     mesh: Mesh | None = None  # None: the proxy of this host does not listen on the overlay

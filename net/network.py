@@ -98,8 +98,6 @@ class Network:
         self._applied = trio.Event()
         self._check_loop = CheckLoop(interface_prefix, self.check, self.counters, lambda: any(self.encryption()))
         self.wait_touched = self._check_loop.wait_touched
-        self._hosts_known: DesiredNetwork | None = None
-        self._host_addresses: set[str] = set()
         self._tunnel_address = ""
         self._without_ipv6 = ""  # why this host has no IPv6 although the cluster has, in words
         self._tunnel_changed = trio.Event()
@@ -304,12 +302,7 @@ class Network:
 
     def _addresses_of_hosts(self) -> Collection[str]:
         """Whose probes are answered: by underlay and by overlay."""
-        desired = self._index.desired
-        if desired is not self._hosts_known:
-            self._hosts_known = desired
-            hosts = desired.hosts if desired is not None else ()
-            self._host_addresses = {each for host in hosts for each in (host.address, host.tunnel_address)}
-        return self._host_addresses
+        return self._index.host_addresses
 
     async def remove(self) -> None:
         """Takes everything of ours away: for a host that leaves its cluster. Tasks must have ended."""

@@ -39,7 +39,7 @@ class NameIndex:
         self._domain = ""
         self._ipv6_prefix = ""
         self._pools: tuple[zones.Pool, ...] = ()
-        self._hosts: set[str] = {GATEWAY_ADDRESS}
+        self._own = {GATEWAY_ADDRESS}  # addresses of this host
         # (app, name) -> service id -> networks that the name holds in; None: all of the service's
         self._names: dict[tuple[str, str], dict[str, frozenset[str] | None]] = defaultdict(dict)
         self._apps: dict[str, set[str]] = defaultdict(set)  # app -> service ids
@@ -63,13 +63,10 @@ class NameIndex:
         self._domain = desired.config.dns_domain.strip(".").lower()
         self._ipv6_prefix, self._strict = desired.config.ipv6_prefix, desired.config.strict
         self._partial = desired.local.partial
-        if change.settings or change.hosts:
+        if change.settings:
             pools = (desired.config.host_pool, desired.config.vip_pool, desired.config.ipv6_prefix)
             self._pools = tuple(ipaddress.ip_network(pool) for pool in pools if pool)
-            hosts = (desired.local, *desired.hosts)
-            self._hosts = {GATEWAY_ADDRESS}
-            self._hosts.update(host.tunnel_address for host in hosts)
-            self._hosts.update(host.address for host in hosts)
+            self._own = {GATEWAY_ADDRESS, desired.local.address, desired.local.tunnel_address}
         if change.policies:
             self._isolated = frozenset(desired.isolated_tenants)
         if change.tasks:
@@ -82,7 +79,7 @@ class NameIndex:
 
     def asker(self, address: str) -> Asker | Outcome:
         """Who asks from an IPv4 address; UNKNOWN_ASKER or REFUSED where that cannot be said or is nobody of ours."""
-        if address in self._hosts or address.startswith("127."):
+        if self._is_host(address) or address.startswith("127."):
             return Asker(None, apart=self._isolated)
         endpoint, task = self._by_address.get(address), self._local.get(address)
         networks = (task.networks if task else ()) or (endpoint.networks if endpoint else ())
@@ -108,6 +105,9 @@ class NameIndex:
         own_app = (frontend.app.lower(),)
         return Asker(frozenset(networks), own_app, servers, closed, reach, tenant, links, unasked, isolated)
 
+    def _is_host(self, address: str) -> bool:
+        return address in self._own or address in self._index.host_addresses
+
     def _may_forward(self, server: str, isolated_tenant: str, reach: frozenset[str]) -> bool:
         """This host asks in the task's place, and hosts reach every task and know every name."""
         if not self._isolated:
@@ -123,7 +123,7 @@ class NameIndex:
         service_id = endpoint.service_id if endpoint else self._by_vip.get(ours, "")
         if service_id not in self._tenant_of:
             # In a partial view, an unknown address may be that of an isolated tenant's task.
-            return not (isolated_tenant or endpoint or ours in self._hosts or self._partial)
+            return not (isolated_tenant or endpoint or self._is_host(ours) or self._partial)
         tenant = self._tenant_of[service_id]
         return service_id in reach or isolated_tenant == (tenant if tenant in self._isolated else "")
 

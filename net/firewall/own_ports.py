@@ -8,11 +8,10 @@ neither a redirected address nor a flow that began before a host joined gets pas
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from functools import lru_cache
 
 from net.addresses import ipv6_of
 from net.firewall.balancing import packed, port_key_bytes
-from net.firewall.chains import FIXED_SETS, from_own_port, port_key, rule
+from net.firewall.chains import from_own_port, port_key, rule
 from net.firewall.tunnel_senders import tunnel_packet
 from net.firewall.vouching import BEFORE_FILTERS, OWN_PORTS
 from net.model import PROBE_PORT, DesiredNetwork, Host, NetworkConfig
@@ -23,21 +22,20 @@ from net.nftables.steps import Steps
 from net.overlay.wireguard_plan import inner_address
 
 _BEFORE_VOUCHING, _BEFORE_POLICIES, _AFTER_SOURCE_NAT = BEFORE_FILTERS - 10, -3, 110
-_HOSTS_CACHED_MAX = 4096
 _ACCEPT, _DROP, _REFUSE = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP), nft.verdict(nft.GOTO, "refuse")
 _REPLIES = rule("replies", nft.is_reply(), _ACCEPT)
 
 
 def advance_own_ports(desired: DesiredNetwork, daemon_ports: Sequence[int], steps: Steps) -> None:
-    """Fills the sets. `daemon_ports`: at which this fairwayd serves TCP; the cluster may not have heard of them yet."""
-    config, local = desired.config, desired.local
-    steps.fixed_set(OWN_PORTS, dict.fromkeys(_port_keys(config, (*daemon_ports, *local.daemon_ports))))
-    hosts = (local, *desired.hosts)
-    keys = [key for host in hosts for key in _host_keys(config, host)]
-    of_any_host = _port_keys(config, {port for host in hosts for port in host.daemon_ports})
-    keys += [packed(address) + port for address in desired.floating_addresses for port in of_any_host]
-    for name in ("cluster_ports", "cluster_ports_ipv6"):
-        steps.fixed_set(name, dict.fromkeys(key for key in keys if len(key) == FIXED_SETS[name].key_bytes))
+    """`daemon_ports`: at which this fairwayd serves TCP; the cluster may not have heard of them yet."""
+    ports = (*daemon_ports, *desired.local.daemon_ports)
+    steps.fixed_set(OWN_PORTS, dict.fromkeys(_port_keys(desired.config, ports)))
+
+
+def floating_port_keys(desired: DesiredNetwork, daemon_ports: Iterable[int]) -> list[bytes]:
+    """Of the sets `cluster_ports`. `daemon_ports`: those of all hosts, since any may hold a floating address."""
+    ports = _port_keys(desired.config, daemon_ports)
+    return [packed(address) + port for address in desired.floating_addresses for port in ports]
 
 
 def _port_keys(config: NetworkConfig, daemon_ports: Iterable[int]) -> list[bytes]:
@@ -47,8 +45,8 @@ def _port_keys(config: NetworkConfig, daemon_ports: Iterable[int]) -> list[bytes
     return udp + [port_key_bytes("tcp", port) for port in daemon_ports]
 
 
-@lru_cache(maxsize=_HOSTS_CACHED_MAX)
-def _host_keys(config: NetworkConfig, host: Host) -> tuple[bytes, ...]:
+def host_port_keys(config: NetworkConfig, host: Host) -> tuple[bytes, ...]:
+    """Of the sets `cluster_ports`."""
     addresses = [host.address, *host.other_addresses, host.tunnel_address]
     if config.ipv6_prefix:
         addresses.append(ipv6_of(config.ipv6_prefix, host.tunnel_address))

@@ -62,7 +62,8 @@ class PolicyElements:
             known = before.keys() | self._local.keys()
             touched.update(each for each in known if before.get(each) != self._local.get(each))
         if change.policies or change.networks or anew:
-            touched |= self._known(index)
+            # Networks matter only to the groups of local tasks.
+            touched.update(self._known(index) if change.policies or anew else self._local)
             self.changed |= change.policies or anew or index.has_members(change.networks)
         regrouped = [self._regroup(each, index) for each in touched]
         others = anew or (any(regrouped) and self._uses.keys() != self._numbers.keys())

@@ -1,14 +1,14 @@
 """From one desired network to the next: the whole nftables table, and what changes in it; pure.
 
-The plan keeps an index of what it was last given, so one changed endpoint among 10,000 costs a walk by
-identity and the elements of its service, not a rebuild.
+The plan keeps an index of what it was last given, so one changed endpoint among 50,000 costs the
+elements of its service, not a rebuild.
 """
 
 from __future__ import annotations
 
 import hashlib
 import struct
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 
 from net.addresses import GATEWAY_ADDRESS
@@ -18,18 +18,17 @@ from net.firewall import tunnel_senders
 from net.firewall import vouching as vouch_plan
 from net.firewall.balancing import Draw, ServiceElements, ServiceRules, packed, port_key_bytes, service_rules
 from net.firewall.chains import (
-    DNS_PEERS_MAX,
     FIXED_SETS,
     fixed_chains,
 )
 from net.firewall.host_ports import PUBLISHED_SETS, host_port_elements
+from net.firewall.host_sets import HostSets, dns_peers
 from net.firewall.mesh import advance_mesh
 from net.firewall.own_ports import advance_own_ports, own_port_chains
 from net.firewall.policy_sets import PolicyElements
 from net.firewall.service_chains import balance_chain, group_chains
-from net.host_marks import earlier_mark, host_mark
+from net.keyed import count
 from net.model import DesiredNetwork, Host
-from net.netlink.routes import pack_mac
 from net.nftables.families import NFPROTO_IPV4, NFPROTO_IPV6, Family, families
 from net.nftables.ruleset import Data, Ruleset, RulesetChange
 from net.nftables.steps import ADDRESSES, Steps
@@ -53,8 +52,11 @@ class RulesetPlan:
         self._place = ("", "")  # of this host: node and zone
         self._families: tuple[Family, ...] = ()
         self._gone: dict[bytes, None] = {}  # addresses that tasks had, the latest last
-        self._members: dict[str, dict[bytes, int]] = defaultdict(dict)  # network id -> address -> count
+        self._members: dict[str, Counter[bytes]] = defaultdict(Counter)  # network id -> addresses of its endpoints
+        self._local: dict[str, set[str]] = {}  # network id -> addresses of local tasks, of the networks with a set
         self._fixed: set[str] = set()  # ids of services that have been given addresses
+        self._hosts = HostSets()
+        self._peer_count = 0  # of name servers, as the chains have it
         self.policies = PolicyElements()
         self.listeners: frozenset[Listener] = frozenset()  # of the host itself
 
@@ -66,14 +68,17 @@ class RulesetPlan:
         self._advance_services(desired.local, index, change, steps, anew)
         self._advance_host_ports(steps)
         if change.hosts or change.settings:
-            _advance_hosts(desired, steps)
+            self._hosts.advance(desired, steps, anew=change.settings)
         self._advance_members(index, change, steps, anew)
         self._advance_fixed(index, change, steps)
         self._advance_gone(index, change, steps)
         self.policies.advance(desired, index, change, steps, self._families, anew)
         if change.hosts or change.settings:
-            peers = len(dns_peers(desired))
-            fixed = fixed_chains(desired.config, desired.local, self._tunnel, self._veths, peers)
+            peers = enumerate(packed(host.tunnel_address) for host in dns_peers(desired))
+            steps.fixed_set("dns_peers", {struct.pack("=I", number): address for number, address in peers})
+        if change.settings or self._peer_count != len(self.ruleset.elements["dns_peers"]):
+            self._peer_count = len(self.ruleset.elements["dns_peers"])
+            fixed = fixed_chains(desired.config, desired.local, self._tunnel, self._veths, self._peer_count)
             fixed[vouch_plan.CHAIN] = vouch_plan.vouch(both, self._tunnel, self._veths, self._wireguard)
             fixed |= own_port_chains(desired.config, both, self._tunnel, self._veths)
             advance_own_ports(desired, self._ports, steps)
@@ -162,9 +167,7 @@ class RulesetPlan:
     def _advance_gone(self, index: DesiredIndex, change: Change, steps: Steps) -> None:
         """Until another task has the address; the latest of them, since clients do not wait forever."""
         gone = dict(self._gone)
-        if change.gone:
-            present = {endpoint.address for endpoint in index.endpoints.values()}
-            gone.update((packed(address), None) for address in change.gone if address not in present)
+        gone.update((packed(address), None) for address in change.gone if address not in index.addresses)
         for _, address, step in change.memberships:
             if step > 0:
                 gone.pop(packed(address), None)
@@ -178,26 +181,35 @@ class RulesetPlan:
             steps.whole_set("gone", dict(gone), FIXED_SETS["gone"])
 
     def _advance_members(self, index: DesiredIndex, change: Change, steps: Steps, anew: bool) -> None:
-        touched: set[str] = set()
+        moved: set[tuple[str, str]] = set()  # (network id, address)
         for networks, address, step in change.memberships:
             for network_id in networks:
-                touched.add(network_id)
-                members = self._members[network_id]
-                key = packed(address)
-                members[key] = members.get(key, 0) + step
-                if members[key] <= 0:
-                    del members[key]
+                moved.add((network_id, address))
+                count(self._members[network_id], (packed(address),), step)
+                if not self._members[network_id]:
+                    del self._members[network_id]
         if change.tasks or change.networks or anew:
-            touched = self._advance_tasks(index, steps, touched)
-        for network_id in touched:
-            network = index.networks.get(network_id)
-            if network is None or network_id not in index.local_networks:
-                continue
-            wanted: dict[bytes, Data] = dict.fromkeys(self._members[network_id])
-            wanted.update(dict.fromkeys(packed(address) for address in index.local_networks[network_id]))
-            steps.whole_set(f"net_{network.ordinal}", wanted, ADDRESSES)
+            self._advance_tasks(index, steps)
+        before, self._local = (
+            self._local,
+            {key: of for key, of in index.local_networks.items() if key in index.networks},
+        )
+        whole = {each for each in self._local if anew or each in change.networks or each not in before}
+        for network_id, addresses in self._local.items():
+            if network_id in whole:
+                wanted: dict[bytes, Data] = dict.fromkeys([*self._members.get(network_id, ()), *map(packed, addresses)])
+                steps.whole_set(f"net_{index.networks[network_id].ordinal}", wanted, ADDRESSES)
+            elif addresses is not before[network_id]:
+                moved.update((network_id, address) for address in addresses ^ before[network_id])
+        for network_id, address in moved:
+            if network_id in self._local and network_id not in whole:
+                name, key = f"net_{index.networks[network_id].ordinal}", packed(address)
+                member = address in self._local[network_id] or key in self._members.get(network_id, ())
+                if member != (key in self.ruleset.elements[name]):
+                    element = {(name, key): None}
+                    steps.elements({} if member else element, element if member else {})
 
-    def _advance_tasks(self, index: DesiredIndex, steps: Steps, touched: set[str]) -> set[str]:
+    def _advance_tasks(self, index: DesiredIndex, steps: Steps) -> None:
         hairpins: dict[bytes, Data] = {}
         confined: dict[bytes, Data] = {}
         tasks: dict[bytes, Data] = {}
@@ -224,20 +236,6 @@ class RulesetPlan:
             steps.whole_set(set_name, wanted, FIXED_SETS[set_name])
         used = {f"net_{index.networks[each].ordinal}" for each in index.local_networks if each in index.networks}
         steps.keep_only(groups, used)
-        return touched | set(index.local_networks)
-
-
-def dns_peers(desired: DesiredNetwork) -> list[Host]:
-    """The hosts whose name servers stand in for this one's: the next ones in the ring of ordinals that know all
-    endpoints. Any other would answer only for names outside the cluster."""
-    others = sorted(
-        (host for host in desired.hosts if host.node_id != desired.local.node_id),
-        key=lambda host: host.ordinal,
-    )
-    others = [host for host in others if not host.partial] or others
-    after = [host for host in others if host.ordinal > desired.local.ordinal]
-    before = [host for host in others if host.ordinal <= desired.local.ordinal]
-    return (after + before)[:DNS_PEERS_MAX]
 
 
 def name_elements(tunnel_address: str) -> dict[bytes, Data]:
@@ -255,23 +253,3 @@ def group_name(ordinals: tuple[int, ...]) -> str:
     if len(name) > 60:
         name = "group_" + hashlib.sha256(name.encode()).hexdigest()[:32]
     return name
-
-
-def _advance_hosts(desired: DesiredNetwork, steps: Steps) -> None:
-    others = [host for host in desired.hosts if host.node_id != desired.local.node_id]
-    everyone = [desired.local, *others]
-    seen = {packed(address) for host in everyone for address in (host.address, *host.other_addresses)}
-    wanted: dict[str, dict[bytes, Data]] = {
-        "host_marks": {pack_mac(host.tunnel_mac): struct.pack("=I", host_mark(host.ordinal)) for host in others},
-        "earlier_marks": {
-            struct.pack("=I", earlier_mark(host.ordinal)): struct.pack("=I", host_mark(host.ordinal)) for host in others
-        },
-        "tunnels": {packed(host.tunnel_address): None for host in everyone},
-        "underlays": dict.fromkeys(address for address in seen if len(address) == 4),
-        "underlays_ipv6": dict.fromkeys(address for address in seen if len(address) == 16),
-        "dns_peers": {
-            struct.pack("=I", number): packed(host.tunnel_address) for number, host in enumerate(dns_peers(desired))
-        },
-    }
-    for name, elements in wanted.items():
-        steps.whole_set(name, elements, FIXED_SETS[name])

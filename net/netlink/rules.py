@@ -1,20 +1,21 @@
-"""Routing rules of ours: written by pyroute2's class, read by hand, since every check lists one per host."""
+"""Routing rules of ours: written and read by hand, since there is one for each host."""
 
 from __future__ import annotations
 
 import socket
+import struct
 from typing import NamedTuple
 
 from net.netlink.pyroute2 import encode, fibmsg, rtnl, rules
 from net.netlink.routes import PROTOCOL
-from net.netlink.socket import CREATE, EXCLUSIVE, Answer, Request, attribute_map
+from net.netlink.socket import CREATE, EXCLUSIVE, Answer, Request, attribute_map, u8, u32
 
 LOOKUP: int = rules.FR_ACT_TO_TBL
 GOTO: int = rules.FR_ACT_GOTO
 NOP: int = rules.FR_ACT_NOP
 
 _TABLE_COMPAT = 252  # what the header's byte says of a table that does not fit into it
-_HEADER_BYTES = 12
+_HEADER = struct.Struct("=B3xB2xB4x")  # fib_rule_hdr: family, table, action
 _WORDS: dict[int, str] = {socket.AF_INET: "routing", socket.AF_INET6: "IPv6 routing"}
 _NUMBERS = {name: number for number, name, _ in fibmsg.nla_map}
 
@@ -33,14 +34,15 @@ class Rule(NamedTuple):
 
 
 def _body(item: Rule) -> bytes:
-    pairs = [("FRA_PRIORITY", item.preference), ("FRA_PROTOCOL", PROTOCOL)]
+    pairs = [("FRA_PRIORITY", item.preference)]
     if item.mask:
         pairs += [("FRA_FWMARK", item.mark), ("FRA_FWMASK", item.mask)]
     if item.table:
         pairs.append(("FRA_TABLE", item.table))
     if item.target:
         pairs.append(("FRA_GOTO", item.target))
-    return encode(fibmsg, pairs, family=item.family, table=min(item.table, _TABLE_COMPAT), action=item.action)
+    header = _HEADER.pack(item.family, min(item.table, _TABLE_COMPAT), item.action)
+    return header + u8(_NUMBERS["FRA_PROTOCOL"], PROTOCOL) + b"".join(u32(_NUMBERS[name], each) for name, each in pairs)
 
 
 def new_rule(item: Rule) -> Request:
@@ -60,7 +62,7 @@ def list_rules(family: socket.AddressFamily) -> Request:
 def read_rule(answer: Answer) -> Rule | None:
     """None for a rule that is not ours."""
     family, table, action = answer.body[0], answer.body[4], answer.body[7]
-    found = attribute_map(answer.body, _HEADER_BYTES)
+    found = attribute_map(answer.body, _HEADER.size)
     if family not in (socket.AF_INET, socket.AF_INET6) or found.get(_NUMBERS["FRA_PROTOCOL"]) != bytes([PROTOCOL]):
         return None
 

@@ -12,13 +12,14 @@ from net import ipv6_support
 from net.differences import ADDRESS, DEVICE, FORWARDING_ENTRY, NEIGHBOUR, ROUTE, RULE, Difference, of_kind
 from net.errors import KernelRefused, NetworkError
 from net.ipv6_support import without_ipv6
-from net.model import DesiredNetwork
+from net.keyed import Follower
+from net.model import HOST_KEY, DesiredNetwork, Host
 from net.netlink import addresses, links, routes, rules, tunnels
 from net.netlink.pyroute2 import rtnl
 from net.netlink.routes import TABLE_MAIN, Route
 from net.netlink.socket import PROTOCOL_ROUTE, Netlink, Request
 from net.netlink.tunnels import Link
-from net.overlay.plan import Overlay, mtu_bytes, overlay_of, replacing, tunnel_differences
+from net.overlay.plan import Overlay, last_group, mtu_bytes, overlay_of, overlay_of_hosts, replacing, tunnel_differences
 from net.overlay.wireguard_plan import overhead_bytes, tunnel_source
 
 log = logging.getLogger(__name__)
@@ -49,6 +50,8 @@ class OverlayDevice:
         self._device = 0
         self._missing_address = ""  # the underlay address, while no interface has it
         self._applied: Overlay | None = None
+        self._basis: object = None  # all that `_applied` was planned from, but the hosts
+        self._hosts = Follower[Host](HOST_KEY)
 
     def close(self) -> None:
         self._netlink.close()
@@ -59,15 +62,23 @@ class OverlayDevice:
         found: list[str] = []
         if compare or self._applied is None:
             found += self._apply_device(desired)
-        wanted = overlay_of(self._possible(desired), self._device, self.wireguard, self.path_mtus)
-        present = self._observe() if compare or self._applied is None else self._applied
-        requests, words = _steps(wanted, present)
+        desired = self._possible(desired)
+        basis = (desired.config, desired.local, last_group(desired), self._device, self.wireguard, dict(self.path_mtus))
+        hosts = self._hosts.advance(desired.hosts)
         # Until it is done, nothing is known of the kernel.
-        self._applied = None
+        applied, self._applied = None if compare else self._applied, None
+        if applied is not None and basis == self._basis:
+            went, came = [host for host, _ in hosts if host], [host for _, host in hosts if host]
+            present, wanted = (overlay_of_hosts(desired, each, self._device, self.path_mtus) for each in (went, came))
+            applied.exchange(present, wanted)
+        else:
+            present = applied or self._observe()
+            applied = wanted = overlay_of(desired, self._device, self.wireguard, self.path_mtus)
+        requests, words = _steps(wanted, present)
         refused = [error for _, error in self._netlink.ask_all(requests) if not _harmless(error)]
         if refused:
             raise refused[0]
-        self._applied = wanted
+        self._applied, self._basis = applied, basis
         return found + words
 
     def differences(self, desired: DesiredNetwork) -> list[str]:

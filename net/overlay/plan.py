@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from operator import attrgetter
 from types import MappingProxyType
 from typing import NamedTuple, Protocol, TypeVar
 
@@ -31,6 +32,10 @@ TUNNEL_OVERHEAD_BYTES, TUNNEL_OVERHEAD_IPV6_BYTES = 50, 70
 IPV6_MTU_BYTES_MIN = 1280  # RFC 8200, section 5; smaller ones of routes the kernel does not take seriously
 RETURN_TABLE_FIRST = 0x46570000  # "FW": the table of host N is this plus N
 PREFERENCE_SKIP, PREFERENCE_RETURN, PREFERENCE_END = 9000, 9001, 9002
+# A marked packet passes the rules one by one, so all but the first hosts are in groups that it jumps to. These come
+# after the rules of the main and default tables: no jump takes an unmarked packet past the rules of another program.
+GROUP_HOSTS, PREFERENCE_GROUPS = 128, 40_000
+_PREFERENCE_UNKNOWN_HOST = PREFERENCE_GROUPS + 65_536 // GROUP_HOSTS
 
 
 @dataclass
@@ -42,6 +47,11 @@ class Overlay:
     neighbours: set[Neighbour] = field(default_factory=set)
     forwardings: set[Forwarding] = field(default_factory=set)
     rules: set[Rule] = field(default_factory=set)
+
+    def exchange(self, old: Overlay, new: Overlay) -> None:
+        for name, items in vars(self).items():
+            items -= getattr(old, name)
+            items |= getattr(new, name)
 
 
 _NO_PATH_MTUS: Mapping[str, int] = MappingProxyType({})
@@ -78,16 +88,39 @@ def overlay_of(
     """What the VXLAN device number `device` needs; `wireguard`: the device below it, where hosts encrypt.
 
     `path_mtus`: by node id, of hosts that no packet of the device's full size reaches."""
-    overlay = Overlay(addresses={Address(GATEWAY_ADDRESS, SCOPE_LINK, device)})
-    others = [host for host in desired.hosts if host.node_id != desired.local.node_id]
+    overlay = overlay_of_hosts(desired, desired.hosts, device, path_mtus)
+    overlay.addresses.add(Address(GATEWAY_ADDRESS, SCOPE_LINK, device))
     for family in _families(desired.config.ipv6_prefix):
         _add_local(overlay, desired, family, device)
+        overlay.rules.update(_group_rules(last_group(desired), family))
+    overlay.routes |= routes_of(desired, wireguard)
+    return overlay
+
+
+def overlay_of_hosts(
+    desired: DesiredNetwork, hosts: Iterable[Host], device: int, path_mtus: Mapping[str, int]
+) -> Overlay:
+    """The part of `overlay_of` that is there for these hosts alone."""
+    overlay = Overlay()
+    others = [host for host in hosts if host.node_id != desired.local.node_id]
+    for family in _families(desired.config.ipv6_prefix):
         source = family.address(desired.local.tunnel_address)
         for host in others:
             _add_host(overlay, host, source, family, device, path_mtus.get(host.node_id, 0))
     overlay.forwardings = {Forwarding(device, host.tunnel_mac, remote_address(desired, host)) for host in others}
-    overlay.routes |= routes_of(desired, wireguard)
     return overlay
+
+
+def last_group(desired: DesiredNetwork) -> int:
+    return max(map(attrgetter("ordinal"), desired.hosts), default=0) // GROUP_HOSTS
+
+
+def _group_rules(last: int, family: _Family) -> Iterator[Rule]:
+    for group in range(1, last + 1):
+        mark, mask = host_mark(group * GROUP_HOSTS), MARK_MASK & -GROUP_HOSTS
+        yield Rule(PREFERENCE_RETURN, mark, mask, GOTO, 0, PREFERENCE_GROUPS + group, family.number)
+    if last:
+        yield Rule(_PREFERENCE_UNKNOWN_HOST, host_mark(0), TAG_MASK, LOOKUP, TABLE_MAIN, 0, family.number)
 
 
 def _add_local(overlay: Overlay, desired: DesiredNetwork, family: _Family, device: int) -> None:
@@ -112,8 +145,9 @@ def _add_host(overlay: Overlay, host: Host, source: str, family: _Family, device
     overlay.routes.add(Route(TABLE_MAIN, family.block(host.block), ROUTE_UNICAST, tunnel, device, source, mtu))
     overlay.routes.add(Route(table, family.everywhere, ROUTE_UNICAST, tunnel, device, "", mtu))
     overlay.neighbours.add(Neighbour(device, tunnel, host.tunnel_mac))
-    mark = host_mark(host.ordinal)
-    overlay.rules.add(Rule(PREFERENCE_RETURN, mark, MARK_MASK, LOOKUP, table, 0, family.number))
+    group = host.ordinal // GROUP_HOSTS
+    preference = PREFERENCE_GROUPS + group if group else PREFERENCE_RETURN
+    overlay.rules.add(Rule(preference, host_mark(host.ordinal), MARK_MASK, LOOKUP, table, 0, family.number))
 
 
 def mtu_bytes(configured: int, underlay: int, address: str) -> int:

@@ -11,8 +11,10 @@ from hypothesis import strategies as st
 
 from net import addresses
 from net.desired_changes import DesiredIndex
-from net.firewall.rules import RulesetPlan, dns_peers, group_name
-from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo, Port
+from net.firewall.host_sets import dns_peers
+from net.firewall.rules import RulesetPlan, group_name
+from net.keyed import Keyed
+from net.model import ENDPOINT_KEY, DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo, Port
 from net.netlink.routes import Neighbour, pack_address
 from net.nftables.ruleset import TYPE_MARK, Data, ObservedRuleset, Ruleset, RulesetChange, SetShape, repair
 from net.overlay.plan import mtu_bytes, overlay_of, replacing
@@ -32,15 +34,18 @@ def desired_states() -> st.SearchStrategy[DesiredNetwork]:
         readiness,
         readiness,
     )
+    changed = [replace(each, other_addresses=("172.17.0.1", "fd00::1"), daemon_ports=(7000,)) for each in HOSTS]
+    hosts = st.lists(st.sampled_from([*HOSTS, *changed]), unique_by=lambda each: each.node_id).map(tuple)
     return st.builds(
         DesiredNetwork,
         st.just(CONFIG),
         st.just(HOSTS[0]),
-        st.lists(st.sampled_from(HOSTS), unique=True).map(tuple),
+        hosts,
         st.lists(st.sampled_from(FRONTENDS), unique=True).map(tuple),
         endpoints,
         st.lists(st.sampled_from(NETWORKS), unique=True).map(tuple),
         st.lists(st.sampled_from(TASKS), unique=True).map(tuple),
+        floating_addresses=st.sampled_from([(), ("198.51.100.99",), ("172.17.0.1",)]),
     )
 
 
@@ -160,14 +165,15 @@ def test_one_change_among_ten_thousand_endpoints_is_small_and_cheap() -> None:
         for b in range(10)
     )
     plan, index = RulesetPlan("fwx0", "fwt*"), DesiredIndex()
-    desired = DesiredNetwork(CONFIG, HOSTS[0], HOSTS, frontends, endpoints, networks, TASKS)
+    keyed = Keyed[Endpoint](ENDPOINT_KEY).updated(endpoints)
+    desired = DesiredNetwork(CONFIG, HOSTS[0], HOSTS, frontends, keyed, networks, TASKS)
     advance(plan, index, desired)
     for number in range(5):
         place = 5000 + number
-        changed = (*endpoints[:place], replace(endpoints[place], ready=False), *endpoints[place + 1 :])
+        changed = keyed.updated([replace(endpoints[place], ready=False)])
         with counted() as work:
             change = advance(plan, index, replace(desired, endpoints=changed))
-        assert work.lines < 20_000  # about 11,000
+        assert work.lines < 3_000
         assert sum(len(each) for each in change.new_elements.values()) <= 44  # 11 endpoints of both families, twice
 
 

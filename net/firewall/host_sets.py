@@ -1,0 +1,84 @@
+"""The sets of the table that have elements for every host of the cluster; pure."""
+
+from __future__ import annotations
+
+import heapq
+import struct
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from net.firewall.balancing import packed
+from net.firewall.chains import DNS_PEERS_MAX
+from net.firewall.own_ports import floating_port_keys, host_port_keys
+from net.host_marks import earlier_mark, host_mark
+from net.keyed import Follower, count
+from net.model import HOST_KEY, DesiredNetwork, Host
+from net.netlink.routes import pack_mac
+from net.nftables.ruleset import Data
+from net.nftables.steps import Steps
+
+_Element = tuple[tuple[str, bytes], Data]
+_SETS = ("host_marks", "earlier_marks", "tunnels", "underlays", "underlays_ipv6", "cluster_ports", "cluster_ports_ipv6")
+_IPV4_KEY_BYTES_MAX = 12  # an address, with or without protocol and port
+
+
+class HostSets:
+    """Elements are counted, since hosts may have an address in common, such as that of Docker's bridge."""
+
+    def __init__(self) -> None:
+        self._start()
+
+    def _start(self) -> None:
+        self._hosts = Follower[Host](HOST_KEY)
+        self._uses: Counter[_Element] = Counter()
+        self._daemon_ports: Counter[int] = Counter()
+        self._floating: Sequence[_Element] = ()
+
+    def advance(self, desired: DesiredNetwork, steps: Steps, *, anew: bool) -> None:
+        """`anew`: the settings or the local host are others than before."""
+        if anew:
+            self._start()
+        own = desired.local.node_id
+        pairs = [pair for pair in self._hosts.advance(desired.hosts) if all(not e or e.node_id != own for e in pair)]
+        went = [before for before, _ in pairs if before]
+        came = [after for _, after in pairs if after] + ([desired.local] if anew else [])
+        count(self._daemon_ports, (port for host in came for port in host.daemon_ports), 1)
+        count(self._daemon_ports, (port for host in went for port in host.daemon_ports), -1)
+        floating = [_of_family("cluster_ports", key) for key in floating_port_keys(desired, self._daemon_ports)]
+        old = [*self._floating, *(each for host in went for each in _elements(desired, host))]
+        new = [*floating, *(each for host in came for each in _elements(desired, host))]
+        self._floating = floating
+        added = dict(each for each in new if each not in self._uses)
+        count(self._uses, new, 1)
+        count(self._uses, old, -1)
+        if not anew:
+            steps.elements(dict(each for each in old if each not in self._uses), added)
+            return
+        wanted: dict[str, dict[bytes, Data]] = {name: {} for name in _SETS}
+        for (name, key), data in added.items():
+            wanted[name][key] = data
+        for name, elements in wanted.items():
+            steps.fixed_set(name, elements)
+
+
+def _elements(desired: DesiredNetwork, host: Host) -> Iterator[_Element]:
+    if host.node_id != desired.local.node_id:
+        mark = struct.pack("=I", host_mark(host.ordinal))
+        yield ("host_marks", pack_mac(host.tunnel_mac)), mark
+        yield ("earlier_marks", struct.pack("=I", earlier_mark(host.ordinal))), mark
+    yield ("tunnels", packed(host.tunnel_address)), None
+    yield from (_of_family("underlays", packed(address)) for address in (host.address, *host.other_addresses))
+    yield from (_of_family("cluster_ports", key) for key in host_port_keys(desired.config, host))
+
+
+def _of_family(name: str, key: bytes) -> _Element:
+    return (name if len(key) <= _IPV4_KEY_BYTES_MAX else f"{name}_ipv6", key), None
+
+
+def dns_peers(desired: DesiredNetwork) -> list[Host]:
+    """The hosts whose name servers stand in for this one's: the next ones in the ring of ordinals that know all
+    endpoints. Any other would answer only for names outside the cluster."""
+    local = desired.local
+    others = [host for host in desired.hosts if host.node_id != local.node_id]
+    others = [host for host in others if not host.partial] or others
+    return heapq.nsmallest(DNS_PEERS_MAX, others, key=lambda host: (host.ordinal <= local.ordinal, host.ordinal))

@@ -1,0 +1,93 @@
+"""Immutable collections whose versions share what they have in common, so that comparing two costs little; pure."""
+
+from __future__ import annotations
+
+import zlib
+from collections import Counter
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
+from itertools import chain
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
+H = TypeVar("H", bound=Hashable)
+Pair = tuple[T | None, T | None]  # a value before (None: it came) and after (None: it went)
+
+_PARTS = 256  # a change copies one part: about 200 values of 50,000
+
+
+class Keyed(Collection[T]):
+    """Values with unique keys, in no useful order. Any thread may read it."""
+
+    def __init__(self, key: Callable[[T], str]) -> None:
+        """An empty one."""
+        self._key = key
+        self._parts: list[dict[str, T]] = [{}] * _PARTS
+
+    def __iter__(self) -> Iterator[T]:
+        return chain.from_iterable(map(dict.values, self._parts))
+
+    def __len__(self) -> int:
+        return sum(map(len, self._parts))
+
+    def __contains__(self, value: object) -> bool:
+        return value in iter(self)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Keyed) and self._parts == other._parts
+
+    def __repr__(self) -> str:
+        return f"Keyed({list(self)})"
+
+    def get(self, key: str) -> T | None:
+        return self._parts[_part(key)].get(key)
+
+    def updated(self, put: Iterable[T] = (), removed: Iterable[T] = ()) -> Keyed[T]:
+        """First without `removed`, then with `put`; itself where both are empty."""
+        after = Keyed(self._key)
+        parts = after._parts = self._parts.copy()
+        for value, stays in chain(((each, False) for each in removed), ((each, True) for each in put)):
+            key = self._key(value)
+            if parts[number := _part(key)] is self._parts[number]:
+                parts[number] = parts[number].copy()
+            if stays:
+                parts[number][key] = value
+            else:
+                parts[number].pop(key, None)
+        return self if after == self else after
+
+    def changes_since(self, old: Keyed[T]) -> Iterator[Pair[T]]:
+        for before, after in zip(old._parts, self._parts, strict=True):
+            if before is not after:
+                yield from ((value, None) for key, value in before.items() if key not in after)
+                for key, value in after.items():
+                    if (known := before.get(key)) is not value and known != value:
+                        yield known, value
+
+
+def _part(key: str) -> int:
+    """Unlike `hash`, the same in every process: simulations repeat."""
+    return zlib.crc32(key.encode()) % _PARTS
+
+
+class Follower(Generic[T]):
+    """Tells how each version of a collection differs from the one before. Only a `Keyed` is not walked whole."""
+
+    def __init__(self, key: Callable[[T], str]) -> None:
+        self._key = key
+        self._given: Collection[T] = ()
+        self._known = Keyed(key)
+
+    def advance(self, values: Collection[T]) -> list[Pair[T]]:
+        if values is self._given:
+            return []
+        old, self._given = self._known, values
+        self._known = values if isinstance(values, Keyed) else Keyed(self._key).updated(values)
+        return list(self._known.changes_since(old))
+
+
+def count(counts: Counter[H], keys: Iterable[H], step: int) -> None:
+    """Adds `step` for each key, and drops those that reach 0."""
+    for key in keys:
+        counts[key] += step
+        if counts[key] <= 0:
+            del counts[key]
