@@ -68,6 +68,7 @@ class Kernel:
         if change.services or change.settings:  # a port that is published now may be the host's own
             self.host_ports.look()
             self._plan.listeners = self.host_ports.listeners
+        self.wireguard.with_endpoints = index.endpoint_hosts
         steps = self._plan.advance(desired, index, change)
         if change.hosts or change.settings or not self._overlay_known:
             self._overlay_known = False

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import errno
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
@@ -73,6 +73,7 @@ class WireGuard:
 
     def __init__(self, prefix: str, keys: WireGuardKeys, run_folder: Path) -> None:
         self.problem = ""
+        self.with_endpoints: Container[str] = ()  # node ids of the hosts that this one knows an endpoint on
         self._prefix = prefix
         self._keys = keys
         self._netlink = Netlink(PROTOCOL_ROUTE)
@@ -103,7 +104,7 @@ class WireGuard:
         """
         found: list[Difference] = []
         problems = []
-        for device in devices_of(desired, self._prefix):
+        for device in devices_of(desired, self._prefix, self.with_endpoints):
             known = self._known.get(device.name)
             try:
                 if compare or known is None or known.epoch != device.epoch:
@@ -200,9 +201,10 @@ class WireGuard:
         if change.put or change.removed or (in_use and known.awaited):
             own, new = known.public_key, known.awaited | {peer.public_key for peer in change.put}
             known.awaited = {key for key in new if key < own and not in_use}
-            if quiet := [peer for peer in change.put if peer.public_key in known.awaited]:
+            now = new - known.awaited - device.distant
+            if quiet := [peer for peer in change.put if peer.public_key not in now]:
                 known.implementation.set_peers(device.name, quiet, ())
-            greeted = [peer for key, peer in device.peers.items() if key in new and key not in known.awaited]
+            greeted = [peer for key, peer in device.peers.items() if key in now]
             known.implementation.set_peers(device.name, greeted, change.removed, GREET_KEEPALIVE_SECONDS)
             known.greeted += greeted
             known.told = dict(device.peers)

@@ -7,9 +7,10 @@ the VXLAN device sends to; which device the packets take is a matter of a route.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass, field
-from ipaddress import IPv4Address, IPv6Address
+from functools import cache
+from ipaddress import ip_address
 from typing import NamedTuple
 
 from net.addresses import wireguard_interfaces
@@ -23,6 +24,7 @@ INNER_HALVES_IPV6 = ("fdfa:6972:7761:7900::/113", "fdfa:6972:7761:7900::8000/113
 
 # IP, UDP, WireGuard's header and its tag (https://www.wireguard.com/protocol/).
 OVERHEAD_BYTES, OVERHEAD_IPV6_BYTES = 60, 80
+GREETED_ALL_PEERS_MAX = 32  # of more, only those with endpoints are greeted: all pairs would be too many handshakes
 
 
 class Peer(NamedTuple):
@@ -51,6 +53,7 @@ class Device:
     port: int
     inner: str
     peers: dict[bytes, Peer] = field(default_factory=dict)
+    distant: set[bytes] = field(default_factory=set)  # keys of peers that shake hands only when there is a packet
 
 
 class PeerChange(NamedTuple):
@@ -70,9 +73,12 @@ def device_port(encryption: Encryption, epoch: int) -> int:
 
 def inner_address(host: Host) -> str:
     """A host's address inside, of its underlay address's family: a VXLAN device sends by one family only."""
-    if ":" in host.address:
-        return str(IPv6Address(INNER_POOL_IPV6.partition("/")[0]) + host.ordinal)
-    return str(IPv4Address(INNER_POOL.partition("/")[0]) + host.ordinal)
+    return _inner_address(host.ordinal, ipv6=":" in host.address)
+
+
+@cache  # one for each ordinal
+def _inner_address(ordinal: int, *, ipv6: bool) -> str:
+    return str(ip_address((INNER_POOL_IPV6 if ipv6 else INNER_POOL).partition("/")[0]) + ordinal)
 
 
 def overhead_bytes(desired: DesiredNetwork) -> int:
@@ -96,21 +102,26 @@ def accepts_clear(encryption: Encryption) -> bool:
     return 0 in encryption.receiving
 
 
-def devices_of(desired: DesiredNetwork, prefix: str) -> list[Device]:
-    """Those of every epoch that is received, the one that is sent by first."""
+def devices_of(desired: DesiredNetwork, prefix: str, with_endpoints: Container[str] = ()) -> list[Device]:
+    """Those of every epoch that is received, the one that is sent by first. `with_endpoints`: node ids of the hosts
+    that this one knows an endpoint on."""
     encryption = desired.config.encryption
-    return [_device(desired, epoch, prefix) for epoch in sorted(encryption.epochs, key=encryption.sending.__ne__)]
+    epochs = sorted(encryption.epochs, key=encryption.sending.__ne__)
+    return [_device(desired, epoch, prefix, with_endpoints) for epoch in epochs]
 
 
-def _device(desired: DesiredNetwork, epoch: int, prefix: str) -> Device:
+def _device(desired: DesiredNetwork, epoch: int, prefix: str, with_endpoints: Container[str]) -> Device:
     port = device_port(desired.config.encryption, epoch)
     device = Device(device_name(prefix, epoch), epoch, port, inner_address(desired.local))
+    greets_all = len(desired.hosts) <= GREETED_ALL_PEERS_MAX + 1
     for host in desired.hosts:
         if host.node_id == desired.local.node_id:
             continue
         for of_epoch, key in host.keys:
             if of_epoch == epoch:
                 device.peers[key] = Peer(key, host.address, port, inner_address(host))
+                if not greets_all and host.node_id not in with_endpoints:
+                    device.distant.add(key)
     return device
 
 

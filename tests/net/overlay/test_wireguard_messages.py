@@ -7,9 +7,11 @@ import base64
 import importlib
 import stat
 import struct
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -19,6 +21,7 @@ from net.netlink.socket import Answer, attribute, nest
 from net.overlay import wireguard_kernel as netlink
 from net.overlay import wireguard_uapi as uapi
 from net.overlay.plan import overlay_of
+from net.overlay.wireguard import WireGuard, _Known
 from net.overlay.wireguard_keys import WireGuardKeys
 from net.overlay.wireguard_plan import (
     Observed,
@@ -246,3 +249,16 @@ def test_a_folder_that_cannot_be_written_is_said_in_words(tmp_path: Path) -> Non
     (tmp_path / "identity").write_text("not a folder")
     with pytest.raises(NetworkError, match="keep a WireGuard key in"):
         WireGuardKeys(tmp_path / "identity").private(1)
+
+
+@pytest.mark.parametrize(("count", "greeted"), [(33, 32), (34, 1), (250, 1)])
+def test_in_a_large_cluster_only_hosts_with_endpoints_are_greeted(count: int, greeted: int, tmp_path: Path) -> None:
+    small = desired(1, 1)
+    hosts = [replace(HOSTS[1], node_id=f"n{n}", ordinal=n, keys=((1, bytes([n]) * 32),)) for n in range(2, count + 1)]
+    (device,) = devices_of(replace(small, hosts=(small.local, *hosts)), "fw", {"n7"})
+    implementation = Mock()
+    with closing(WireGuard("fw", WireGuardKeys(tmp_path), tmp_path)) as wireguard:
+        wireguard._tell(device, _Known(1, bytes(32), 9, implementation), in_use=True)
+    told = [(peer, len(call.args) > 3) for call in implementation.set_peers.call_args_list for peer in call.args[1]]
+    assert sorted(peer for peer, _ in told) == sorted(device.peers.values())
+    assert sum(keepalive for _, keepalive in told) == greeted and (device.peers[bytes([7]) * 32], True) in told
