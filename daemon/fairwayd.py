@@ -16,6 +16,7 @@ from daemon.assembly.parts import Parts
 from daemon.cluster_host import ClusterHost, Running
 from daemon.config.sections import Config
 from daemon.errors import Kind, Refused
+from daemon.host import saved_view
 from daemon.identity.identity import Identity
 from daemon.identity.tls import NodeTls
 from daemon.life import Life
@@ -219,7 +220,8 @@ class Fairwayd:
         self._belongs = False
         identity.forget()
         set_aside(self._config.host.state_folder / "raft")
-        (self._config.host.state_folder / "host-state.pb").unlink(missing_ok=True)
+        for name in saved_view.FILES:
+            (self._config.host.state_folder / name).unlink(missing_ok=True)
         if self._config.host.state_folder.exists():
             durable.sync(self._config.host.state_folder)
 

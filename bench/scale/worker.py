@@ -22,7 +22,8 @@ import trio
 
 from bench.process_cost import peak_mb
 from daemon.agent.network_view import NetworkView
-from daemon.host import view as host_view
+from daemon.host.saved_view import SavedView
+from daemon.host.view import HostView
 from net.network import Network
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
@@ -98,13 +99,14 @@ def items(hosts: int) -> Iterator[HostItem]:
 
 class Worker:
     def __init__(self, folder: Path) -> None:
-        self.view, self._desired = host_view.HostView(), NetworkView("n0")
+        self.view, self._desired = HostView(), NetworkView("n0")
         self.network = Network(folder, folder, upstream_servers=[])
-        self._file = folder / "host-state.pb"
+        self._saved = SavedView(folder)
 
     async def told_ms(self, state: HostState) -> float:
         async def take() -> None:
             self.view.apply(state)
+            self._saved.note(state)
             desired = self._desired.desired(self.view)
             assert desired is not None
             await self.network.apply(desired)
@@ -113,7 +115,7 @@ class Worker:
         return await _cpu_ms(take)
 
     async def save(self) -> None:
-        host_view.save(self.view.to_state(), self._file)
+        await self._saved.save(self.view)
 
 
 async def _cpu_ms(work: Callable[[], Awaitable[object]]) -> float:

@@ -10,7 +10,6 @@ import dataclasses
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
-from pathlib import Path
 
 import trio
 
@@ -28,7 +27,7 @@ from daemon.agent.task_notes import TaskNotes
 from daemon.agent.task_runner import TaskHost, TaskRunner
 from daemon.agent.volume_agent import VolumeAgent
 from daemon.errors import Kind, Refused
-from daemon.host import view as host_view
+from daemon.host.saved_view import SavedView
 from daemon.host.view import HostView
 from daemon.process.watchdog import watched
 from proto import objects_pb2 as objects
@@ -64,7 +63,7 @@ class Agent:
         loads: LoadAgent,
         view: HostView,
         reports: Reports,
-        view_path: Path,
+        saved: SavedView,
         notes: TaskNotes,
         address: Callable[[], str],
         now_unix_ms: Callable[[], int],
@@ -79,7 +78,7 @@ class Agent:
         self._floating = floating
         self._reports = reports
         self._clock = ClockWatch(reports)
-        self._view_path = view_path
+        self._saved = saved
         self._notes = notes
         self._address = address
         self._now_unix_ms = now_unix_ms
@@ -126,6 +125,7 @@ class Agent:
         if instruction.HasField("state"):
             self._refuse_older(instruction.state)
             kinds = self.view.apply(instruction.state)
+            self._saved.note(instruction.state)
             if not instruction.state.unconfirmed:
                 self._reports.confirm(instruction.state.revision)
             self._view_changed(ALL_KINDS | kinds if instruction.state.complete else kinds)
@@ -211,8 +211,8 @@ class Agent:
     async def run(self, host: TaskHost, followers: Sequence[Callable[[], None]] = ()) -> None:
         """Until cancelled. `host` does the work on containers; `followers` are called at each change of the view."""
         self._host, self._followers = host, followers
-        saved = await trio.to_thread.run_sync(host_view.load, self._view_path)
-        if saved is not None and not self.view.complete:
+        saved = await trio.to_thread.run_sync(self._saved.load)
+        if not self.view.complete:
             self.view.restore(saved)
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
@@ -363,9 +363,8 @@ class Agent:
         while True:
             await self._unsaved.wait()
             self._unsaved = trio.Event()
-            state = self.view.to_state()
             try:
-                await trio.to_thread.run_sync(host_view.save, state, self._view_path)
+                await self._saved.save(self.view)
                 self._notes.keep_ends(self._runners.keys() | {task.meta.id for task in self.view.tasks})
             except OSError as error:
                 logger.warning("the state of this host cannot be saved: %s", error)

@@ -21,6 +21,8 @@ class HttpServices:
         self._current: list[Frontend] = []
         self._proxies_call_hosts = False
         self._version = (-1, -1)
+        self._endpoints = _EndpointsByService()
+        self._mesh: tuple[object, Mesh | None] = (None, None)  # and what it was made from
 
     def follow(self, view: HostView) -> None:
         if self._version != (version := (view.version("frontend"), view.version("cluster"))):
@@ -48,22 +50,48 @@ class HttpServices:
         """For the kernel."""
         if not self.members:
             return Mesh() if self._proxies_call_hosts else None
-        targets = [each for each in self.services if mesh_port(each)]
-        endpoints, ports = endpoints_of(view, targets), set()
-        for each in targets:
-            tasks = [one.address for one in endpoints[each.service_id]] + self.members.get(each.service_id, [])
-            ports |= {(address, mesh_port(each)) for address in (each.vip, *tasks) if address}
-        return Mesh(frozenset(address for each in self.members.values() for address in each), frozenset(ports))
+        endpoints = self.endpoints(view)
+        if self._mesh[0] != (basis := (self.services, self.members, endpoints)):
+            ports = set()
+            for each in filter(mesh_port, self.services):
+                tasks = [one.address for one in endpoints[each.service_id]] + self.members.get(each.service_id, [])
+                ports |= {(address, mesh_port(each)) for address in (each.vip, *tasks) if address}
+            addresses = frozenset(address for each in self.members.values() for address in each)
+            self._mesh = basis, Mesh(addresses, frozenset(ports))
+        return self._mesh[1]
+
+    def endpoints(self, view: HostView) -> dict[str, list[Endpoint]]:
+        """Of `services`, by id. A list is the same object until it changes."""
+        found = self._endpoints.of(view, (each.service_id for each in self.services))
+        if WEB_PAGE in found:
+            found[WEB_PAGE] = page_endpoints(view.nodes)
+        return found
 
 
-def endpoints_of(view: HostView, services: Iterable[Frontend]) -> dict[str, list[Endpoint]]:
-    found: dict[str, list[Endpoint]] = {each.service_id: [] for each in services}
-    for _, item in view.items_of("endpoint") if found else ():
-        if item.endpoint.service_id in found:
-            found[item.endpoint.service_id].append(item.endpoint)
-    if WEB_PAGE in found:
-        found[WEB_PAGE] = page_endpoints(view.nodes)
-    return found
+class _EndpointsByService:
+    def __init__(self) -> None:
+        self._position = -1
+        self._service_of: dict[str, str] = {}  # by the item's key
+        self._items: dict[str, dict[str, Endpoint]] = {}  # by service id, then by key
+        self._lists: dict[str, list[Endpoint]] = {}  # of those that did not change
+
+    def of(self, view: HostView, service_ids: Iterable[str]) -> dict[str, list[Endpoint]]:
+        told, self._position = view.told_since(self._position, "endpoint"), view.position
+        if told is None:
+            self._service_of, self._items, self._lists = {}, {}, {}
+            told = [key for key, _ in view.items_of("endpoint")]
+        for key in told:
+            if (service_id := self._service_of.pop(key, None)) is not None:
+                self._lists.pop(service_id, None)
+                del self._items[service_id][key]
+                if not self._items[service_id]:
+                    del self._items[service_id]
+            if (item := view.item(key)) is not None:
+                service_id = self._service_of[key] = item.endpoint.service_id
+                self._lists.pop(service_id, None)
+                self._items.setdefault(service_id, {})[key] = item.endpoint
+        self._lists = {each: self._lists.get(each) or list(self._items.get(each, {}).values()) for each in service_ids}
+        return dict(self._lists)
 
 
 def _unreachable(service: Frontend) -> Frontend:

@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Callable
 from dataclasses import replace
 from operator import is_
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from daemon.agent.encryption import encryption_of
 from daemon.agent.http_services import HttpServices
@@ -16,8 +16,37 @@ from daemon.host.view import HostView
 from daemon.state.services import called
 from daemon.state.tasks import ended, gone
 from net import model
+from net.keyed import Keyed
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem
+
+T = TypeVar("T")
+
+
+class _Many(Generic[T]):
+    """The values of a kind of item that a large cluster has thousands of. Only the items that were told are read."""
+
+    def __init__(self, kind: str, key: Callable[[T], str], make: Callable[[HostItem], T | None]) -> None:
+        self._kind, self._make = kind, make
+        self._made: dict[str, tuple[HostItem, T | None]] = {}  # by the item's key
+        self._values = Keyed(key)
+        self._position = 0
+
+    def of(self, view: HostView) -> Keyed[T]:
+        told = view.told_since(self._position, self._kind)
+        if told is None:
+            told = list(dict(view.items_of(self._kind)) | self._made)
+        changed = {
+            key: None if item is None else (item, self._make(item))
+            for key in told
+            if (item := view.item(key)) is not self._made.get(key, (None,))[0]
+        }
+        removed = [self._made.pop(key)[1] for key in changed if key in self._made]
+        self._made.update((key, made) for key, made in changed.items() if made)
+        put = (made[1] for made in changed.values() if made)
+        self._values = self._values.updated(filter(None, put), filter(None, removed))
+        self._position = view.position
+        return self._values
 
 
 class NetworkView:
@@ -34,12 +63,16 @@ class NetworkView:
         self._tuples: dict[str, tuple[Any, ...]] = {}
         self._versions: dict[str, int] = {}
         self._http = HttpServices()
+        self._hosts = _Many[model.Host]("node", model.HOST_KEY, lambda item: _host(item.node, item.partial))
+        self._frontends = _Many[model.Frontend]("frontend", model.FRONTEND_KEY, lambda e: frontend_value(e.frontend))
+        self._endpoints = _Many[model.Endpoint]("endpoint", model.ENDPOINT_KEY, lambda item: _endpoint(item.endpoint))
+        self._networks = _Many[model.NetworkInfo]("network", model.NETWORK_KEY, lambda item: _network(item.network))
 
     def desired(self, view: HostView) -> model.DesiredNetwork | None:
         """None while the cluster or this host's own node is not known."""
         clusters = self._all(view, "cluster", lambda item: _config(item.cluster, self._metadata_service))
-        hosts = self._all(view, "node", lambda item: _host(item.node, item.partial))
-        local = next((host for host in hosts if host.node_id == self._node_id), None)
+        hosts = self._hosts.of(view)
+        local = hosts.get(self._node_id)
         if not clusters or local is None:
             return None
         self._http.follow(view)
@@ -47,9 +80,9 @@ class NetworkView:
             config=clusters[0],
             local=local,
             hosts=hosts,
-            frontends=self._all(view, "frontend", lambda item: frontend_value(item.frontend)),
-            endpoints=self._all(view, "endpoint", lambda item: _endpoint(item.endpoint)),
-            networks=self._all(view, "network", lambda item: _network(item.network)),
+            frontends=self._frontends.of(view),
+            endpoints=self._endpoints.of(view),
+            networks=self._networks.of(view),
             tasks=self._all(view, "task", lambda item: _local_task(item.task)),
             policies=self._all(view, "policy", lambda item: policy_value(item.policy)),
             isolated_tenants=self._all(view, "tenant", lambda item: item.tenant.meta.name),

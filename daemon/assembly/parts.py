@@ -39,6 +39,7 @@ from daemon.garbage.collector import Collector
 from daemon.garbage.observation import INCOMING
 from daemon.host.description import own_permissions
 from daemon.host.disk_space import Room
+from daemon.host.saved_view import SavedView
 from daemon.host.view import HostView
 from daemon.identity.identity import Identity
 from daemon.identity.own_renewal import is_out_of_date, sign_own
@@ -126,7 +127,7 @@ class Parts:
             LoadAgent(view, reports, runtime.groups, network.inside),
             view,
             reports,
-            config.host.state_folder / "host-state.pb",
+            SavedView(config.host.state_folder),
             TaskNotes(self.task_folders.notes),
             places.own_address,
             clock.unix_ms,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from daemon.config.sections import DEFAULT_PATH, Config
+from daemon.host import saved_view
 from daemon.state.permissions import MOUNT, is_below
 from proto.objects_pb2 import Permission
 
@@ -33,7 +34,7 @@ def _folders(config: Config) -> list[tuple[Path, str]]:
     return [
         (config.identity_folder, "the cluster key and the host's certificates"),
         (state / "raft", "the cluster's store"),
-        (state / "host-state.pb", "the environments of tasks"),
+        *((state / name, "the environments of tasks") for name in saved_view.FILES),
         (config.storage.volumes_folder, "the data of volumes"),
         (run.with_name(f"{run.name}-volumes"), "mounted volumes"),
         (run, "secrets and the socket of fairwayd"),

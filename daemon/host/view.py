@@ -1,26 +1,18 @@
-"""What this host knows of the cluster: the items of the leader's last state, kept on disk across restarts.
-
-The copy on disk lets a daemon that restarts without reaching a leader serve names, health checks and the
-network as before. It is written at most once a second and replaced atomically; losing it costs nothing but
-the time until the leader is heard.
-"""
+"""What this host knows of the cluster: the items of the leader's last state. saved_view.py keeps them on disk."""
 
 from __future__ import annotations
 
-import logging
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from pathlib import Path
-
-from google.protobuf.message import DecodeError
+from itertools import islice
 
 from daemon.host.parts import OWN, follow_digests, kind_of, part_of
 from proto.alerts_pb2 import AlertRule
 from proto.host_pb2 import HostItem, HostState
 from proto.objects_pb2 import Cluster, Frontend, Image, Node, Task, TaskStatus, Volume
-from proto.process import durable
 from storage.volumes import LocalVolume
 
-logger = logging.getLogger(__name__)
+TOLD_KEYS_MAX = 8_192
 
 
 class HostView:
@@ -32,6 +24,8 @@ class HostView:
         self.names_logs = False  # and it names all logs that are to be kept: an older leader's does not
         self.digests: dict[str, int] = {}  # of its parts, for the next session (parts.py)
         self.status_watchers: list[Callable[[Task, TaskStatus], None]] = []  # get a task as it was, and its new status
+        self.position = 0  # for `told_since`
+        self._told: deque[str] = deque(maxlen=TOLD_KEYS_MAX)  # keys, the latest last
         self._items: dict[str, dict[str, HostItem]] = {}  # kind -> key -> item
         self._versions: dict[str, int] = {}  # kind -> counts its changes
         self._withdrawn_at: dict[str, int] = {}  # task id -> revision without a ready endpoint of it
@@ -55,7 +49,23 @@ class HostView:
             self._versions[kind] = self.version(kind) + 1
         self.revision = max(state.revision, self.revision) if not state.complete else state.revision
         self._note_withdrawn(None if state.complete else told)
+        self._note_told(None if state.complete else told)
         return touched
+
+    def _note_told(self, told: set[str] | None) -> None:
+        if told is None:
+            self.position += 1
+            self._told.clear()
+        else:
+            self.position += len(told)
+            self._told.extend(sorted(told))
+
+    def told_since(self, position: int, kind: str) -> list[str] | None:
+        """Keys of a kind that were put or removed since the view was at `position`; None where any may have been."""
+        if self.position - position > len(self._told):
+            return None
+        latest, prefix = islice(reversed(self._told), self.position - position), f"{kind}/"
+        return list(dict.fromkeys(key for key in latest if key.startswith(prefix)))
 
     def _drop_replaced(self, state: HostState) -> set[str]:
         """Before a complete state; returns the kinds of what was dropped."""
@@ -73,7 +83,7 @@ class HostView:
         tasks = {task.meta.id for task in self.tasks}
         for task_id in tasks:
             key = f"endpoint/{task_id}"
-            item = self._get(key)
+            item = self.item(key)
             if item is not None and item.endpoint.ready:
                 self._withdrawn_at.pop(task_id, None)
             elif told is None or key in told or task_id not in self._withdrawn_at:
@@ -83,7 +93,7 @@ class HostView:
 
     def note_status(self, task_id: str, status: TaskStatus) -> None:
         """What this host itself knows of a task; the leader does not send it back."""
-        before = self._get(f"task/{task_id}")
+        before = self.item(f"task/{task_id}")
         if before is not None:
             for watcher in self.status_watchers:
                 watcher(before.task, status)
@@ -110,7 +120,7 @@ class HostView:
         """Counts up with each change of an item of the kind."""
         return self._versions.get(kind, 0)
 
-    def _get(self, key: str) -> HostItem | None:
+    def item(self, key: str) -> HostItem | None:
         return self._items.get(kind_of(key), {}).get(key)
 
     def _put(self, item: HostItem) -> None:
@@ -125,15 +135,15 @@ class HostView:
         return [item.node for item in self._of("node")]
 
     def node(self, node_id: str) -> Node | None:
-        item = self._get(f"node/{node_id}")
+        item = self.item(f"node/{node_id}")
         return None if item is None else item.node
 
     def frontend(self, service_id: str) -> Frontend | None:
-        item = self._get(f"frontend/{service_id}")
+        item = self.item(f"frontend/{service_id}")
         return None if item is None else item.frontend
 
     def alert_rules(self, service_id: str) -> Sequence[AlertRule]:
-        item = self._get(f"alerts/{service_id}")
+        item = self.item(f"alerts/{service_id}")
         return () if item is None else item.alerts.rules
 
     @property
@@ -142,14 +152,14 @@ class HostView:
 
     def keeps_log(self, task_id: str) -> bool:
         """Whether the cluster remembers a task that was assigned to this host."""
-        return self._get(f"log/{task_id}") is not None
+        return self.item(f"log/{task_id}") is not None
 
     @property
     def volumes(self) -> list[Volume]:
         return [item.volume for item in self._of("volume")]
 
     def volume(self, volume_id: str) -> Volume | None:
-        item = self._get(f"volume/{volume_id}")
+        item = self.item(f"volume/{volume_id}")
         return None if item is None else item.volume
 
     @property
@@ -185,23 +195,8 @@ class HostView:
             complete=True, revision=self.revision, put=put, names_logs=self.names_logs, digests=self.digests
         )
 
-    def restore(self, state: HostState) -> None:
-        """Starts from a state that was saved; a leader's complete state is still awaited."""
-        self.apply(state)
+    def restore(self, states: Iterable[HostState]) -> None:
+        """Starts from what was saved; a leader's complete state is still awaited."""
+        for state in states:
+            self.apply(state)
         self.complete = False
-
-
-def save(view: HostState, path: Path) -> None:
-    """Blocking. Raises OSError."""
-    durable.write(path, view.SerializeToString())
-
-
-def load(path: Path) -> HostState | None:
-    """What `save` wrote, or None where there is nothing that can be read."""
-    try:
-        return HostState.FromString(path.read_bytes())
-    except FileNotFoundError:
-        return None
-    except (DecodeError, OSError) as error:
-        logger.warning("the saved state %s is of no use (%s); waiting for the leader's", path, error)
-        return None

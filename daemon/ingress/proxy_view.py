@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from daemon.agent.http_services import HttpServices, endpoints_of
+from daemon.agent.http_services import HttpServices
 from daemon.host.network_values import frontend_value, network_value
 from daemon.host.policies import policy_value
 from daemon.host.view import HostView
@@ -29,6 +29,7 @@ class ProxyView:
         self._view, self._node_id, self._secret = view, node_id, secret
         self._http = HttpServices()
         self._proofs: dict[tuple[str, str], bytes] = {}
+        self._counters: tuple[int, list[str]] = (-1, [])  # and the version of the nodes
         self._reach: tuple[object, frozenset[tuple[str, str]]] = (None, frozenset())
 
     def desired(self) -> DesiredProxy | None:
@@ -45,11 +46,10 @@ class ProxyView:
             if each.key_authorization and each.challenge == CHALLENGE_KIND_TLS_ALPN
         ]
         self._proofs = {each: self._proofs.get(each) or challenge_certificate(*each) for each in asked}
-        hosts = sorted((each.network for each in view.nodes if each.network.block), key=lambda each: each.ordinal)
         return DesiredProxy(
             services=http.services,
             secret=self._secret,
-            endpoints=endpoints_of(view, http.services),
+            endpoints=http.endpoints(view),
             serves_ingress=serves_ingress(node),
             certificates=certificates,
             challenges={host: pem for (host, _), pem in self._proofs.items()},
@@ -59,7 +59,7 @@ class ProxyView:
             zone=node.meta.labels.get(ZONE_LABEL, ""),
             tunnel_address=node.network.tunnel_address,
             ipv6_prefix=cluster.network.ipv6_prefix if ipv6_support.is_there() else "",
-            counters=[each.tunnel_address for each in hosts[:COUNTERS_MAX]],
+            counters=self._counting_hosts(),
             members=http.members,
             allowed_calls=self._allowed_calls(),
             key_sets={
@@ -68,6 +68,12 @@ class ProxyView:
             },
             domains=domain_owners(item.tenant for _, item in view.items_of("tenant")),
         )
+
+    def _counting_hosts(self) -> list[str]:
+        if self._counters[0] != (version := self._view.version("node")):
+            hosts = sorted((each.network for each in self._view.nodes if each.network.block), key=lambda e: e.ordinal)
+            self._counters = version, [each.tunnel_address for each in hosts[:COUNTERS_MAX]]
+        return self._counters[1]
 
     def _allowed_calls(self) -> frozenset[tuple[str, str]]:
         """As the kernel would decide without the mesh."""

@@ -40,7 +40,7 @@ def agent_with(task: objects.Task, runner: Runner, nursery: trio.Nursery) -> Age
     view = HostView()
     view.apply(host.HostState(complete=True, revision=1, put=[host.HostItem(key="task/a", task=task)]))
     idle: Any = SimpleNamespace(changed=lambda: None, groups=None)
-    agent = Agent(idle, idle, idle, idle, idle, idle, view, Reports(), None, idle, str, int, 1_000)  # type: ignore[arg-type]
+    agent = Agent(idle, idle, idle, idle, idle, idle, view, Reports(), idle, idle, str, int, 1_000)
     agent._runners["a"] = runner  # type: ignore[assignment]
     agent._containers_known, agent._nursery = True, nursery
     return agent

@@ -14,6 +14,7 @@ import trio.testing
 from daemon.agent.agent import Agent
 from daemon.agent.reports import Reports
 from daemon.agent.task_notes import TaskNotes
+from daemon.host.saved_view import SavedView
 from daemon.host.view import HostView
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
@@ -30,7 +31,7 @@ async def daemon(folder: Path, state: int, found: list[ObservedContainer]) -> As
     view, runtime, idle = HostView(), Mock(list=AsyncMock(return_value=found)), Mock()
     view.apply(host.HostState(complete=True, revision=1, put=[host.HostItem(key="task/a", task=task)]))
     agent = Agent(
-        runtime, idle, idle, idle, idle, idle, view, Reports(), folder / "view", TaskNotes(folder), str, int, 1
+        runtime, idle, idle, idle, idle, idle, view, Reports(), SavedView(folder), TaskNotes(folder), str, int, 1
     )
     async with trio.open_nursery() as nursery:
         agent._host, agent._nursery = ScriptedHost(), nursery

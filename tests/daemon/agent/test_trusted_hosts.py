@@ -16,12 +16,13 @@ from daemon.agent.task_files import TaskFolders
 from daemon.agent.task_host import shim_group
 from daemon.fairwayd import keep_private
 from daemon.host import view as host_view
+from daemon.host.saved_view import SavedView
 from daemon.leader.host_state_plan import HostStates
 from daemon.leader.report_plan import plan_reports
 from daemon.state.permissions import LOG_RECEIVER, Asker, asks, refused
 from net.firewall.chains import fixed_chains
 from proto import objects_pb2 as objects
-from proto.host_pb2 import HostReport, HostState
+from proto.host_pb2 import HostReport
 from proto.process import umask
 from proto.rules.container_rules import annotation_problem
 from storage.mount_plan import VolumeNeed
@@ -84,7 +85,7 @@ def test_state_is_roots_alone_whatever_the_umask(tmp_path: Path) -> None:
     state.mkdir(mode=0o755)
     keep_private(state)
     assert stat.S_IMODE(state.stat().st_mode) == 0o700
-    host_view.save(HostState(), state / "host-state.pb")
+    trio.run(SavedView(state).save, host_view.HostView())
     assert stat.S_IMODE((state / "host-state.pb").stat().st_mode) == 0o600
 
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
-from daemon.host import view as host_view
 from daemon.host.view import HostView
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
@@ -48,19 +45,3 @@ def test_a_task_that_was_ready_for_a_moment_is_withdrawn_from_the_end_of_it() ->
         assert view.withdrawn_at("a") == 9
     view.apply(HostState(complete=True, revision=12, put=[task_item("a"), not_ready]))
     assert view.withdrawn_at("a") == 12
-
-
-def test_the_copy_on_disk_waits_for_a_leader(tmp_path: Path) -> None:
-    view = HostView()
-    view.apply(HostState(complete=True, revision=7, put=[task_item("a")]))
-    path = tmp_path / "state.pb"
-    host_view.save(view.to_state(), path)
-    assert path.stat().st_mode & 0o777 == 0o600
-    restored = HostView()
-    saved = host_view.load(path)
-    assert saved is not None
-    restored.restore(saved)
-    assert ([task.meta.id for task in restored.tasks], restored.complete) == (["a"], False)
-    path.write_bytes(b"\xff torn")
-    assert host_view.load(path) is None
-    assert host_view.load(tmp_path / "nothing") is None
