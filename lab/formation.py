@@ -77,13 +77,15 @@ def wait_for_daemon(socket: Path, host: str, check: Callable[[], None]) -> contr
     raise LabError(f"fairwayd on {host} did not answer within {DAEMON_TIMEOUT_SECONDS:.0f} s: {words}")
 
 
-def initialise(socket: Path, cluster: str, host: str, address: str) -> tuple[FormedCluster, str, str]:
+def initialise(
+    socket: Path, cluster: str, host: str, address: str, host_pool: str = ""
+) -> tuple[FormedCluster, str, str]:
     """`fairway init` on the first host; also the tokens for voters and for workers."""
     request = control_pb2.InitialiseRequest(
         cluster_name=cluster,
         node_name=host,
         address=address,
-        network=objects_pb2.NetworkSettings(trusted_cidrs=[UNDERLAY_CIDR]),
+        network=objects_pb2.NetworkSettings(trusted_cidrs=[UNDERLAY_CIDR], host_pool=host_pool),
     )
     with grpc.insecure_channel(f"unix:{socket}") as channel:
         try:

@@ -32,11 +32,13 @@ from proto import objects_pb2 as objects
 
 VOTERS = ("host-1", "host-2", "host-3")
 WORKER = "host-4"
+HOST_POOL = "10.128.0.0/10"
 CALL_SECONDS_MAX = 120.0
 WAIT_SECONDS_MAX = 300.0
 POLL_SECONDS = 0.1
 QUIET_SECONDS = 0.5
 HELD_SECONDS_PER_HOST, HELD_SECONDS_MAX = 0.001, 2.0  # by the leader, of a change that is for all hosts
+_PASSING = (grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.UNAVAILABLE)
 
 Counters = dict[str, Any]  # of the fleet; one that was never counted is 0
 
@@ -47,6 +49,7 @@ class Cluster:
         self.tasks = 0  # that should be ready
         self._fleet = fleet
         self._channels = channels
+        self._names = {self._status(voter).node_id: voter for voter in VOTERS}
         request = control.CreateTokenRequest(role=objects.NODE_ROLE_WORKER)
         self._token = self.control().CreateToken(request, timeout=CALL_SECONDS_MAX).text
 
@@ -60,9 +63,6 @@ class Cluster:
 
     def _status(self, host: str) -> control.LocalStatusReply:
         return control_grpc.LocalStub(self._channels[host]).Status(control.LocalStatusRequest(), timeout=5)
-
-    def learn_names(self) -> None:
-        self._names = {self._status(voter).node_id: voter for voter in VOTERS}
 
     def control(self, host: str = VOTERS[0]) -> control_grpc.ControlStub:
         return control_grpc.ControlStub(self._channels[host])
@@ -80,7 +80,7 @@ class Cluster:
         return defaultdict(int, json.loads(answer))
 
     def join(self, count: int) -> None:
-        self.fleet("join", count, self.lab.address(self.leader()), self._token)
+        self.fleet("join", count, self.lab.address(self.leader() or VOTERS[0]), self._token)
 
     def deploy(self, name: str, replicas: Sequence[int]) -> None:
         """An app with a service for each of `replicas`."""
@@ -90,12 +90,28 @@ class Cluster:
             spec.replicas, spec.container.image = count, IMAGE
             spec.ports.add(protocol="tcp", target=80)
             spec.networks.append("default")
-        self.control(self.leader()).DeployApp(control.DeployAppRequest(app=app), timeout=CALL_SECONDS_MAX)
+        self._ask("DeployApp", control.DeployAppRequest(app=app))
         self.tasks += sum(replicas)
 
     def remove(self, name: str, replicas: Sequence[int]) -> None:
-        self.control(self.leader()).RemoveApp(control.RemoveAppRequest(app=name), timeout=CALL_SECONDS_MAX)
+        self._ask("RemoveApp", control.RemoveAppRequest(app=name))
         self.tasks -= sum(replicas)
+
+    def ready_hosts(self) -> int:
+        """Of the simulated ones, as the leader says."""
+        nodes = self._ask("ListNodes", control.ListNodesRequest()).nodes
+        return sum(view.node.state == objects.NODE_STATE_READY for view in nodes) - len(self._channels)
+
+    def _ask(self, method: str, request: object) -> Any:
+        """Asks the leader; again while it is busy or there is none, as the command line does."""
+        deadline = time.monotonic() + CALL_SECONDS_MAX
+        while True:
+            try:
+                return getattr(self.control(self.leader() or VOTERS[0]), method)(request, timeout=CALL_SECONDS_MAX)
+            except grpc.RpcError as error:
+                if error.code() not in _PASSING or time.monotonic() > deadline:
+                    raise LabError(f"{method} failed: {error.details()}") from error
+            time.sleep(QUIET_SECONDS)
 
     def settle(self, also: Callable[[Counters], bool] = lambda _: True, wholly: bool = True) -> None:
         """Until all hosts are in session, all tasks are ready, and no host was told of a change for a moment.
@@ -139,7 +155,6 @@ def running_cluster(profiled: bool) -> Iterator[Cluster]:
         channels = {host: stack.enter_context(_channel(lab, host)) for host in lab.hosts()}
         _form(lab)
         cluster = Cluster(lab, fleet, channels)
-        cluster.learn_names()
         for host in lab.hosts():
             cordon = control.UpdateNodeRequest(node=host, availability=objects.AVAILABILITY_CORDONED)
             if host == WORKER:
@@ -158,7 +173,9 @@ def _form(lab: Lab) -> None:
     for host in lab.hosts():
         formation.wait_for_daemon(lab.socket(host), host, lambda: None)
     first, *others = lab.hosts()
-    _, voter_token, worker_token = formation.initialise(lab.socket(first), lab.name, first, lab.address(first))
+    _, voter_token, worker_token = formation.initialise(
+        lab.socket(first), lab.name, first, lab.address(first), HOST_POOL
+    )
     for host in others:
         token = voter_token if host in VOTERS else worker_token
         formation.join(lab.socket(host), host, lab.address(host), lab.address(first), token)

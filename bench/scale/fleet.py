@@ -25,11 +25,12 @@ import trio
 
 from bench.scale.datagrams import Datagrams
 from bench.scale.host import Host, Shared, spread_beats
+from daemon.errors import Refused
 from lab.layout import SWITCH_ADDRESS
 from proto.process import grpc_trio
 
 ADDRESSES = ipaddress.ip_network("10.98.0.0/16")
-JOINS_AT_ONCE = 8
+JOINS_AT_ONCE, JOIN_TRIES_MAX = 8, 5
 
 
 class Fleet:
@@ -48,7 +49,7 @@ class Fleet:
 
         async def join_in_turn() -> None:
             for host in waiting:
-                await host.join(voter, token)
+                await _join(host, voter, token)
                 self._hosts.append(host)
                 self._nursery.start_soon(host.run)
 
@@ -81,6 +82,17 @@ class Fleet:
             "quiet_s": trio.current_time() - self._shared.changed_s,
             "cpu_s": time.process_time(),
         }
+
+
+async def _join(host: Host, voter: str, token: str) -> None:
+    """Tries again where the cluster says so, as a script that provisions hosts would."""
+    for _ in range(JOIN_TRIES_MAX - 1):
+        try:
+            return await host.join(voter, token)
+        except Refused as refusal:
+            print(f"{host.name}: {refusal}", file=sys.stderr)
+            await trio.sleep(1)
+    await host.join(voter, token)
 
 
 def _ip(lines: Sequence[str]) -> None:

@@ -74,9 +74,10 @@ class Host:
         self.name, self._address, self._shared = name, address, shared
         self.power = trio.CancelScope()
         self.ready: set[str] = set()  # task ids
+        self._key = keys.new_private_key()
         self._reports = Reports()
         self._statuses: dict[str, objects.TaskStatus] = {}
-        self._stopping: dict[str, int] = {}  # task id -> revision of its withdrawal
+        self._stopping: dict[str, tuple[str, int]] = {}  # task id -> its service, and the revision of its withdrawal
         self._images: set[str] = set()
         self._digests: dict[str, int] = {}
         self._description = objects.NodeDescription(
@@ -98,7 +99,7 @@ class Host:
 
     async def join(self, voter: str, token_text: str) -> None:
         """Raises Refused."""
-        key, token = keys.new_private_key(), tokens.parse(token_text)
+        key, token = self._key, tokens.parse(token_text)
         request = JoinRequest(
             token_id=token.token_id,
             token_secret=token.secret,
@@ -174,8 +175,9 @@ class Host:
     async def instructed(self, instruction: HostInstruction) -> None:
         if instruction.HasField("state"):
             self._apply(instruction.state)
-        for task_id, revision in list(self._stopping.items()):
-            if revision <= instruction.cluster_network_revision:
+        for task_id, (service_id, revision) in list(self._stopping.items()):
+            of_service = instruction.service_revisions.get(service_id, 0)
+            if revision <= max(instruction.cluster_network_revision, of_service):
                 self._set(task_id, objects.TASK_STATE_EXITED)
 
     def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:
@@ -217,7 +219,7 @@ class Host:
             else:
                 self._set(task_id, objects.TASK_STATE_EXITED)
         elif not wanted and self._statuses[task_id].state < objects.TASK_STATE_STOPPING:
-            self._stopping[task_id] = revision
+            self._stopping[task_id] = task.service_id, revision
             self._set(task_id, objects.TASK_STATE_STOPPING)
 
     def _set(self, task_id: str, state: objects.TaskState.ValueType) -> None:

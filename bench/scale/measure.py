@@ -11,12 +11,13 @@ from pathlib import Path
 
 from bench.programs import output_of
 from bench.scale.cluster import running_cluster
-from bench.scale.rows import SMALL_APP, TASKS_PER_HOST, Cost, Rows
+from bench.scale.rows import SMALL_APP, Cost, Rows
+from bench.scale.worker import TASKS_PER_HOST
 from bench.table import Report, Row, aligned
 from lab.layout import LabError
 
 SIZES = (50, 250, 1_000)
-HOSTS_MAX = 50_000
+HOSTS_MAX = 15_000  # that fit into the lab's address pool
 BASE_SIZE, STARVED_SIZE = 50, 1_000
 TARGET_SIZES = (1_000, 5_000)
 GROWTH_MAX = 2.0
@@ -41,7 +42,7 @@ QUANTITIES = {
     "memory": Quantity("memory", "MB", (500, 1_500)),
 }
 ROWS = (*QUANTITIES, "starved", "services", "worker")
-_IN_TURN = ("restart", "deploy", "join", "leader", "loss")
+_IN_TURN = ("restart", "deploy", "join", "leader", "starved", "loss")
 
 
 @dataclass
@@ -64,16 +65,16 @@ class ScaleReport(Report):
         heading = ["", *(f"{size:,} hosts" for size in self.figures), *(f"target, {size:,}" for size in TARGET_SIZES)]
         table = [heading]
         for name, quantity in QUANTITIES.items():
-            cells = [_shown(figures.get(name)) for figures in self.figures.values()]
+            cells = [shown(figures.get(name)) for figures in self.figures.values()]
             table.append([f"{quantity.words}, {quantity.unit}", *cells, *(f"{each:g}" for each in quantity.targets)])
         verdicts = {True: "met", False: "MISSED", None: "not measured"}
-        bars = [[row.what, _shown(*row.fairway), row.unit, row.bar, verdicts[row.met]] for row in self.rows]
+        bars = [[row.what, shown(*row.fairway), row.unit, row.bar, verdicts[row.met]] for row in self.rows]
         parts = [[self.title], aligned(table) if self.figures else [], aligned(bars), self.notes]
         return "\n\n".join("\n".join(part) for part in parts if part)
 
 
-def _shown(value: float | None = None) -> str:
-    return "-" if value is None else f"{value:.0f}" if value >= 100 else f"{value:.3g}"
+def shown(value: float | None = None) -> str:
+    return "-" if value is None else f"{value:.0f}" if value >= 10 else f"{value:.2g}"
 
 
 def measure(
@@ -100,11 +101,10 @@ def _measure_size(report: ScaleReport, size: int, wanted: set[str], profiles: Pa
         with running_cluster(bool(profiles)) as cluster:
             rows = Rows(cluster, profiles)
             costs["fill"], costs["idle"] = rows.fill(size), rows.idle()
-            for name in (*_IN_TURN, "starved"):
+            for name in _IN_TURN:
                 if name in wanted:
                     costs[name] = getattr(rows, name)()
-                if name != "starved":
-                    figures["memory"] = max(figures.get("memory", 0), rows.memory_mb())
+                figures["memory"] = max(figures.get("memory", 0), rows.memory_mb())
     except LabError as error:
         report.notes.append(f"At {size:,} hosts: {error}")
         report.check(f"the run at {size:,} hosts", "", None, 0)

@@ -16,15 +16,16 @@ from bench.process_cost import exact_cpu_seconds, peak_mb
 from bench.programs import wait
 from bench.scale import profiled
 from bench.scale.cluster import VOTERS, WORKER, Cluster, Counters
+from bench.scale.worker import TASKS_PER_HOST
+from daemon.rpc.pulses import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
 
-TASKS_PER_HOST = 10
 APP = (50, 20, 10, 10, 10)  # replicas of its services
 SMALL_APP = (1, 1, 1, 1, 1)
 APPS_UNDER_WAY_MAX = 5  # while the cluster is filled
 IDLE_SECONDS = 10.0  # the period of the daemon's slowest common beat
 RESTARTS, DEPLOYS, JOINS = 10, 3, 3
 STARVED_SECONDS, STARVED_SHARE, STARVED_PERIOD_SECONDS = 60.0, 0.02, 0.1
-RECOVERED_SECONDS = 15.0  # without a new session: a late verdict on a host would come within this time
+VERDICT_SECONDS = 10.0  # beyond a host's limit of silence: a late verdict on it would come within this time
 PROFILE_LINES = 35
 
 
@@ -57,6 +58,7 @@ class Rows:
         with self._measured("fill") as cost:
             cluster.join(hosts)
             cluster.settle()
+            print(f"{hosts} hosts have joined", file=sys.stderr, flush=True)
             apps, rest = divmod(hosts * TASKS_PER_HOST, sum(APP))
             self.add_apps([APP] * apps + [(rest,)] * bool(rest))
         return cost
@@ -138,13 +140,15 @@ class Rows:
         return max(peak_mb(self._cluster.pid(voter)) for voter in VOTERS)
 
     def _wait_recovered(self) -> None:
-        sessions, since_s = -1, 0.0
+        """Until no session was opened for so long that no host can be declared down any more, and all are ready."""
+        sessions, since_s, hosts = -1, 0.0, self._cluster.fleet()["hosts"]
+        calm_s = SILENCE_HEARTBEATS_MAX * max(lengthened_heartbeat_ms(hosts) / 1000, 1) + VERDICT_SECONDS
 
         def calm(now: Counters) -> bool:
             nonlocal sessions, since_s
             if now["sessions"] != sessions:
                 sessions, since_s = now["sessions"], time.monotonic()
-            return time.monotonic() - since_s >= RECOVERED_SECONDS
+            return time.monotonic() - since_s >= calm_s and self._cluster.ready_hosts() == hosts
 
         self._cluster.settle(calm)
 
@@ -158,7 +162,7 @@ class Rows:
         before, began_s = cluster.fleet(), time.monotonic()
         cpu_before = {pid: exact_cpu_seconds(pid) for pid in pids}
         yield cost
-        elapsed_s, leader, after = time.monotonic() - began_s, cluster.leader(), cluster.fleet()
+        elapsed_s, leader, after = time.monotonic() - began_s, cluster.leader() or VOTERS[0], cluster.fleet()
 
         def used_s(host: str, idle_s: float) -> float:
             pid = cluster.pid(host)

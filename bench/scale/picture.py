@@ -1,0 +1,70 @@
+"""The curves of the benchmark as SVG: `python -m bench.scale.picture RESULT.json... > docs/images/scale.svg`."""
+
+from __future__ import annotations
+
+import json
+import math
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+from bench.scale.measure import QUANTITIES, TARGET_SIZES, Quantity, shown
+
+COLUMNS, WIDTH, HEIGHT = 4, 240, 200  # of a panel
+LEFT, RIGHT, TOP, BOTTOM = 46, 22, 40, 30  # its margins
+MEASURED, TARGET, GRID = "#0b62a4", "#b3401c", "#dddddd"
+
+
+def picture(figures: Mapping[int, Mapping[str, float]]) -> str:
+    """`figures`: by hosts, then by key of QUANTITIES."""
+    sizes = sorted({*figures, *TARGET_SIZES})
+    panels = [
+        "".join(_panel(quantity, sizes, {size: of[name] for size, of in sorted(figures.items()) if of.get(name)}))
+        for name, quantity in QUANTITIES.items()
+    ]
+    legend = [("● measured", MEASURED), ("○ target", TARGET), ("hosts from left to right;", "black")]
+    legend.append(("both axes are logarithmic", "black"))
+    panels.append("".join(_text(LEFT, 70 + 20 * row, words, "start", ink) for row, (words, ink) in enumerate(legend)))
+    width, height = COLUMNS * WIDTH, math.ceil(len(panels) / COLUMNS) * HEIGHT
+    lines = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" font-family="sans-serif" font-size="11">',
+        f'<rect width="{width}" height="{height}" fill="white"/>',
+    ]
+    for number, panel in enumerate(panels):
+        lines.append(f'<g transform="translate({number % COLUMNS * WIDTH} {number // COLUMNS * HEIGHT})">{panel}</g>')
+    return "\n".join([*lines, "</svg>"])
+
+
+def _panel(quantity: Quantity, sizes: Sequence[int], values: Mapping[int, float]) -> Iterator[str]:
+    powers = [math.log10(each) for each in (*values.values(), *quantity.targets)]
+    low, high = math.floor(min(powers)), math.floor(max(powers)) + 1
+
+    def x(size: int) -> float:
+        return round(LEFT + math.log(size / sizes[0], sizes[-1] / sizes[0]) * (WIDTH - LEFT - RIGHT), 1)
+
+    def y(value: float) -> float:
+        return round(TOP + (high - math.log10(value)) / (high - low) * (HEIGHT - TOP - BOTTOM), 1)
+
+    yield f'<g font-weight="bold">{_text(WIDTH / 2, 20, f"{quantity.words}, {quantity.unit}")}</g>'
+    for level in (10.0**power for power in range(low, high + 1)):
+        yield f'<path d="M{LEFT} {y(level)}H{WIDTH - RIGHT}" stroke="{GRID}"/>'
+        yield _text(LEFT - 8, y(level) + 4, f"{level:g}", "end", "gray")
+    for size in sizes:
+        yield _text(x(size), HEIGHT - BOTTOM + 16, f"{size:,}", ink="gray")
+    for size, target in zip(TARGET_SIZES, quantity.targets, strict=True):
+        yield f'<circle cx="{x(size)}" cy="{y(target)}" r="4" fill="none" stroke="{TARGET}" stroke-width="1.5"/>'
+    points = " ".join(f"{x(size)},{y(value)}" for size, value in values.items())
+    yield f'<polyline points="{points}" fill="none" stroke="{MEASURED}" stroke-width="2"/>'
+    for size, value in values.items():
+        yield f'<circle cx="{x(size)}" cy="{y(value)}" r="3" fill="{MEASURED}"/>'
+        below = size in TARGET_SIZES and value < quantity.targets[TARGET_SIZES.index(size)]
+        yield _text(x(size) + 4, y(value) + (15 if below else -8), shown(value), ink=MEASURED)
+
+
+def _text(x: float, y: float, words: str, anchor: str = "middle", ink: str = "black") -> str:
+    return f'<text x="{x:g}" y="{y:g}" text-anchor="{anchor}" fill="{ink}">{words}</text>'
+
+
+if __name__ == "__main__":
+    results = [json.loads(Path(name).read_text())["figures"] for name in sys.argv[1:]] or sys.exit(__doc__)
+    print(picture({int(size): of for result in results for size, of in result.items()}))
