@@ -88,7 +88,8 @@ async def _join(host: Host, voter: str, token: str) -> None:
     """Tries again where the cluster says so, as a script that provisions hosts would."""
     for _ in range(JOIN_TRIES_MAX - 1):
         try:
-            return await host.join(voter, token)
+            await host.join(voter, token)
+            return
         except Refused as refusal:
             print(f"{host.name}: {refusal}", file=sys.stderr)
             await trio.sleep(1)

@@ -27,7 +27,7 @@ def picture(figures: Mapping[int, Mapping[str, float]]) -> str:
     panels.append("".join(_text(LEFT, 70 + 20 * row, words, "start", ink) for row, (words, ink) in enumerate(legend)))
     width, height = COLUMNS * WIDTH, math.ceil(len(panels) / COLUMNS) * HEIGHT
     lines = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" font-family="sans-serif" font-size="11">',
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" style="font: 11px sans-serif">',
         f'<rect width="{width}" height="{height}" fill="white"/>',
     ]
     for number, panel in enumerate(panels):

@@ -22,6 +22,7 @@ class HttpServices:
         self._proxies_call_hosts = False
         self._version = (-1, -1)
         self._endpoints = _EndpointsByService()
+        self._page: tuple[int, list[Endpoint]] = (-1, [])  # and the version of the nodes
         self._mesh: tuple[object, Mesh | None] = (None, None)  # and what it was made from
 
     def follow(self, view: HostView) -> None:
@@ -64,7 +65,9 @@ class HttpServices:
         """Of `services`, by id. A list is the same object until it changes."""
         found = self._endpoints.of(view, (each.service_id for each in self.services))
         if WEB_PAGE in found:
-            found[WEB_PAGE] = page_endpoints(view.nodes)
+            if self._page[0] != view.version("node"):
+                self._page = view.version("node"), page_endpoints(view.nodes)
+            found[WEB_PAGE] = self._page[1]
         return found
 
 

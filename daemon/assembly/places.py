@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from itertools import chain
 
 import trio
 
@@ -36,8 +37,9 @@ class Places:
     def own_address(self) -> str:
         """By which the others reach this host now."""
         membership, own = self._identity.membership, self._identity.node_id
-        others = [node.address for node in self._view.nodes if node.meta.id != own]
-        others += [known.address for known in membership.nodes if known.node_id != own]
+        # Lazily: this is asked at each heartbeat, and others are looked at only after a change of address.
+        viewed = (item.node.address for _, item in self._view.items_of("node") if item.node.meta.id != own)
+        others = chain(viewed, (known.address for known in membership.nodes if known.node_id != own))
         return present_address(self._sockets, self._config.host.advertise_address, membership.address, others)
 
     def leader_of(self, member: Member) -> Leader | None:
