@@ -30,7 +30,7 @@ class Keyed(Collection[T]):
         return sum(map(len, self._parts))
 
     def __contains__(self, value: object) -> bool:
-        return value in iter(self)
+        return any(value == each for each in self)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Keyed) and self._parts == other._parts

@@ -213,7 +213,7 @@ class Agent:
         self._host, self._followers = host, followers
         saved = await trio.to_thread.run_sync(self._saved.load)
         if not self.view.complete:
-            self.view.restore(saved)
+            self.view.restore(*saved)
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._network.run)

@@ -195,7 +195,7 @@ class HostView:
             complete=True, revision=self.revision, put=put, names_logs=self.names_logs, digests=self.digests
         )
 
-    def restore(self, states: Iterable[HostState]) -> None:
+    def restore(self, *states: HostState) -> None:
         """Starts from what was saved; a leader's complete state is still awaited."""
         for state in states:
             self.apply(state)

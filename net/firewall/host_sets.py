@@ -6,6 +6,7 @@ import heapq
 import struct
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from net.firewall.balancing import packed
 from net.firewall.chains import DNS_PEERS_MAX
@@ -32,6 +33,7 @@ class HostSets:
         self._hosts = Follower[Host](HOST_KEY)
         self._uses: Counter[_Element] = Counter()
         self._daemon_ports: Counter[int] = Counter()
+        self._peers: list[Host] = []
         self._floating: Sequence[_Element] = ()
 
     def advance(self, desired: DesiredNetwork, steps: Steps, *, anew: bool) -> None:
@@ -42,6 +44,10 @@ class HostSets:
         pairs = [pair for pair in self._hosts.advance(desired.hosts) if all(not e or e.node_id != own for e in pair)]
         went = [before for before, _ in pairs if before]
         came = [after for _, after in pairs if after] + ([desired.local] if anew else [])
+        still = not anew and not any(each in self._peers for each in went)
+        self._peers = dns_peers(replace(desired, hosts=[*self._peers, *came]) if still else desired)
+        numbered = enumerate(packed(host.tunnel_address) for host in self._peers)
+        steps.fixed_set("dns_peers", {struct.pack("=I", number): address for number, address in numbered})
         count(self._daemon_ports, (port for host in came for port in host.daemon_ports), 1)
         count(self._daemon_ports, (port for host in went for port in host.daemon_ports), -1)
         floating = [_of_family("cluster_ports", key) for key in floating_port_keys(desired, self._daemon_ports)]

@@ -22,7 +22,7 @@ from net.firewall.chains import (
     fixed_chains,
 )
 from net.firewall.host_ports import PUBLISHED_SETS, host_port_elements
-from net.firewall.host_sets import HostSets, dns_peers
+from net.firewall.host_sets import HostSets
 from net.firewall.mesh import advance_mesh
 from net.firewall.own_ports import advance_own_ports, own_port_chains
 from net.firewall.policy_sets import PolicyElements
@@ -73,9 +73,6 @@ class RulesetPlan:
         self._advance_fixed(index, change, steps)
         self._advance_gone(index, change, steps)
         self.policies.advance(desired, index, change, steps, self._families, anew)
-        if change.hosts or change.settings:
-            peers = enumerate(packed(host.tunnel_address) for host in dns_peers(desired))
-            steps.fixed_set("dns_peers", {struct.pack("=I", number): address for number, address in peers})
         if change.settings or self._peer_count != len(self.ruleset.elements["dns_peers"]):
             self._peer_count = len(self.ruleset.elements["dns_peers"])
             fixed = fixed_chains(desired.config, desired.local, self._tunnel, self._veths, self._peer_count)

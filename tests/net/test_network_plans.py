@@ -35,6 +35,7 @@ def desired_states() -> st.SearchStrategy[DesiredNetwork]:
         readiness,
     )
     changed = [replace(each, other_addresses=("172.17.0.1", "fd00::1"), daemon_ports=(7000,)) for each in HOSTS]
+    changed += [replace(each, partial=True) for each in HOSTS]
     hosts = st.lists(st.sampled_from([*HOSTS, *changed]), unique_by=lambda each: each.node_id).map(tuple)
     return st.builds(
         DesiredNetwork,

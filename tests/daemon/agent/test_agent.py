@@ -39,7 +39,7 @@ class Runner:
 def agent_with(task: objects.Task, runner: Runner, nursery: trio.Nursery) -> Agent:
     view = HostView()
     view.apply(host.HostState(complete=True, revision=1, put=[host.HostItem(key="task/a", task=task)]))
-    idle: Any = SimpleNamespace(changed=lambda: None, groups=None)
+    idle: Any = SimpleNamespace(changed=lambda: None, note=lambda _: None, groups=None)
     agent = Agent(idle, idle, idle, idle, idle, idle, view, Reports(), idle, idle, str, int, 1_000)
     agent._runners["a"] = runner  # type: ignore[assignment]
     agent._containers_known, agent._nursery = True, nursery
@@ -86,7 +86,7 @@ def test_what_is_removed_while_containers_are_listed_is_not_removed_again() -> N
             await trio.testing.wait_all_tasks_blocked()
             agent.view.apply(host.HostState(complete=True, revision=2))
             agent._reports = SimpleNamespace(forget_task=lambda _: None)  # type: ignore[assignment]
-            agent._logs = SimpleNamespace(changed=lambda: None, groups=None)  # type: ignore[assignment]
+            agent._logs = SimpleNamespace(changed=lambda: None, note=lambda _: None, groups=None)  # type: ignore[assignment]
             await agent._run_task(runner)  # type: ignore[arg-type]
             on_its_way.set()
             await trio.testing.wait_all_tasks_blocked()
@@ -126,8 +126,8 @@ def test_a_leader_that_stands_before_what_is_known_is_not_heard_for_a_while() ->
             runner = Runner()
             agent = agent_with(runner.task, runner, nursery)
             agent._start_runner = lambda task: None  # type: ignore[method-assign]
-            agent._images = agent._volumes = agent._network = SimpleNamespace(changed=lambda: None, groups=None)  # type: ignore
-            agent._logs = SimpleNamespace(changed=lambda: None, groups=None)  # type: ignore[assignment]
+            agent._images = agent._volumes = agent._network = SimpleNamespace(changed=lambda: None, note=lambda _: None, groups=None)  # type: ignore
+            agent._logs = SimpleNamespace(changed=lambda: None, note=lambda _: None, groups=None)  # type: ignore[assignment]
             newer, older = (
                 host.HostInstruction(state=host.HostState(complete=True, revision=number)) for number in (20, 10)
             )

@@ -37,7 +37,7 @@ def host_with_endpoints(folder: Path) -> Host:
 
 def restored(folder: Path) -> HostView:
     view = HostView()
-    view.restore(SavedView(folder).load())
+    view.restore(*SavedView(folder).load())
     return view
 
 

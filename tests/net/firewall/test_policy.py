@@ -26,7 +26,8 @@ from net.firewall.policy_chains import (
 )
 from net.firewall.policy_sets import PolicyElements
 from net.firewall.rules import RulesetPlan
-from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo
+from net.keyed import Keyed
+from net.model import ENDPOINT_KEY, DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo
 from net.nftables.ruleset import Ruleset
 from net.policy import EGRESS, INGRESS, Peer, Policy, PolicyRule, Selector
 from tests.net.firewall.policies import CONFIG, NODES, random_world, task, verdict_of
@@ -202,16 +203,17 @@ def test_one_task_more_among_thousands_is_some_elements() -> None:
     local = (LocalTask("t0", endpoints[0].address, ("A",), service_id="s0"),)
     rule = PolicyRule((Peer(Selector("default", "shop", "s1")), Peer(Selector("default", "shop"))))
     policies = (Policy("p", "p", Selector("default", service="s0"), (rule,), (rule,)),)
-    desired = DesiredNetwork(CONFIG, NODES[0], NODES, frontends, endpoints, networks, local, policies)
+    keyed = Keyed[Endpoint](ENDPOINT_KEY).updated(endpoints)
+    desired = DesiredNetwork(CONFIG, NODES[0], NODES, frontends, keyed, networks, local, policies)
     index, plan = DesiredIndex(), RulesetPlan("fwx0", "fwt*")
     plan.advance(desired, index, index.advance(desired))
     for number in range(5):
         more = Endpoint(f"new{number}", f"s1.{101 + number}", "s1", "n2", f"10.114.0.{number}", True, ("A",))
-        endpoints = (*endpoints, more)
-        after = replace(desired, endpoints=endpoints)
+        keyed = keyed.updated([more])
+        after = replace(desired, endpoints=keyed)
         with counted() as work:
             change = plan.advance(after, index, index.advance(after))
-        assert work.lines < 80_000  # about 40,000
+        assert work.lines < 10_000
         added = {name: list(items) for name, items in change.new_elements.items()}
         sets = ["net_1", *(peers_set(peer.services) for peer in rule.peers if peer.services is not None)]
         assert added.keys() == {name + family for name in sets for family in ("", "_ipv6")}
