@@ -262,6 +262,12 @@ def test_dns_peers_are_the_next_in_the_ring() -> None:
     assert [each.ordinal for each in dns_peers(desired)] == [3, 1]
 
 
+def test_dns_peers_know_all_endpoints_if_any_other_host_does() -> None:
+    first, second, third = HOSTS[0], *(replace(each, partial=True) for each in HOSTS[1:])
+    assert dns_peers(DesiredNetwork(CONFIG, second, (first, second, third))) == [first]
+    assert dns_peers(DesiredNetwork(CONFIG, first, (first, second, third))) == [second, third]
+
+
 def test_chain_and_interface_names_fit_the_kernel() -> None:
     assert group_name((1, 2)) == "group_1_2"
     assert len(group_name(tuple(range(1, 400)))) <= 60

@@ -86,3 +86,12 @@ def test_a_host_forwards_no_query_to_another_tenant_or_to_a_name_server_that_kno
     asker = names_with(servers=(*refused, HOST, GATEWAY_ADDRESS, *allowed)).asker(TASK[own])
     assert not isinstance(asker, Outcome)
     assert asker.servers == allowed
+
+
+def test_a_host_with_a_partial_view_forwards_no_query_to_a_task_that_it_does_not_know() -> None:
+    """It could be one of an isolated tenant."""
+    task = LocalTask("own", TASK["default"], ("default",), (TASK["dev"], "192.0.2.53"), "default")
+    desired = replace(DESIRED, local=replace(DESIRED.local, partial=True), tasks=(task,), isolated_tenants=("dev",))
+    index, names = DesiredIndex(), NameIndex()
+    names.advance(desired, index, index.advance(desired))
+    assert names.asker(task.address).servers == ("192.0.2.53",)

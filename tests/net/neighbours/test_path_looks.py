@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
 
@@ -160,6 +161,25 @@ def test_connections_to_nobody_are_forgotten_at_the_second_look(space: Space) ->
     assert space.look(lambda: sweep.sweep(DESIRED, 2)) == ["connections to 10.112.1.99, which no task has"]
     assert space.look(lambda: sweep.sweep(DESIRED, 2)) == []
     assert space.look(lambda: sweep.sweep(DESIRED, 2)) == []
+
+
+def test_a_host_with_a_partial_view_keeps_its_own_connections_to_tasks_that_it_does_not_know(space: Space) -> None:
+    space.run("nft add table ip t; nft 'add chain ip t o { type nat hook output priority 0; }'")
+    space.run("nft add rule ip t o ip daddr 10.120.0.9 dnat to 10.112.2.98")
+    space.run("ip route add 10.112.0.0/12 dev under")
+
+    def send() -> None:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams:
+            for address in ("10.112.1.99", "10.112.2.99", "10.120.0.9"):
+                datagrams.sendto(b"x", (address, 9))
+
+    space.look(send)
+    other = replace(DESIRED.local, node_id="other", block="10.112.2.0/24", tunnel_address="10.112.2.1")
+    desired, sweep = replace(DESIRED, local=replace(DESIRED.local, partial=True), hosts=(other,)), ConnectionsSweep()
+    assert space.look(lambda: sweep.sweep(desired, 3)) == []
+    assert space.look(lambda: sweep.sweep(desired, 3)) == [
+        f"connections to {address}, which no task has" for address in ("10.112.1.99", "10.112.2.98")
+    ]
 
 
 NEIGHBOUR = """

@@ -22,7 +22,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostItem, HostReport
 from raft.features import FEATURE_LEVEL
 from raft.transaction import TransactionBuilder
-from tests.daemon.cluster_model import ClusterModel
+from tests.daemon.cluster_model import ClusterModel, service_spec
 
 
 def model_of(hosts: int, *, labelled: bool = False, level: int = FEATURE_LEVEL) -> ClusterModel:
@@ -41,6 +41,11 @@ def add_node(model: ClusterModel, number: int, *, labelled: bool = False) -> Non
     model.add_node(
         f"host-{number}", voter=number == 1, address=address, network=network, meta=objects.Meta(labels=labels)
     )
+
+
+def on(number: int, **fields: Any) -> objects.ServiceSpec:
+    """A service with one task, on that host."""
+    return service_spec(1, constraints=[f"node.labels.name==host-{number}"], **fields)
 
 
 def change(model: ClusterModel, kind: Any, identifier: str, **fields: object) -> None:

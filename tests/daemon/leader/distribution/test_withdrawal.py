@@ -8,14 +8,8 @@ from daemon.commands.services import plan_scale
 from daemon.leader.distribution import confirmations
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder
-from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
-from tests.daemon.leader.distribution.fleet import Fleet, Host, ReleasedHost, change, in_fleet, model_of
-
-
-def on(number: int, **fields: object) -> objects.ServiceSpec:
-    spec = service_spec(1, **fields)
-    spec.constraints.append(f"node.labels.name==host-{number}")
-    return spec
+from tests.daemon.cluster_model import ClusterModel, app_spec
+from tests.daemon.leader.distribution.fleet import Fleet, Host, ReleasedHost, change, in_fleet, model_of, on
 
 
 def two_apps(*, level: int = 7) -> ClusterModel:
