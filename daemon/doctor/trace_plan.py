@@ -10,6 +10,7 @@ from daemon.doctor import trace_path_hops_plan as path
 from daemon.doctor.isolation_plan import Verdict
 from daemon.doctor.trace_ends_plan import HOST, NAME, NOBODY, OUTSIDE, SERVICE, Source, Target
 from daemon.doctor.trace_walk import Walk
+from daemon.state.endpoints import ALL, ENDPOINTS_LABEL
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import HOP_OUTCOME_FAILED, HOP_OUTCOME_NOTE, PathObservation, TracePathReply
 
@@ -25,6 +26,7 @@ class Evidence:
     there: Mapping[str, PathObservation | str]  # at the other end, by id of the task there, or of the host
     nodes: Mapping[str, objects.Node]
     tunnel_ports: str  # UDP, on the underlay, in words
+    partial: bool = False  # the source's host is told only the endpoints that it needs
 
 
 def trace(evidence: Evidence) -> TracePathReply:
@@ -44,6 +46,12 @@ def trace(evidence: Evidence) -> TracePathReply:
         where = f" on {failed.where}" if failed.where else ""
         reply.verdict = f"{failed.hop}{where}: {failed.message}"
         reply.advice = failed.advice
+        if evidence.partial and evidence.source.task is None and evidence.target.backends:
+            name = evidence.source.node.meta.name
+            reply.advice += (
+                f"; {name} knows only the services that its tasks and ports need, "
+                f"and `fairway node label {name} {ENDPOINTS_LABEL}={ALL}` lets its own programs reach all"
+            )
     return reply
 
 

@@ -24,6 +24,7 @@ from daemon.doctor.trace_limits_plan import check_source, checked_target, withou
 from daemon.doctor.trace_plan import Evidence, trace
 from daemon.errors import Refused
 from daemon.rpc.asking import ask_each
+from daemon.state.endpoints import is_partial, partial_by_default
 from net.model import Encryption
 from net.overlay.wireguard_plan import device_port
 from proto import doctor_pb2 as doctor
@@ -71,7 +72,8 @@ class Tracing:
             await ask_each(questions, lambda question: self._look_there(*question, there))
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         ports = next((_tunnel_ports(cluster) for cluster in store.table(objects.Cluster)), "of the tunnel")
-        return trace(Evidence(source, target, policy, seen[-1], there, nodes, ports))
+        partial = is_partial(source.node, partial_by_default(store))
+        return trace(Evidence(source, target, policy, seen[-1], there, nodes, ports, partial))
 
     async def _look_here(self, source: Source, target: Target, seen: list[doctor.PathObservation | str]) -> None:
         seen.append(await self._observe(source.node, self._question(source, target)))

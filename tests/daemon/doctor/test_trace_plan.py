@@ -81,13 +81,13 @@ class World:
     def vip(self) -> str:
         return next(each.vip for each in self.model.store.table(objects.Service) if each.meta.name == "db")
 
-    def trace(self, source: str = "shop/web", target: str = "db") -> TracePathReply:
+    def trace(self, source: str = "shop/web", target: str = "db", partial: bool = False) -> TracePathReply:
         store = self.model.store
         begin = find_source(store, source)
         aim = find_target(store, target, begin, 5432, "tcp")
         nodes = {each.meta.id: each for each in store.table(objects.Node)}
         policy = isolation_plan.decide(store, begin, aim)
-        return trace(Evidence(begin, aim, policy, self.here, {self.db.meta.id: self.there}, nodes, "4789"))
+        return trace(Evidence(begin, aim, policy, self.here, {self.db.meta.id: self.there}, nodes, "4789", partial))
 
 
 def app(name: str, **services: tuple[str, str]) -> control.AppSpec:
@@ -260,6 +260,12 @@ def test_what_was_repaired_is_said_although_the_path_is_well(world: World) -> No
     reply = world.trace()
     assert reply.reached
     assert "missing chain forward" in reply.verdict
+
+
+def test_a_host_with_a_partial_view_is_told_how_to_reach_everything(world: World) -> None:
+    world.here.connects[0].connected = False
+    assert "`fairway node label host-3 endpoints=all`" in world.trace("host-3", "shop/db", partial=True).advice
+    assert "endpoints=all" not in world.trace("host-3", "shop/db").advice + world.trace(partial=True).advice
 
 
 def test_another_app_is_kept_apart_and_the_networks_are_named(world: World) -> None:
