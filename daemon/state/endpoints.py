@@ -30,6 +30,8 @@ def partial_by_default(store: Store) -> bool | None:
     address that they do not know for nobody's, and ask any host for names."""
     if level_of(store) < MONITORING_LEVEL:
         return None
+    if any(cluster.network.trusted_cidrs for cluster in store.table(objects.Cluster)):
+        return False  # trusted clients may reach every service through any host
     return len(store.table(objects.Node)) > ALL_ENDPOINTS_HOSTS_MAX
 
 

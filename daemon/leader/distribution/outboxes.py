@@ -1,6 +1,6 @@
 """What waits to be sent in each session, and when it goes.
 
-A message costs the leader far more than an item in it, so a change for many hosts is held for a time in proportion to
+A message costs the leader far more than an item in it, so changes for many hosts are held for a time in proportion to
 their number. Whatever is sent to a host takes along all that is held for it: a host never sees changes out of order.
 """
 
@@ -24,6 +24,7 @@ CHANGES_AT_ONCE_MAX = 1_024
 UNHELD_HOSTS_MAX = 32
 HOLD_S_PER_HOST = 0.001
 HOLD_S_MAX = 2.0
+CROWD_S = 0.5
 CHANGES_PENDING_MAX = 256  # of one session, before they are merged
 ENTRIES_PENDING_MAX = 20_000  # of one session after that, before it gets the complete state instead
 COMPLETE_STATES_AT_ONCE_MAX = 32
@@ -51,6 +52,21 @@ class Outbox:
         return self.wake.is_set() or self.digests is not None
 
 
+class _Crowd:
+    """The hosts whose endpoints have changed lately. Many changes for a few hosts each cost as much as one for all."""
+
+    def __init__(self) -> None:
+        self._hosts: set[str] = set()
+        self._count_before, self._until_s = 0, -math.inf
+
+    def count(self, deliveries: list[Delivery], now_s: float) -> int:
+        if now_s >= self._until_s:
+            self._count_before = len(self._hosts) if now_s < self._until_s + CROWD_S else 0
+            self._hosts, self._until_s = set(), now_s + CROWD_S
+        self._hosts.update(*(each.node_ids or () for each in deliveries if each.pace is not Pace.AT_ONCE))
+        return max(len(self._hosts), self._count_before)
+
+
 class Outboxes:
     """Of one time in office."""
 
@@ -62,6 +78,7 @@ class Outboxes:
         self._outboxes: dict[str, Outbox] = {}
         self._reported: dict[str, int] = {}  # by node id, of those in session
         self._held: list[tuple[float, str]] = []  # a heap: when it is due, node id
+        self._crowd = _Crowd()
         self._waiting: dict[str, dict[str, None]] = {}  # matter -> hosts to tell when it is settled further
         self._turns = trio.Semaphore(COMPLETE_STATES_AT_ONCE_MAX)
 
@@ -148,8 +165,10 @@ class Outboxes:
             with trio.move_on_at(self._release_due()):
                 batch = await self._changes.gathered(CHANGES_AT_ONCE_MAX)
         self._torn = True
-        for delivery in self._plan.advance(batch):
-            self._queue(delivery)
+        deliveries, now_s = self._plan.advance(batch), trio.current_time()
+        crowd = self._crowd.count(deliveries, now_s)
+        for delivery in deliveries:
+            self._queue(delivery, crowd, now_s)
         self._tell_waiting()
         self._torn = False
 
@@ -162,10 +181,11 @@ class Outboxes:
             outbox.notify()
         self._torn = False
 
-    def _queue(self, delivery: Delivery) -> None:
+    def _queue(self, delivery: Delivery, crowd: int, now_s: float) -> None:
         node_ids = self._outboxes if delivery.node_ids is None else delivery.node_ids
-        held = delivery.pace is not Pace.AT_ONCE and len(node_ids) > UNHELD_HOSTS_MAX
-        hold_s, now_s = min(len(node_ids) * HOLD_S_PER_HOST, HOLD_S_MAX) if held else 0.0, trio.current_time()
+        hosts = max(len(node_ids), crowd)
+        held = delivery.pace is not Pace.AT_ONCE and hosts > UNHELD_HOSTS_MAX
+        hold_s = min(hosts * HOLD_S_PER_HOST, HOLD_S_MAX) if held else 0.0
         for node_id in node_ids:
             outbox = self._outboxes.get(node_id)
             if outbox is None or outbox.digests is not None:

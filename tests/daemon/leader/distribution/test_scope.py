@@ -109,6 +109,9 @@ def test_workers_get_only_what_they_need_from_a_size_on() -> None:
         change(model, objects.Node, "node-host-9", voter=True)
         await fleet.rest()
         assert fleet["host-9"].balanced
+        change(model, objects.Cluster, "cluster", network=objects.NetworkSettings(trusted_cidrs=["192.0.2.0/24"]))
+        await fleet.rest()
+        assert all(host.balanced for host in fleet.hosts.values())
 
     in_fleet(model, body)
 
