@@ -100,9 +100,13 @@ def app_named(store: Store, tenant: str, target: str) -> str:
         return first
     found: list[Any] = list(filter(None, (store.get(kind, target) for kind in (objects.Task, objects.Service))))
     if not found and target and not slash:
-        found = [each for each in store.table(objects.Service) if each.meta.name == target.partition(".")[0]]
+        found = store.table(objects.Service).grouped(_name, target.partition(".")[0])
     apps = {each.app for each in found if tenant_of(each) == tenant}
     return apps.pop() if len(apps) == 1 else ""
+
+
+def _name(service: objects.Service) -> tuple[str]:
+    return (service.meta.name,)
 
 
 def _fields(message: Any, prefix: str, depth: int) -> Iterator[tuple[str, str]]:

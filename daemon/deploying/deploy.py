@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache, partial
 
 from daemon.commands.jobs import completion_changes, failed_before, settle_runs
 from daemon.commands.nodes import plan_remove_node, plan_update_node
@@ -146,6 +147,7 @@ class _Deploy:
         self.leases = LeasePool(self.store)
         self.ports = PortLeases(self.store, self.leases)
         self.nodes = self.store.table(objects.Node).by_id()
+        self._find_image = cache(partial(find_image, self.store, app_scopes(self.store, *self.key)))
         self._settle_references()
         self._settle_files()
 
@@ -403,7 +405,7 @@ class _Deploy:
 
     def _digest(self, spec: objects.ServiceSpec, before: objects.Service | None) -> str:
         """The content that the image's name stands for now; what it stood for before where it is not known."""
-        image = find_image(self.store, app_scopes(self.store, *self.key), spec.container.image)
+        image = self._find_image(spec.container.image)
         if image is not None:
             return image.manifest_digest
         if before is not None and before.spec.container.image == spec.container.image:

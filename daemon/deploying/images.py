@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from functools import cache, partial
 
 from daemon.pulling.allowed_registries import allows, check_origin, origin_of, repository_of
 from daemon.state.images import app_scopes, find_image
@@ -20,10 +21,11 @@ def note_images(
     A deploy (`to_build` is None) comes after that, and warns of all that is still missing."""
     to_pull: set[str] = set()
     scopes = app_scopes(store, app.tenant or DEFAULT_TENANT, app.name)
+    find = cache(partial(find_image, store, scopes))
     for name, image, words, policy in _images(app):
         if image in (to_build or ()):
             continue
-        missing = find_image(store, scopes, image) is None
+        missing = find(image) is None
         if missing and policy == objects.PULL_POLICY_NEVER:
             reply.warnings.append(
                 f"service {name}: {words} is not in the cluster, and is never pulled: load it with "
@@ -41,10 +43,11 @@ def check_origins(store: Store, app: control.AppSpec, to_build: Collection[str] 
     """Raises Refused where an image is not from a registry that the tenant is limited to."""
     tenant = app.tenant or DEFAULT_TENANT
     scopes = app_scopes(store, tenant, app.name)
+    find = cache(partial(find_image, store, scopes))
     for name, image, words, policy in _images(app):
         if image in (to_build or ()):
             origin = LOCAL_REGISTRY
-        elif found := find_image(store, scopes, image):
+        elif found := find(image):
             origin = origin_of(found)
         elif policy == objects.PULL_POLICY_NEVER or allows(store, tenant, LOCAL_REGISTRY):
             continue  # it is checked when it comes

@@ -41,8 +41,7 @@ HOST_CAPABILITIES = (ALL_CAPABILITIES, "SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "
 
 def check_permissions(store: Store, app: control.AppSpec) -> None:
     """Raises Refused (DENIED) with all that is missing for all services, each with the command that allows it."""
-    asking = any(asks(spec.container) for spec in app.services.values())
-    nodes = sorted(store.table(objects.Node), key=lambda node: node.meta.name) if asking else []
+    nodes = list(store.table(objects.Node))
     permissions = permissions_of(store)
     missing: list[str] = []
     allowing: list[tuple[Ask, Asker, str]] = []
@@ -105,7 +104,7 @@ def _best(
         if not lacking:
             return "", []
         found.append((node.meta.name, lacking))
-    return min(found, key=lambda one: len(one[1]))
+    return min(found, key=lambda one: (len(one[1]), one[0]))
 
 
 def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:

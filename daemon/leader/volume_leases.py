@@ -65,7 +65,7 @@ class VolumeLeases:
     async def work(self) -> float | None:
         """Returns the seconds until a lease may run out."""
         store, now_s = self._writer.store, self._clock()
-        leased = {_key(volume): volume for volume in store.table(Volume) if is_leased(volume)}
+        leased = {_key(volume): volume for volume in store.table(Volume).where(is_leased)}
         self._renewed = {key: self._renewed.get(key) or (now_s, _longest_ms(store, leased[key])) for key in leased}
         left_s = {key: at_s + self._patience_s(leased[key], ms) - now_s for key, (at_s, ms) in self._renewed.items()}
         self._over = {key for key in leased if key in self._over or left_s[key] <= 0}

@@ -29,7 +29,7 @@ class VolumeProblems:
         self._examined_s = -math.inf
 
     async def work(self) -> None:
-        """One look at all volumes."""
+        """One look at the volumes that may have a problem."""
         if len(self._writer.store.table(Volume)):
             # It needs NumPy, which is slow to load.
             await trio.to_thread.run_sync(importlib.import_module, "daemon.orchestration.placement.volume_problems")
@@ -44,7 +44,7 @@ class VolumeProblems:
             self._examined_s = now_s
             around.examine_takeovers()
         changes, seen_since_s = Draft(store, now_unix_ms, str), {}
-        for volume in store.table(Volume):
+        for volume in around.suspects():
             stored, lasting = {each.kind for each in volume.problems}, []
             for problem in problems_of(volume, around):
                 key = volume.meta.id, problem.kind

@@ -44,9 +44,16 @@ class Surroundings:
     def placement(self) -> VolumePlacement:
         return VolumePlacement(self.draft, self.nodes)
 
+    def suspects(self) -> list[Volume]:
+        """All volumes that have a problem stored, or for which a check may find one."""
+        store, table = self.draft.store, self.draft.store.table(Volume)
+        found = [*table.where(_is_suspect), *filter(None, map(table.get, self.fence_kills))]
+        found += (each for node in store.table(Node).where(_has_full_pool) for each in table.by("node", node.meta.id))
+        return list({each.meta.id: each for each in found}.values())
+
     def examine_takeovers(self) -> None:
         """Of the next few volumes in turn: examining a thousand at once would hold up the leader."""
-        copied = {each.meta.id: each for each in self.draft.volumes() if each.node_id and each.storage.copies}
+        copied = {each.meta.id: each for each in self.draft.store.table(Volume).where(_is_copied)}
         for volume_id in self.takeovers.keys() - copied.keys():
             del self.takeovers[volume_id]
         for volume_id in [*(each for each in copied if each not in self.takeovers), *self.takeovers][:EXAMINED_MAX]:
@@ -69,6 +76,19 @@ def problems_of(volume: Volume, around: Surroundings) -> list[VolumeProblem]:
     if volume.removing:
         return []
     return sorted((each for check in _CHECKS for each in check(volume, around)), key=lambda each: -each.level)
+
+
+def _is_copied(volume: Volume) -> bool:
+    return bool(volume.node_id and volume.storage.copies)
+
+
+def _is_suspect(volume: Volume) -> bool:
+    troubled = volume.problems or volume.problem or volume.grow_problem or volume.full or claims.is_lost(volume)
+    return bool(troubled or volume.copies or volume.storage.copies)
+
+
+def _has_full_pool(node: Node) -> bool:
+    return any(pool.size_bytes and not pool.free_bytes for pool in node.description.storage.pools)
 
 
 def _was_fenced(task: objects.Task) -> bool:
@@ -164,6 +184,7 @@ def _fence(volume: Volume, around: Surroundings) -> Iterator[VolumeProblem]:
         yield VolumeProblem(kind="fenced", level=WARNING, message=f"task {task.meta.name} was {task.status.message}")
 
 
+# What a new one finds must also be among `Surroundings.suspects`.
 _CHECKS: tuple[Callable[[Volume, Surroundings], Iterator[VolumeProblem]], ...] = (
     _failures,
     _space,
