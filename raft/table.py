@@ -21,7 +21,7 @@ D = TypeVar("D", bound=Derived)
 
 PARSED_MAX = 1024  # objects in a table, from which on it packs
 DERIVED_MAX = 64  # of a table; beyond, the oldest is dropped
-CHANGED_BEYOND_SIZE_MAX = 4096  # objects that are noted for a reader, more than the table has
+NOTED_MAX = 4096  # changed objects that are kept for a reader, besides a quarter of the table
 
 
 class Table(Generic[M]):
@@ -164,7 +164,7 @@ class Table(Generic[M]):
         return before
 
     def _note(self, identifier: str, before: M | None) -> None:
-        noted_max = len(self._objects) + CHANGED_BEYOND_SIZE_MAX
+        noted_max = NOTED_MAX + len(self._objects) // 4
         for follower in tuple(self._followers):
             changed = follower()
             if changed is None:

@@ -83,6 +83,8 @@ class Orchestrator:
         return min(self._wait_s(agenda), max(min(self._sweep_at_s, self._look_at_s) - trio.current_time(), 0))
 
     def _wait_s(self, agenda: Agenda) -> float:
+        if agenda.in_round:  # also when a sweep has taken a timer off
+            return 0.0
         wake_at_unix_ms = agenda.wake_at_unix_ms
         return LOOK_AGAIN_S_MAX if wake_at_unix_ms is None else max(wake_at_unix_ms - self._now_unix_ms(), 0) / 1000
 

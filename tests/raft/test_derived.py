@@ -46,7 +46,7 @@ def check(store: Store) -> None:
 @pytest.mark.parametrize("seed", range(4))
 def test_it_equals_a_walk_through_rehearsals_snapshots_and_neglect(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "PARSED_MAX", 3)
-    monkeypatch.setattr(tables, "CHANGED_BEYOND_SIZE_MAX", 0)
+    monkeypatch.setattr(tables, "NOTED_MAX", 10)
     store, draw = Store(), random.Random(seed)
     for revision in range(1, 200):
         transaction = written(store, draw).build("", "test", 0)

@@ -16,6 +16,8 @@ def settle_host_pools(draft: Draft, nodes: dict[str, objects.Node], ids: Set[str
     tenants = sorted(draft.store.table(objects.Tenant), key=lambda tenant: tenant.meta.name)
     pools = [(each, constraints.parse_all(each.host_constraints)) for each in tenants if each.host_constraints]
     for node_id in sorted(ids & nodes.keys()):
+        if draft.full:
+            return
         node, closed_to, reserved_for = nodes[node_id], [], []
         for tenant, needed in pools:
             if constraints.first_refusal(needed, node) is not None:

@@ -58,6 +58,8 @@ def remove_empty_apps(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
     used: dict[str, str] | None = None
     staying = set()
     for key in sorted(apps):
+        if draft.full:
+            break
         app = draft.store.table(objects.App).unique("name", key)
         services = draft.store.table(objects.Service).ids_by("app", key)
         if app is None or any(draft.get(objects.Service, each) is not None for each in services):
@@ -100,6 +102,8 @@ def remove_unused_networks(draft: Draft, apps: Iterable[AppName]) -> set[AppName
         return draft.get(objects.Service, service.meta.id)  # it may have gone back in this very pass
 
     for key in sorted(apps):
+        if draft.full:
+            break
         unnamed = {network.meta.name: network for network in draft.store.table(objects.Network).by("app", key)}
         has_services = False
         for service in filter(None, map(latest, draft.store.table(objects.Service).by("app", key))):

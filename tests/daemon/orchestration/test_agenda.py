@@ -244,7 +244,6 @@ def test_more_jobs_than_a_pass_may_change_hold_up_nothing(monkeypatch: pytest.Mo
     model.deploy(app_spec("jobs", **{f"job{number}": nightly for number in range(12)}))
     model.plan()
     monkeypatch.setattr("daemon.state.draft.CHANGES_MAX", 10)
-    model.now_unix_ms += 1
     model.deploy(app_spec(web=service_spec()))
     assert len(plan(model.store, model.now_unix_ms, model.new_id).builder) >= 2
 
@@ -261,6 +260,14 @@ def test_a_restart_does_not_wait_for_a_long_round() -> None:
         one_pass(model, agenda)
     assert agenda.in_round
     assert [task.attempt for task in model.alive() if task.node_id] == [1]
+
+
+def test_a_host_pool_is_noted_in_more_nodes_than_one_transaction_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+    model = ClusterModel(25)
+    monkeypatch.setattr("daemon.state.draft.CHANGES_MAX", 10)
+    tenant = objects.Tenant(meta=objects.Meta(id="red", name="red"), host_constraints=["node.labels.team == red"])
+    model.apply(TransactionBuilder().create(tenant))
+    assert [len(model.plan().builder) for _ in range(4)] == [10, 10, 5, 0]
 
 
 def filled(hosts: int, services: int, replicas: int) -> ClusterModel:

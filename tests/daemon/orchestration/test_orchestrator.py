@@ -15,6 +15,7 @@ from daemon.errors import Kind, Refused
 from daemon.leader.loops import Loop, Loops
 from daemon.orchestration.orchestrator import SHARE_MAX, Orchestrator, PlanNow, relevant
 from daemon.orchestration.plan import Plan
+from daemon.orchestration.sweep import Sweep
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -149,6 +150,26 @@ def test_a_pending_task_gets_the_room_of_a_removed_service_at_once(kind: objects
         await runs_within_a_second(model, "late", 2)
 
     run(lambda model, writer: model.deploy(app_spec(big=service_spec(2, resources=resources))), scenario)
+
+
+def test_a_timer_that_runs_out_during_a_sweep_is_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(model: ClusterModel, writer: ModelWriter) -> None:
+        await runs_within_a_second(model, "web", 1)
+        model.fails = lambda task: not task.attempt
+        model.host_step()
+        step, swept = Sweep.step, trio.Event()
+
+        def late_step(sweep: Sweep, now_unix_ms: int) -> list[str]:
+            model.now_unix_ms += 500
+            swept.set()
+            return step(sweep, model.now_unix_ms)
+
+        monkeypatch.setattr(Sweep, "step", late_step)
+        await swept.wait()
+        await trio.sleep(0.1)
+        assert len(model.hosts("web")) == 1
+
+    run(lambda model, writer: model.deploy(app_spec(web=service_spec())), scenario)
 
 
 def test_a_host_that_joins_during_a_commit_is_not_missed() -> None:
