@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
+from proto import address_pools_pb2 as proto_dot_address__pools__pb2
 from proto import alerts_pb2 as proto_dot_alerts__pb2
 from proto import audit_pb2 as proto_dot_audit__pb2
 from proto import budgets_api_pb2 as proto_dot_budgets__api__pb2
@@ -1028,6 +1029,11 @@ class ControlStub:
                 request_serializer=proto_dot_encryption__pb2.UpdateEncryptionRequest.SerializeToString,
                 response_deserializer=proto_dot_encryption__pb2.EncryptionReply.FromString,
                 _registered_method=True)
+        self.GrowPools = channel.unary_unary(
+                '/fairway.v1.Control/GrowPools',
+                request_serializer=proto_dot_address__pools__pb2.GrowPoolsRequest.SerializeToString,
+                response_deserializer=proto_dot_address__pools__pb2.GrowPoolsReply.FromString,
+                _registered_method=True)
         self.ApplyPolicies = channel.unary_unary(
                 '/fairway.v1.Control/ApplyPolicies',
                 request_serializer=proto_dot_policy__api__pb2.ApplyPoliciesRequest.SerializeToString,
@@ -1735,6 +1741,13 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GrowPools(self, request, context):
+        """Enlarges the address pools; no address in use changes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ApplyPolicies(self, request, context):
         """Creates policies or replaces those of the same names; all or none.
         """
@@ -2383,6 +2396,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.UpdateEncryption,
                     request_deserializer=proto_dot_encryption__pb2.UpdateEncryptionRequest.FromString,
                     response_serializer=proto_dot_encryption__pb2.EncryptionReply.SerializeToString,
+            ),
+            'GrowPools': grpc.unary_unary_rpc_method_handler(
+                    servicer.GrowPools,
+                    request_deserializer=proto_dot_address__pools__pb2.GrowPoolsRequest.FromString,
+                    response_serializer=proto_dot_address__pools__pb2.GrowPoolsReply.SerializeToString,
             ),
             'ApplyPolicies': grpc.unary_unary_rpc_method_handler(
                     servicer.ApplyPolicies,
@@ -4762,6 +4780,33 @@ class Control:
             '/fairway.v1.Control/UpdateEncryption',
             proto_dot_encryption__pb2.UpdateEncryptionRequest.SerializeToString,
             proto_dot_encryption__pb2.EncryptionReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GrowPools(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/GrowPools',
+            proto_dot_address__pools__pb2.GrowPoolsRequest.SerializeToString,
+            proto_dot_address__pools__pb2.GrowPoolsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -9,6 +9,7 @@ proto/rules/callers.py lists the right that each method needs.
 from collections import abc as _abc
 from grpc import aio as _aio
 from proto import accounts_api_pb2 as _accounts_api_pb2
+from proto import address_pools_pb2 as _address_pools_pb2
 from proto import alerts_pb2 as _alerts_pb2
 from proto import audit_pb2 as _audit_pb2
 from proto import budgets_api_pb2 as _budgets_api_pb2
@@ -470,6 +471,8 @@ class ControlStub:
     GetEncryption: _grpc.UnaryUnaryMultiCallable[_encryption_pb2.GetEncryptionRequest, _encryption_pb2.EncryptionReply]
     UpdateEncryption: _grpc.UnaryUnaryMultiCallable[_encryption_pb2.UpdateEncryptionRequest, _encryption_pb2.EncryptionReply]
     """Says what is wanted; the cluster gets there step by step, and no connection is lost."""
+    GrowPools: _grpc.UnaryUnaryMultiCallable[_address_pools_pb2.GrowPoolsRequest, _address_pools_pb2.GrowPoolsReply]
+    """Enlarges the address pools; no address in use changes."""
     ApplyPolicies: _grpc.UnaryUnaryMultiCallable[_policy_api_pb2.ApplyPoliciesRequest, _policy_api_pb2.ApplyPoliciesReply]
     """Creates policies or replaces those of the same names; all or none."""
     ListPolicies: _grpc.UnaryUnaryMultiCallable[_policy_api_pb2.ListPoliciesRequest, _policy_api_pb2.ListPoliciesReply]
@@ -633,6 +636,8 @@ class ControlAsyncStub(ControlStub):
     GetEncryption: _aio.UnaryUnaryMultiCallable[_encryption_pb2.GetEncryptionRequest, _encryption_pb2.EncryptionReply]  # type: ignore[assignment]
     UpdateEncryption: _aio.UnaryUnaryMultiCallable[_encryption_pb2.UpdateEncryptionRequest, _encryption_pb2.EncryptionReply]  # type: ignore[assignment]
     """Says what is wanted; the cluster gets there step by step, and no connection is lost."""
+    GrowPools: _aio.UnaryUnaryMultiCallable[_address_pools_pb2.GrowPoolsRequest, _address_pools_pb2.GrowPoolsReply]  # type: ignore[assignment]
+    """Enlarges the address pools; no address in use changes."""
     ApplyPolicies: _aio.UnaryUnaryMultiCallable[_policy_api_pb2.ApplyPoliciesRequest, _policy_api_pb2.ApplyPoliciesReply]  # type: ignore[assignment]
     """Creates policies or replaces those of the same names; all or none."""
     ListPolicies: _aio.UnaryUnaryMultiCallable[_policy_api_pb2.ListPoliciesRequest, _policy_api_pb2.ListPoliciesReply]  # type: ignore[assignment]
@@ -1279,6 +1284,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_encryption_pb2.EncryptionReply, _abc.Awaitable[_encryption_pb2.EncryptionReply]]:
         """Says what is wanted; the cluster gets there step by step, and no connection is lost."""
+
+    @_abc_1.abstractmethod
+    def GrowPools(
+        self,
+        request: _address_pools_pb2.GrowPoolsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_address_pools_pb2.GrowPoolsReply, _abc.Awaitable[_address_pools_pb2.GrowPoolsReply]]:
+        """Enlarges the address pools; no address in use changes."""
 
     @_abc_1.abstractmethod
     def ApplyPolicies(

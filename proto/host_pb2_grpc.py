@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
+from proto import address_pools_pb2 as proto_dot_address__pools__pb2
 from proto import audit_pb2 as proto_dot_audit__pb2
 from proto import chaos_pb2 as proto_dot_chaos__pb2
 from proto import doctor_pb2 as proto_dot_doctor__pb2
@@ -224,6 +225,11 @@ class HostStub:
                 '/fairway.v1.Host/Examine',
                 request_serializer=proto_dot_doctor__pb2.ExamineRequest.SerializeToString,
                 response_deserializer=proto_dot_doctor__pb2.ExamineReply.FromString,
+                _registered_method=True)
+        self.ReadHostRoutes = channel.unary_unary(
+                '/fairway.v1.Host/ReadHostRoutes',
+                request_serializer=proto_dot_address__pools__pb2.ReadHostRoutesRequest.SerializeToString,
+                response_deserializer=proto_dot_address__pools__pb2.ReadHostRoutesReply.FromString,
                 _registered_method=True)
         self.ObservePath = channel.unary_unary(
                 '/fairway.v1.Host/ObservePath',
@@ -515,6 +521,13 @@ class HostServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadHostRoutes(self, request, context):
+        """The networks that the callee has routes to.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ObservePath(self, request, context):
         """What the callee sees of a path, with live probes.
         """
@@ -760,6 +773,11 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.Examine,
                     request_deserializer=proto_dot_doctor__pb2.ExamineRequest.FromString,
                     response_serializer=proto_dot_doctor__pb2.ExamineReply.SerializeToString,
+            ),
+            'ReadHostRoutes': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadHostRoutes,
+                    request_deserializer=proto_dot_address__pools__pb2.ReadHostRoutesRequest.FromString,
+                    response_serializer=proto_dot_address__pools__pb2.ReadHostRoutesReply.SerializeToString,
             ),
             'ObservePath': grpc.unary_unary_rpc_method_handler(
                     servicer.ObservePath,
@@ -1757,6 +1775,33 @@ class Host:
             '/fairway.v1.Host/Examine',
             proto_dot_doctor__pb2.ExamineRequest.SerializeToString,
             proto_dot_doctor__pb2.ExamineReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadHostRoutes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/ReadHostRoutes',
+            proto_dot_address__pools__pb2.ReadHostRoutesRequest.SerializeToString,
+            proto_dot_address__pools__pb2.ReadHostRoutesReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -8,6 +8,7 @@ id is taken from its certificate, never from a message.
 from collections import abc as _abc
 from grpc import aio as _aio
 from proto import accounts_api_pb2 as _accounts_api_pb2
+from proto import address_pools_pb2 as _address_pools_pb2
 from proto import audit_pb2 as _audit_pb2
 from proto import chaos_pb2 as _chaos_pb2
 from proto import doctor_pb2 as _doctor_pb2
@@ -150,6 +151,8 @@ class HostStub:
     ReadEvents: _grpc.UnaryUnaryMultiCallable[_events_pb2.ReadEventsRequest, _events_pb2.ReadEventsReply]
     Examine: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.ExamineRequest, _doctor_pb2.ExamineReply]
     """How the callee is, in its own words."""
+    ReadHostRoutes: _grpc.UnaryUnaryMultiCallable[_address_pools_pb2.ReadHostRoutesRequest, _address_pools_pb2.ReadHostRoutesReply]
+    """The networks that the callee has routes to."""
     ObservePath: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.ObservePathRequest, _doctor_pb2.PathObservation]
     """What the callee sees of a path, with live probes."""
     ReadPolicyCounts: _grpc.UnaryUnaryMultiCallable[_host_pb2.ReadPolicyCountsRequest, _host_pb2.ReadPolicyCountsReply]
@@ -234,6 +237,8 @@ class HostAsyncStub(HostStub):
     ReadEvents: _aio.UnaryUnaryMultiCallable[_events_pb2.ReadEventsRequest, _events_pb2.ReadEventsReply]  # type: ignore[assignment]
     Examine: _aio.UnaryUnaryMultiCallable[_doctor_pb2.ExamineRequest, _doctor_pb2.ExamineReply]  # type: ignore[assignment]
     """How the callee is, in its own words."""
+    ReadHostRoutes: _aio.UnaryUnaryMultiCallable[_address_pools_pb2.ReadHostRoutesRequest, _address_pools_pb2.ReadHostRoutesReply]  # type: ignore[assignment]
+    """The networks that the callee has routes to."""
     ObservePath: _aio.UnaryUnaryMultiCallable[_doctor_pb2.ObservePathRequest, _doctor_pb2.PathObservation]  # type: ignore[assignment]
     """What the callee sees of a path, with live probes."""
     ReadPolicyCounts: _aio.UnaryUnaryMultiCallable[_host_pb2.ReadPolicyCountsRequest, _host_pb2.ReadPolicyCountsReply]  # type: ignore[assignment]
@@ -525,6 +530,14 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_doctor_pb2.ExamineReply, _abc.Awaitable[_doctor_pb2.ExamineReply]]:
         """How the callee is, in its own words."""
+
+    @_abc_1.abstractmethod
+    def ReadHostRoutes(
+        self,
+        request: _address_pools_pb2.ReadHostRoutesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_address_pools_pb2.ReadHostRoutesReply, _abc.Awaitable[_address_pools_pb2.ReadHostRoutesReply]]:
+        """The networks that the callee has routes to."""
 
     @_abc_1.abstractmethod
     def ObservePath(

@@ -156,6 +156,18 @@ CLUSTER: tuple[Command, ...] = (
         ),
     ),
     Command(
+        "net grow",
+        "cli.commands.address_pools:grow",
+        "Enlarge the address pools of tasks and services. No address changes, and no connection is interrupted.",
+        ("fairway net grow --address-pool 10.96.0.0/11",),
+        (
+            option("--address-pool", metavar="CIDR", default="", help="a network that contains the pool of tasks"),
+            option("--vip-pool", metavar="CIDR", default="", help="a network that contains the pool of services"),
+            flag("--force", help="also if a host would lose a route, or does not answer"),
+            OUTPUT,
+        ),
+    ),
+    Command(
         "net encryption status",
         "cli.commands.encryption:status",
         "Show the encryption state and key age of each host.",

@@ -22,6 +22,7 @@ from daemon.alerts.log_watch import LogWatch
 from daemon.alerts.on_host import HostSymptoms
 from daemon.api.admin_contexts import keep_recording
 from daemon.api.control.accounts import ControlAccounts
+from daemon.api.control.address_pools import ControlAddressPools
 from daemon.api.control.alerts import ControlAlerts
 from daemon.api.control.apps import ControlApps
 from daemon.api.control.audit import ControlAudit
@@ -55,6 +56,7 @@ from daemon.api.host.audit import AuditApi
 from daemon.api.host.chaos import ChaosApi
 from daemon.api.host.doctor import DoctorApi
 from daemon.api.host.garbage import GarbageApi
+from daemon.api.host.host_routes import HostRoutesApi
 from daemon.api.host.images import ImagesApi
 from daemon.api.host.maintenance import MaintenanceApi
 from daemon.api.host.membership import MembershipApi
@@ -276,7 +278,7 @@ def apps(parts: Parts) -> Iterator[Feature]:
 
 def networks(parts: Parts) -> Iterator[Feature]:
     if parts.voter is not None:
-        yield Feature(control_handlers=[ControlEncryption(), ControlPolicies(parts.doctor)])
+        yield Feature(control_handlers=[ControlAddressPools(), ControlEncryption(), ControlPolicies(parts.doctor)])
 
 
 def secrets(parts: Parts) -> Iterator[Feature]:
@@ -354,7 +356,7 @@ def maintenance(parts: Parts) -> Iterator[Feature]:
 def doctor(parts: Parts) -> Iterator[Feature]:
     yield Feature(
         side_loops={"path probes": parts.doctor.run},
-        host_handlers=[DoctorApi(parts.doctor)],
+        host_handlers=[DoctorApi(parts.doctor), HostRoutesApi(parts.subject.system)],
         metrics=[HostMetrics(parts.subject)],
     )
     if parts.voter is not None:

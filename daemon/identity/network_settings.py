@@ -33,8 +33,8 @@ def complete(
 ) -> objects.NetworkSettings:
     """`chosen` with defaults for its empty fields; an IPv6 prefix "none" becomes an empty one. Raises Refused where
     they cannot work together, or not with the host at `host_address`, which has routes to `reached`."""
-    host_pool = _pool("host pool", chosen.host_pool) if chosen.host_pool else None
-    vip_pool = _pool("VIP pool", chosen.vip_pool) if chosen.vip_pool else None
+    host_pool = read_pool("host pool", chosen.host_pool) if chosen.host_pool else None
+    vip_pool = read_pool("VIP pool", chosen.vip_pool) if chosen.vip_pool else None
     check_reached([str(pool) for pool in (host_pool, vip_pool) if pool], reached, "make a cluster with these pools")
     free_host_pool, free_vip_pool = free_pools(str(host_pool or ""), str(vip_pool or ""), reached, host_address)
     host_pool, vip_pool = Network(free_host_pool), Network(free_vip_pool)
@@ -110,7 +110,7 @@ def _check_numbers(settings: objects.NetworkSettings, host_pool: Network) -> Non
         raise Refused(f"{settings.dns_domain!r} is not a DNS domain, as {DNS_DOMAIN} is")
 
 
-def _pool(what: str, text: str) -> Network:
+def read_pool(what: str, text: str) -> Network:
     network = _cidr(what, text)
     unusable = network.is_loopback or network.is_multicast or network.is_link_local or network.is_unspecified
     if unusable or network.prefixlen > 28 or network.prefixlen < 4:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 
 import grpc
+import trio
 
 from proto.host_pb2_grpc import HostStub
 from proto.process.grpc_trio import call
@@ -75,6 +77,16 @@ class Peers:
 
     def _open(self, where: str, options: list[tuple[str, int | str]]) -> grpc.aio.Channel:
         return grpc.aio.secure_channel(where, self._credentials(), options=options)
+
+    @contextlib.asynccontextmanager
+    async def briefly(self, node_id: str, address: str, port: int) -> AsyncIterator[HostStub]:
+        """As `host`, on a channel of its own: one that is kept costs a connection and its pings for good."""
+        channel = self._open(place_text(address, port), channel_options(node_id))
+        try:
+            yield HostStub(channel)
+        finally:
+            with trio.CancelScope(shield=True):
+                await call(channel.close(None))
 
     def blocking_channel(self, node_id: str, address: str, port: int) -> grpc.Channel:
         """A new channel for another thread, which closes it. Good for the present `generation`."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
+import socket
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
@@ -48,6 +49,19 @@ FLOATING_PREFIX = "floating/"  # begins the names of their leases
 RESERVED_ADDRESSES = 3  # of a host's block: network, tunnel (first host address), broadcast
 
 
+def block_count(settings: objects.NetworkSettings) -> int:
+    """For how many hosts the pool has room: without its first block, and those that the VIP pool takes."""
+    pool, vips = ipaddress.IPv4Network(settings.host_pool), ipaddress.IPv4Network(settings.vip_pool)
+    count = 1 << (settings.host_prefix_bits - pool.prefixlen)
+    if not vips.subnet_of(pool):
+        return count - 1
+    return (
+        count
+        - (1 << max(settings.host_prefix_bits - vips.prefixlen, 0))
+        - ((int(vips[0]) - int(pool[0])) >> (32 - settings.host_prefix_bits) > 0)
+    )
+
+
 class LeasePool:
     """Hands out leases over `store` for one plan; remembers what it gave, so none is given twice."""
 
@@ -67,15 +81,18 @@ class LeasePool:
             raise Refused(f"blocks of /{bits} cannot be cut from the host pool {pool}; check the cluster's settings")
         count = 1 << (bits - pool.prefixlen)
         size = 1 << (pool.max_prefixlen - bits)
-        base = int(pool.network_address)
+        base, vips = int(pool.network_address), ipaddress.IPv4Network(settings.vip_pool)
         for index in self._after_last(objects.Lease.KIND_HOST_BLOCK, node_id, base, size, count):
             block = f"{ipaddress.ip_address(base + index * size)}/{bits}"
+            if vips.overlaps(ipaddress.IPv4Network(block)):  # a pool that has grown may enclose them
+                continue
             lease = self._take(f"block/{block}", objects.Lease.KIND_HOST_BLOCK, node_id)
             if lease is not None:
                 return lease, block
         raise Refused(
-            f"no block of addresses is left for another host: all {count - 1} blocks of /{bits} in {pool} are taken; "
-            "remove hosts that no longer exist with `fairway node rm NODE`",
+            f"no block of addresses is left for another host: all {block_count(settings)} blocks of /{bits} in {pool} "
+            f"are taken; enlarge it with `fairway net grow --address-pool {pool.supernet()}`, or remove hosts that no "
+            "longer exist with `fairway node rm NODE`",
             Kind.EXHAUSTED,
         )
 
@@ -94,7 +111,7 @@ class LeasePool:
         if found is None:
             raise Refused(
                 f"no virtual address is left for another service: all of {pool} are taken; remove services that "
-                "are not needed",
+                "are not needed, or enlarge it with `fairway net grow --vip-pool`",
                 Kind.EXHAUSTED,
             )
         return found
@@ -153,12 +170,10 @@ class LeasePool:
         self, kind: objects.Lease.Kind.ValueType, holder_id: str, base: int, size: int, count: int
     ) -> Iterator[int]:
         """Indexes of blocks: first those after the highest that is taken, then the others."""
-        last = 0
         names = [lease.meta.name for lease in self._leases.by("kind", kind)]
         names += [name for name in self._given if name.startswith("block/")]
-        for name in names:
-            address = ipaddress.ip_network(name.removeprefix("block/")).network_address
-            last = max(last, (int(address) - base) // size)
+        highest = max((socket.inet_aton(name.split("/")[1]) for name in names), default=b"")
+        last = max(int.from_bytes(highest) - base, 0) // size
         for step in range(count - 1):
             yield (last + step) % (count - 1) + 1
 

@@ -116,7 +116,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.ADMIN, Scope.CLUSTER, "CreateTenant UpdateTenant RemoveTenant SetQuota RemoveQuota"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "Allow Disallow Rebalance CollectGarbage SetWebPage RetryCertificate"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "UpdateNode RemoveNode CreateToken RevokeToken TransferLeadership"),
-        **_changes(Verb.ADMIN, Scope.CLUSTER, "StartMaintenance SteerMaintenance SetSchedule RemoveSchedule"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "StartMaintenance SteerMaintenance SetSchedule RemoveSchedule GrowPools"),
     },
     "fairway.v1.Host": {
         **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy ReturnRevocations"),
@@ -132,7 +132,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         ),
         **_each(VOTERS, "LeaderMoved CollectGarbage Exec StopTask SignalTask CopyTo Forward ImportVolume RunProgram"),
         **_each(VOTERS, "StoreAudit HoldFault TakeLayers"),
-        **_each(VOTERS, "ReadEvents", changes=False),
+        **_each(VOTERS, "ReadEvents ReadHostRoutes", changes=False),
     },
     "grpc.health.v1.Health": _each(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),
     "grpc.reflection.v1alpha.ServerReflection": _each(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),

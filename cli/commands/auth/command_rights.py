@@ -28,6 +28,7 @@ _COMMANDS_OF = {
     "ReadSpace": "df, maintenance ls, maintenance show, maintenance schedule ls, signer ls, signer inspect",
     "RaftStatus": "raft status",
     "GetEncryption": "net encryption status",
+    "GrowPools": "net grow",
     "PlanApp": "plan",
     "DeployApp": "deploy",
     "RemoveApp": "rm, down",
