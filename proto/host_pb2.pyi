@@ -556,7 +556,7 @@ class HostItem(_message.Message):
     """of a node: it is told only the endpoints that it needs"""
     @_builtins.property
     def next_images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """of a task, where images are fetched on demand: digests that its successor will need"""
+        """under "ahead/ID", of an own task: digests that its successor will need"""
 
     @_builtins.property
     def cluster(self) -> _nodes_pb2.Cluster:

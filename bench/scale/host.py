@@ -202,7 +202,7 @@ class Host:
             self._reports.forget_task(task_id)
         for task in tasks:
             self._follow(task, state.revision)
-        self._images |= {item.image.manifest_digest for item in state.put if item.HasField("image")}
+        self._images |= {task.image_digest for task in tasks}
         self._reports.images(sorted(self._images))
         if not state.unconfirmed:
             self._reports.confirm(state.revision)

@@ -247,6 +247,8 @@ class Agent:
             follower()
         if "image" in kinds:
             self._images.changed()
+        else:
+            self._images.follow_tasks()
         if "volume" in kinds or "log" in kinds:
             self._volumes.changed()
         if "floating" in kinds:

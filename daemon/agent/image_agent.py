@@ -1,7 +1,8 @@
 """Keeps the cluster's images on this host: fetches what it lacks from hosts that hold it, drops what is gone.
 
-Every image of the cluster is wanted on every host, so that a task can start anywhere without waiting; one that
-a task needs now does not wait for others. Where the disk fills, those that no task here needs are given up
+In a small cluster every image is wanted on every host, so that a task can start anywhere without waiting. In a large
+one that holds for voters; other hosts fetch ahead only for updates of their tasks (daemon/state/images.py). An image
+that a task needs now does not wait for others. Where the disk fills, those that no task here needs are given up
 (daemon/garbage/). Files of projects are kept by voters, and by workers while a task there mounts them.
 """
 
@@ -24,7 +25,7 @@ from daemon.host.view import HostView
 from daemon.rpc.peers import Peers
 from daemon.rpc.service import Receive
 from daemon.runtime_failures import refused
-from daemon.state.images import further_digests, name_on_hosts, scope_of
+from daemon.state.images import further_digests, is_on_demand, keeps_all_images, name_on_hosts, scope_of
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.host_pb2 import OfferedLayer
@@ -77,6 +78,7 @@ class ImageAgent:
         self._held: list[str] = []  # at the last report
         self._reported = trio.lowlevel.ParkingLot()
         self._wake = trio.Event()
+        self._ahead: set[str] | None = None  # digests to fetch before a task needs them; None: all
         self._fetching: dict[str, trio.Lock] = {}  # by digest
         self._fetched: dict[str, tuple[int, int]] = {}  # by digest, during a fetch: bytes so far, and of the image
         self._in_advance = trio.Lock()  # one image at a time: they share the link and the disk
@@ -85,6 +87,17 @@ class ImageAgent:
     def changed(self) -> None:
         """The view has changed in a way that concerns images, or an image was loaded here."""
         self._wake.set()
+
+    def follow_tasks(self) -> None:
+        """The view has changed in a way that may concern which images to fetch ahead."""
+        before, cluster = self._ahead, self._view.cluster
+        on_demand = cluster is not None and is_on_demand(cluster.feature_level, self._view.count("node"))
+        if on_demand and not keeps_all_images(self._view.node(self._node_id)):
+            self._ahead = {digest for _, item in self._view.items_of("ahead") for digest in item.next_images}
+        else:
+            self._ahead = None
+        if self._ahead != before:
+            self.changed()
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -101,13 +114,16 @@ class ImageAgent:
                 await self._wake.wait()
 
     async def _reconcile(self) -> bool:
-        """Whether all images of the cluster are here now that there is room for."""
+        """Whether all images that are wanted are here now, as far as there is room."""
+        self.follow_tasks()
         await self._report()
         complete = True
         needed = self.needed()
         keeps_files = project_file_access.votes(self._view.node(self._node_id))
         for image in images_in_turn(self._view.images):
             if image.manifest_digest not in needed:
+                if self._ahead is not None and image.manifest_digest not in self._ahead:
+                    continue
                 if is_project_files(image.meta.name) and not keeps_files:
                     continue
                 if not self.room.has(image.manifest_digest, image.size_bytes):

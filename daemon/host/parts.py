@@ -11,7 +11,7 @@ from proto.host_pb2 import HostItem, HostState
 
 COMMON_PARTS = tuple(str(number) for number in range(256))
 OWN = ""  # the part without a digest: each session begins with all of it
-OWN_KINDS = frozenset({"task", "log", "volume", "copy"})
+OWN_KINDS = frozenset({"task", "log", "ahead", "volume", "copy"})
 
 
 def kind_of(key: str) -> str:

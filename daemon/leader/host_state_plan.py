@@ -16,6 +16,7 @@ from typing import cast
 from google.protobuf.message import Message
 
 from daemon.state.endpoints import ENDPOINTS_LABEL, endpoint_of, frontend_of, is_partial, partial_by_default
+from daemon.state.images import IMAGES_LABEL, digests_of, next_images
 from daemon.state.leases import FLOATING_PREFIX
 from daemon.state.reasons import ZONE_LABEL
 from daemon.state.tasks import gone, resumable
@@ -25,8 +26,10 @@ from raft.schema import KINDS, Kind, kind_of_table, meta_of, without_secrets
 from raft.store import Change, ChangeBatch, Store
 from spec.http.service import INGRESS_LABEL
 
-Source = objects.Task | objects.Volume  # the store's own object, of which an own item is made when it is sent
+# The store's own object, or digests of images, of which an own item is made when it is sent.
+Source = objects.Task | objects.Volume | list[str]
 OwnItem = tuple[str, Source | None, str]  # key, None where there is none any more, node id
+HOLDERS_TOLD_MAX = 16  # of an image, besides the voters; hosts find further sources among each other
 
 
 @dataclass(frozen=True)
@@ -101,7 +104,10 @@ class HostStates:
     def _own_of(self, change: Change) -> list[OwnItem]:
         """Own items that a change may have changed."""
         if change.table == "tasks":
-            return _task_items(change.id, self._store.get(objects.Task, change.id))
+            return _task_items(self._store, change.id, self._store.get(objects.Task, change.id))
+        if change.table == "services" and _images_of(change.before) != _images_of(change.after):
+            tasks = self._store.table(objects.Task).by("service", change.id)
+            return [own for task in tasks for own in _task_items(self._store, task.meta.id, task)]
         if change.table == "volumes":
             now = _volume_items(self._store.get(objects.Volume, change.id))
             past = (cast(objects.Volume | None, each) for each in (change.before, change.after))
@@ -159,6 +165,9 @@ class HostStates:
         node = self._store.get(objects.Node, change.id)
         items = {f"node/{change.id}": _node_item(node, self._partial) if node is not None else None}
         before, after = cast(objects.Node | None, change.before), cast(objects.Node | None, change.after)
+        if _has_vote(before) != _has_vote(after):
+            for image in self._store.table(objects.Image):
+                items |= _plain_items("images", image.meta.id, self._store)
         if before is None or after is None or _as_endpoints_see(before) != _as_endpoints_see(after):
             for task in self._store.table(objects.Task).by("node", change.id):
                 items[f"endpoint/{task.meta.id}"] = _endpoint_item(self._store, task.meta.id)
@@ -200,6 +209,8 @@ def _serialised(item: HostItem) -> bytes:
 
 
 def _own_item(key: str, source: Source) -> HostItem:
+    if isinstance(source, list):
+        return HostItem(key=key, next_images=source)
     if isinstance(source, objects.Volume):
         return HostItem(key=key, volume=source)
     return HostItem(key=key) if key.startswith("log/") else HostItem(key=key, task=_as_its_host_sees(source))
@@ -210,7 +221,7 @@ def _differs_for_host(key: str, before: Source, after: Source) -> bool:
     complete state."""
     if before is after or key.startswith("log/"):
         return False
-    if isinstance(before, objects.Volume) or isinstance(after, objects.Volume):
+    if not isinstance(before, objects.Task) or not isinstance(after, objects.Task):
         return before != after
     known, now = objects.Task(), _as_its_host_sees(after)
     known.CopyFrom(_as_its_host_sees(before))
@@ -223,7 +234,7 @@ def _differs_for_host(key: str, before: Source, after: Source) -> bool:
 def _all_common(store: Store) -> Iterator[tuple[str, HostItem]]:
     leases = store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
     for item in itertools.chain(
-        (_plain_item(kind, each) for kind in KINDS if kind.for_hosts for each in store.table(kind.message)),
+        (_plain_item(store, kind, each) for kind in KINDS if kind.for_hosts for each in store.table(kind.message)),
         _node_items(store),
         map(_tenant_item, store.table(objects.Tenant)),
         (_frontend_item(store, service) for service in store.table(objects.Service)),
@@ -238,7 +249,7 @@ def _all_common(store: Store) -> Iterator[tuple[str, HostItem]]:
 
 def _all_own(store: Store) -> Iterator[OwnItem]:
     for task in store.table(objects.Task):
-        yield from _task_items(task.meta.id, task)
+        yield from _task_items(store, task.meta.id, task)
     for volume in store.table(objects.Volume):
         yield from _volume_items(volume)
 
@@ -249,13 +260,21 @@ def _plain_items(table: str, identifier: str, store: Store) -> dict[str, HostIte
     if kind is None or not kind.for_hosts:
         return {}
     stored = store.get(kind.message, identifier)
-    return {f"{kind.for_hosts}/{identifier}": _plain_item(kind, stored) if stored is not None else None}
+    return {f"{kind.for_hosts}/{identifier}": _plain_item(store, kind, stored) if stored is not None else None}
 
 
-def _plain_item(kind: Kind, stored: Message) -> HostItem:
+def _plain_item(store: Store, kind: Kind, stored: Message) -> HostItem:
     item = HostItem(key=f"{kind.for_hosts}/{meta_of(stored).id}")
     getattr(item, kind.for_hosts).CopyFrom(without_secrets(stored) if kind.secret else stored)
+    if isinstance(stored, objects.Image) and len(stored.node_ids) > HOLDERS_TOLD_MAX:  # a further one changes nothing
+        voters = {node.meta.id for node in store.table(objects.Node).where(_has_vote)}
+        item.image.node_ids[HOLDERS_TOLD_MAX:] = sorted(voters.intersection(stored.node_ids[HOLDERS_TOLD_MAX:]))
+        item.image.meta.version = item.image.meta.updated_unix_ms = 0
     return item
+
+
+def _has_vote(node: objects.Node | None) -> bool:
+    return node is not None and node.voter
 
 
 def _node_items(store: Store) -> list[HostItem]:
@@ -265,7 +284,7 @@ def _node_items(store: Store) -> list[HostItem]:
 
 def _node_item(node: objects.Node, partial_default: bool | None) -> HostItem:
     """Where the node is and what it is called. Not its state: that changes often and hosts do not need it."""
-    told = (ZONE_LABEL, INGRESS_LABEL, ENDPOINTS_LABEL)
+    told = (ZONE_LABEL, INGRESS_LABEL, ENDPOINTS_LABEL, IMAGES_LABEL)
     labels = {name: node.meta.labels[name] for name in told if name in node.meta.labels}
     metrics_port = node.description.metrics_port if node.description.HasField("metrics_port") else None
     return HostItem(
@@ -332,12 +351,23 @@ def _endpoint_item(store: Store, task_id: str) -> HostItem | None:
     return HostItem(key=f"endpoint/{task_id}", endpoint=endpoint)
 
 
-def _task_items(task_id: str, task: objects.Task | None) -> list[OwnItem]:
-    """The task itself while something of it is on its host, and its log for as long as it is remembered."""
-    key, log_key = f"task/{task_id}", f"log/{task_id}"
+def _images_of(stored: Message | None) -> tuple[int, set[str]] | None:
+    """All of a service that `next_images` depends on."""
+    return (stored.generation, digests_of(stored)) if isinstance(stored, objects.Service) else None
+
+
+def _task_items(store: Store, task_id: str, task: objects.Task | None) -> list[OwnItem]:
+    """The task itself while something of it is on its host, its log for as long as it is remembered, and the images
+    that its successor will need."""
+    key, log_key, ahead_key = f"task/{task_id}", f"log/{task_id}", f"ahead/{task_id}"
     if task is None or not task.node_id:
-        return [(key, None, ""), (log_key, None, "")]
-    return [(key, None if gone(task) else task, task.node_id), (log_key, task, task.node_id)]
+        return [(key, None, ""), (log_key, None, ""), (ahead_key, None, "")]
+    ahead = None if gone(task) else next_images(store.get(objects.Service, task.service_id), task) or None
+    return [
+        (key, None if gone(task) else task, task.node_id),
+        (log_key, task, task.node_id),
+        (ahead_key, ahead, task.node_id),
+    ]
 
 
 def _as_its_host_sees(task: objects.Task) -> objects.Task:

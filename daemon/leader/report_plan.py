@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator
+from copy import deepcopy
 from functools import partial
 
 from daemon.leader.conditions_plan import merged
@@ -37,7 +38,7 @@ def plan_some(
     all of them are in it; if not, the same reports are planned again after it."""
     tasks = StatusMerge(store, now_unix_ms)
     nodes: dict[str, objects.Node] = {}
-    images: dict[str, objects.Image] = {}
+    held: dict[str, Iterable[str]] = {}  # digests of images, by node id
     volumes: dict[str, objects.Volume] = {}
     discarded: set[tuple[str, str]] = set()  # (volume, host)
     told: dict[str, list[Told]] = {}  # by volume
@@ -52,7 +53,7 @@ def plan_some(
         if report.HasField("encryption"):
             _edit(store, nodes, node_id, partial(_note_encryption, report=report.encryption))
         if report.images_changed:
-            _hold(store, images, node_id, set(report.images))
+            held[node_id] = report.images
         if report.volumes_unchanged_known:
             _note_unchanged(store, volumes, node_id, set(report.volumes_unchanged))
         discarded |= {(volume_id, node_id) for volume_id in report.volumes_discarded}
@@ -69,7 +70,10 @@ def plan_some(
             told.pop(volume_id, None)
     for node in nodes.values():
         builder.update(node)
-    for stored in (*images.values(), *(volume for volume_id, volume in volumes.items() if volume_id not in told)):
+    for stored in (
+        *_with_holders(store, held),
+        *(volume for volume_id, volume in volumes.items() if volume_id not in told),
+    ):
         builder.update(stored)
     return builder, _note_volumes(store, builder, told, volumes, now_unix_ms) and not tasks.full
 
@@ -163,16 +167,22 @@ def _note_unchanged(store: Store, changed: dict[str, objects.Volume], node_id: s
         changed[known.meta.id] = volume
 
 
-def _hold(store: Store, changed: dict[str, objects.Image], node_id: str, held: set[str]) -> None:
-    for known in store.table(objects.Image):
-        before = changed.get(known.meta.id, known)
-        holds = before.manifest_digest in held
-        if holds == (node_id in before.node_ids):
-            continue
-        image = objects.Image()
-        image.CopyFrom(before)
-        if holds:
-            image.node_ids.append(node_id)
-        else:
-            image.node_ids.remove(node_id)
-        changed[known.meta.id] = image
+def _with_holders(store: Store, held: dict[str, Iterable[str]]) -> Iterable[objects.Image]:
+    """The images whose holders differ from what these hosts say."""
+    table = store.table(objects.Image)
+    changed: dict[str, objects.Image] = {}
+    for node_id, digests in held.items():
+        before = {image.meta.id: image for image in table.grouped(_holders, node_id)}
+        now = {image.meta.id: image for digest in digests for image in table.by("manifest", digest)}
+        for image_id in sorted(before.keys() ^ now.keys()):
+            if image_id not in changed:
+                changed[image_id] = deepcopy(now.get(image_id) or before[image_id])
+            if image_id in now:
+                changed[image_id].node_ids.append(node_id)
+            else:
+                changed[image_id].node_ids.remove(node_id)
+    return changed.values()
+
+
+def _holders(image: objects.Image) -> Iterable[str]:
+    return image.node_ids

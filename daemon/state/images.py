@@ -10,12 +10,17 @@ from daemon.state.tenants import isolated_tenant, tenant_of
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.maintenance_pb2 import Maintenance
+from raft.cluster_level import level_of
+from raft.features import MONITORING_LEVEL
 from raft.store import Store
 from raft.view import whole
 from runtime.errors import InvalidRequest
 from runtime.images.names import normalise_reference, with_digest
 from spec.app import DEFAULT_TENANT
 from spec.maintenance.runs import has_ended
+
+EVERYWHERE_HOSTS_MAX = 32
+IMAGES_LABEL = "images"  # of a node; "all": it fetches every image ahead in a cluster of any size
 
 
 class ImageScope(NamedTuple):
@@ -120,9 +125,31 @@ def shipped_digests(container: objects.ContainerSpec) -> Iterator[str]:
             yield mount.shipped.digest
 
 
+def is_on_demand(feature_level: int, host_count: int) -> bool:
+    """Whether most hosts fetch only the images of their tasks, and of those that will take their place."""
+    return feature_level >= MONITORING_LEVEL and host_count > EVERYWHERE_HOSTS_MAX
+
+
+def keeps_all_images(node: objects.Node | None) -> bool:
+    """Also where images are fetched on demand."""
+    return node is not None and (node.voter or node.meta.labels.get(IMAGES_LABEL) == "all")
+
+
+def next_images(service: objects.Service | None, task: objects.Task) -> list[str]:
+    """Digests of the images that the task lacks to be of its service's present version."""
+    if service is None or service.generation == task.generation or task.desired != objects.DESIRED_STATE_RUNNING:
+        return []
+    return sorted(digests_of(service).difference(digests_of(task), shipped_digests(service.spec.container)))
+
+
 def on_its_way(store: Store, service: objects.Service, node_id: str) -> bool:
     """A host does not hold yet the images that the service's next task there is made of, and others do, of whom it
     fetches them. Files of the project do not count: a worker gets them only once it has the task."""
+    if is_on_demand(level_of(store), len(store.table(objects.Node))):
+        tasks = (task for task in store.table(objects.Task).by("node", node_id) if task.service_id == service.meta.id)
+        told = any(next_images(service, task) for task in tasks if not gone(task))
+        if not told and not keeps_all_images(store.get(objects.Node, node_id)):
+            return False
     for digest in digests_of(service).difference(shipped_digests(service.spec.container)):
         images = store.table(objects.Image).by("manifest", digest)
         if any(image.node_ids for image in images) and not any(node_id in image.node_ids for image in images):
