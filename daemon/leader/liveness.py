@@ -12,12 +12,14 @@ import trio
 
 from daemon.leader.host_probe import Knocking
 from daemon.leader.liveness_plan import (
+    HOSTS_BYTES_MAX,
     Hold,
     Limits,
     Signs,
     calm_s,
     falling_silent,
     is_at_rest,
+    is_blind,
     is_not_ready,
     next_hold,
     plan_liveness,
@@ -29,7 +31,7 @@ from daemon.rpc.pulses import SILENCE_HEARTBEATS_MAX
 from proto.objects_pb2 import NODE_STATE_DOWN, Node
 from proto.process.sockets import Sockets
 from raft.store import Store
-from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
+from raft.transaction import TransactionBuilder
 
 logger = logging.getLogger(__name__)
 
@@ -75,7 +77,8 @@ class Liveness:
         limits = self._limits.in_cluster_of(len(store.table(Node)))
         suspects = self._suspects(limits)
         self._follow_hold(suspects, limits)
-        silent = falling_silent(store, signs, limits, clock(), suspects)
+        blind = is_blind(self._hold, limits, clock())
+        silent = [] if blind else falling_silent(store, signs, limits, clock(), suspects)
         self._knocking.knock(
             self._nursery, ((node, (signs.down_s(node, limits) - limits.down_s) / 2) for node in silent)
         )
@@ -84,8 +87,8 @@ class Liveness:
         def plan(store: Store, now_unix_ms: int) -> TransactionBuilder:
             nonlocal full
             nodes = filter(None, map(store.table(Node).get, node_ids))
-            builder = plan_liveness(store, signs, limits, clock(), now_unix_ms, nodes, self.hold_left_s())
-            full = builder.size_bytes >= PLAN_BYTES_MAX
+            builder = plan_liveness(store, signs, limits, clock(), now_unix_ms, nodes, self.hold_left_s(), blind)
+            full = builder.size_bytes >= HOSTS_BYTES_MAX
             return builder
 
         if suspects:

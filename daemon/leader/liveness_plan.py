@@ -18,7 +18,8 @@ its share of the tasks by rebalancing.
 
 When over a third of a large cluster is silent, the fault is more likely the leader's or the network's, and the rest
 could hardly take all those tasks. During such a hold no task is replaced for silence. Hosts whose kernels do not
-answer are still down, so that they get no traffic, but their tasks wait for them as after a power cut.
+answer are still down, so that they get no traffic, but their tasks wait for them as after a power cut. A leader
+that hears under a third is blind, and changes nothing: the first hosts to come back would find no endpoints.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
 
 UPGRADE_S_MAX = 120.0  # for a build that hangs, and the way back from it (daemon/upgrade/trial.py)
 HOLD_HOSTS_MIN = 50
+HOSTS_BYTES_MAX = PLAN_BYTES_MAX // 2  # of a transaction; the rest is for the tasks of its last host
 _HELD = "one of many hosts that fell silent at once; its tasks wait for it"
 _STOPPED = {
     objects.DaemonLife.STOP_DAEMON: "its fairwayd was stopped",
@@ -65,10 +67,11 @@ class Limits:
 
 @dataclass(frozen=True)
 class Hold:
-    """It ends at `until_s` at the latest. `needed_s`: when too many hosts were last silent."""
+    """It ends at `until_s` at the latest. `needed_s`, `blind_s`: when over one and two thirds were last silent."""
 
     until_s: float
     needed_s: float
+    blind_s: float
 
 
 @dataclass(frozen=True)
@@ -123,14 +126,17 @@ def plan_liveness(
     now_unix_ms: int,
     nodes: Iterable[objects.Node] | None = None,
     hold_left_s: float = 0.0,
+    blind: bool = False,
 ) -> TransactionBuilder:
     """Marks hosts ready, silent or down, and with a host that goes down its tasks lost, as far as one transaction
     holds that. `nodes`: only these."""
     builder = TransactionBuilder()
     missed = False
     for node in store.table(objects.Node) if nodes is None else nodes:
-        if builder.size_bytes >= PLAN_BYTES_MAX:
+        if builder.size_bytes >= HOSTS_BYTES_MAX:
             break
+        if blind and signs.is_overdue(node, now_s, limits) and host_is_up(node):
+            continue
         state, why = _judged(node, signs, limits, now_s, bool(hold_left_s))
         until_unix_ms = 0 if node.held else _awaited_until(node, signs, limits, now_unix_ms)
         held = False
@@ -210,8 +216,13 @@ def next_hold(hold: Hold | None, unheard: int, expected: int, limits: Limits, no
     """A hold outlasts its cause by the time that a daemon has to come back. One that has run out stays until then too,
     so that it does not begin again."""
     if expected >= HOLD_HOSTS_MIN and 3 * unheard > expected:
-        return Hold(hold.until_s if hold is not None else now_s + limits.hold_s, now_s)
+        hold = hold or Hold(now_s + limits.hold_s, now_s, float("-inf"))
+        return Hold(hold.until_s, now_s, now_s if 3 * unheard > 2 * expected else hold.blind_s)
     return hold if hold is not None and now_s <= hold.needed_s + limits.restart_s else None
+
+
+def is_blind(hold: Hold | None, limits: Limits, now_s: float) -> bool:
+    return hold is not None and now_s < min(hold.until_s, hold.blind_s + limits.restart_s)
 
 
 def is_not_ready(node: objects.Node) -> bool:
