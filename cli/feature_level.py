@@ -16,7 +16,7 @@ MONITORING_LEVEL = 7
 
 
 def level_of(cluster: Cluster, asked: str) -> int:
-    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest())
+    reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest(brief=True))
     return max(reply.cluster.feature_level, 1)
 
 

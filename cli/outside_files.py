@@ -13,7 +13,7 @@ def report_crossings(cluster: Cluster, asked: str, boundary: Boundary) -> None:
     """Of what was read since the last call. Call it before any of that is sent. Raises CommandFailed."""
     lines = list(dict.fromkeys(boundary.crossings))
     boundary.crossings.clear()
-    if lines and cluster.read(asked).GetCluster(control_pb2.GetClusterRequest()).cluster.strict:
+    if lines and cluster.read(asked).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster.strict:
         raise CommandFailed(asked, "\n  ".join(["a strict cluster accepts only files of the project:", *lines]))
     for line in lines:
         output.warn(line)

@@ -114,12 +114,17 @@ Global___Finding: _TypeAlias = Finding  # noqa: Y015
 class DoctorRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    HOSTS_MAX_FIELD_NUMBER: _builtins.int
+    hosts_max: _builtins.int
+    """to ask: voters, hosts in trouble, then others at random; 0: all"""
     def __init__(
         self,
+        *,
+        hosts_max: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hosts_max", b"hosts_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -134,8 +139,11 @@ class DoctorReply(_message.Message):
     HOSTS_ANSWERED_FIELD_NUMBER: _builtins.int
     CHECKS_FIELD_NUMBER: _builtins.int
     ASKED_FIELD_NUMBER: _builtins.int
+    HOSTS_LEFT_OUT_FIELD_NUMBER: _builtins.int
     asked: _builtins.str
     """name of the host that answered"""
+    hosts_left_out: _builtins.int
+    """for `hosts_max`; what they have reported to the leader is still judged"""
     @_builtins.property
     def findings(self) -> _containers.RepeatedCompositeFieldContainer[Global___Finding]:
         """the worst first"""
@@ -158,10 +166,11 @@ class DoctorReply(_message.Message):
         hosts_answered: _abc.Iterable[_builtins.str] | None = ...,
         checks: _abc.Iterable[_builtins.str] | None = ...,
         asked: _builtins.str = ...,
+        hosts_left_out: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["asked", b"asked", "checks", b"checks", "findings", b"findings", "hosts_answered", b"hosts_answered", "hosts_asked", b"hosts_asked"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["asked", b"asked", "checks", b"checks", "findings", b"findings", "hosts_answered", b"hosts_answered", "hosts_asked", b"hosts_asked", "hosts_left_out", b"hosts_left_out"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

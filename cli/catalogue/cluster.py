@@ -8,6 +8,7 @@ from cli.catalogue.command import (
     NODE,
     OUTPUT,
     QUIET,
+    SUMMARY,
     TIMEOUT,
     WIDE,
     Command,
@@ -82,8 +83,8 @@ CLUSTER: tuple[Command, ...] = (
         "node ls",
         "cli.commands.nodes:ls",
         "List nodes.",
-        ("fairway node ls",),
-        (QUIET, WIDE),
+        ("fairway node ls", "fairway node ls --summary"),
+        (SUMMARY, QUIET, WIDE),
     ),
     Command(
         "node show",

@@ -11,7 +11,11 @@ DOCTOR: tuple[Command, ...] = (
         "Check the cluster, its hosts, DNS and the network, and suggest fixes. "
         "Exits with 0 if healthy, 5 on warnings and 6 on errors.",
         ("fairway doctor", "fairway doctor -o json", "fairway doctor --all"),
-        (flag("-a", "--all", help="include notes and passed checks"), OUTPUT),
+        (
+            flag("-a", "--all", help="include notes and passed checks"),
+            flag("--all-hosts", help="ask every host; otherwise 200 at most"),
+            OUTPUT,
+        ),
     ),
     Command(
         "check",

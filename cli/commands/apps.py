@@ -6,7 +6,9 @@ import argparse
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from itertools import groupby
 
+from cli.commands.long_lists import SUMMARY_ROWS_MAX, TASKS_PER_PAGE, counted, pages, wants_summary
 from cli.connection import Cluster, chosen_tenant, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
@@ -56,12 +58,15 @@ def ps(options: argparse.Namespace) -> int:
     nodes: dict[str, objects_pb2.Node] = {}
     for request in _requests(options, cluster):
         target = "/".join(filter(None, (request.app, request.service)))
-        reply = cluster.read(f"list tasks of {target}" if target else "list tasks").ListTasks(request)
-        tasks.update((task.meta.id, task) for task in reply.tasks)
-        nodes.update((node.meta.id, node) for node in reply.nodes)
+        method = cluster.read(f"list tasks of {target}" if target else "list tasks").ListTasks
+        for reply in pages(method, request, TASKS_PER_PAGE):
+            tasks.update((task.meta.id, task) for task in reply.tasks)
+            nodes.update((node.meta.id, node) for node in reply.nodes)
     found = sorted(tasks.values(), key=_order)
     several = options.all_tenants or any(task.meta.tenant not in ("", "default") for task in found if on_host)
-    if options.quiet:
+    if wants_summary(options, len(found)):
+        _summarise_tasks(found, tenants=several)
+    elif options.quiet:
         print("".join(f"{task.meta.id}\n" for task in found), end="")
     elif options.output == "json":
         output.print_items(found)
@@ -111,6 +116,31 @@ def print_tasks(
             row[5:5] = [task.meta.id, task.address or "-", str(task.run or "-"), task.spec.container.image]
         rows.append([task.meta.tenant, *row] if tenants else row)
     output.print_table(["TENANT", *headings] if tenants else headings, rows)
+
+
+def _summarise_tasks(tasks: Sequence[objects_pb2.Task], *, tenants: bool) -> None:
+    services = [list(its) for _, its in groupby(tasks, key=lambda task: _order(task)[:3])]
+    states = counted(map(state_words, tasks)) or "none"
+    print(f"{words.plural(len(tasks), 'task')} of {words.plural(len(services), 'service')}: {states}")
+    rows = []
+    for its in services:
+        wanted = (task for task in its if task.desired == objects_pb2.DESIRED_STATE_RUNNING)
+        if unready := [task for task in wanted if _ready_word(task) == "no"]:
+            first = unready[0]
+            row = [
+                f"{first.app}/{first.service}",
+                str(len(its)),
+                counted(map(state_words, unready)),
+                first.status.message,
+            ]
+            rows.append([first.meta.tenant, *row] if tenants else row)
+    if rows:
+        print()
+        output.print_table(["TENANT"] * tenants + ["SERVICE", "TASKS", "NOT READY", "MESSAGE"], rows[:SUMMARY_ROWS_MAX])
+    more = f"{len(rows) - SUMMARY_ROWS_MAX} more services have tasks that are not ready. " * (
+        len(rows) > SUMMARY_ROWS_MAX
+    )
+    print(f"\n{more}To list tasks, name a service or add -o wide.")
 
 
 def _ready_word(task: objects_pb2.Task) -> str:

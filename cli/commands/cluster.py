@@ -10,7 +10,8 @@ from cli import contexts
 from cli.commands.alerts import firing, print_firing
 from cli.commands.doctor import warn_about_host
 from cli.commands.encryption import ENCRYPTIONS
-from cli.commands.nodes import print_nodes
+from cli.commands.long_lists import SUMMARY_ROWS_MAX, wants_summary
+from cli.commands.nodes import all_nodes, print_nodes, summarise_nodes
 from cli.connection import Cluster, connect, connect_local
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import MONITORING_LEVEL
@@ -160,7 +161,10 @@ def status(options: argparse.Namespace) -> int:
     if host:
         _print_host(host)
     print()
-    print_nodes(nodes, wide=False)
+    if wants_summary(options, len(nodes)):
+        summarise_nodes(nodes)
+    else:
+        print_nodes(nodes, wide=False)
     if alerts:
         print()
         print_firing(alerts)
@@ -170,8 +174,7 @@ def status(options: argparse.Namespace) -> int:
 def _ask(cluster: Cluster) -> tuple[control_pb2.GetClusterReply, list[control_pb2.NodeView]]:
     asked = "show the status"
     reply = cluster.read(asked).GetCluster(control_pb2.GetClusterRequest())
-    nodes = cluster.read(asked).ListNodes(control_pb2.ListNodesRequest()).nodes
-    return reply, sorted(nodes, key=lambda view: view.node.meta.name)
+    return reply, all_nodes(cluster, asked)
 
 
 def _without_cluster(options: argparse.Namespace, host: control_pb2.LocalStatusReply) -> int:
@@ -195,7 +198,7 @@ def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
     ]
     rows = [
         ("Cluster", f"{reply.cluster.meta.name} ({reply.cluster.meta.id})"),
-        ("Nodes", f"{total}, down: {', '.join(down)}" if down else f"{total}, none down"),
+        ("Nodes", f"{total}, down: {_names(down)}" if down else f"{total}, none down"),
         ("Voters", voters),
         ("Fairway", _versions(reply)),
         ("Leader", f"{names.get(reply.leader_id, reply.leader_id) or 'none'} (term {reply.term})"),
@@ -207,12 +210,14 @@ def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
     ]
     rows += [("Overload", problem) for problem, _ in overload_texts(reply.overload)]
     if awaited:
-        rows.append(
-            ("Waiting", f"for {', '.join(awaited)}, not back since the whole cluster stopped; tasks there wait")
-        )
+        rows.append(("Waiting", f"for {_names(awaited)}, not back since the whole cluster stopped; tasks there wait"))
     if reply.cluster.rebalancing.after_return:
         rows.append(("Balance", "uneven since a host came back late; tasks move soon (now: fairway rebalance)"))
     print("\n".join(f"{label + ':':<12}{text}" for label, text in rows))
+
+
+def _names(names: list[str]) -> str:
+    return ", ".join(names) if len(names) <= SUMMARY_ROWS_MAX else f"{len(names)} hosts"
 
 
 def _encryption(cluster: objects_pb2.Cluster) -> str:
@@ -234,7 +239,7 @@ def _versions(reply: control_pb2.GetClusterReply) -> str:
     level = max(reply.cluster.feature_level, 1)
     if len(hosts) <= 1:
         return f"{next(iter(hosts), 'unknown')}, feature level {level}"
-    mixed = "; ".join(f"{version} on {', '.join(sorted(names))}" for version, names in sorted(hosts.items()))
+    mixed = "; ".join(f"{version} on {_names(sorted(names))}" for version, names in sorted(hosts.items()))
     return f"{mixed}; feature level {level}"
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
+from collections import Counter
 
 from cli import contexts
 from cli.connection import Cluster, connect, connect_local
@@ -16,6 +17,8 @@ from proto import control_pb2, doctor_pb2
 SECURITY = "security"  # always shown; no reason for an exit status, since a distribution may have no fix
 FIREWALL = "packet filters"
 CONTEXTS = "contexts"
+HOSTS_MAX = 200
+ALIKE_MAX = 20  # lines of one level and check, without --all
 PLACES_MAX = 6  # named; the rest is counted
 _LEVELS = {
     doctor_pb2.FINDING_LEVEL_ERROR: ("BROKEN", "red"),
@@ -33,7 +36,7 @@ _OUTCOMES = {
 def examine(options: argparse.Namespace) -> int:
     """Exit status 0, EXIT_WARNINGS or EXIT_FOUND_BROKEN, after the worst finding."""
     cluster = connect(options)
-    request, asked = doctor_pb2.DoctorRequest(), "examine the cluster"
+    request, asked = doctor_pb2.DoctorRequest(hosts_max=0 if options.all_hosts else HOSTS_MAX), "examine the cluster"
     # The own daemon answers also where this host is no voter, or in no cluster at all.
     reply = cluster.ask_local(asked).ExamineHost(request) if cluster.is_local else cluster.read(asked).Doctor(request)
     for warning in _expiring_contexts(cluster):
@@ -103,11 +106,18 @@ def _print_findings(reply: doctor_pb2.DoctorReply, everything: bool, notes: bool
         for finding in reply.findings
         if everything or notes or finding.level != doctor_pb2.FINDING_LEVEL_INFO or finding.check == SECURITY
     ]
+    alike: Counter[tuple[int, str]] = Counter()
     for finding, places in _grouped(shown):
+        alike[finding.level, finding.check] += 1
+        if alike[finding.level, finding.check] > ALIKE_MAX and not everything:
+            continue
         word, colour = _LEVELS.get(finding.level, ("?", "dim"))
         print(f"{output.paint(f'{word:<8}', colour, colours)} {places}: {finding.check}: {finding.message}")
         if finding.advice:
             print(f"         {output.paint('do: ' + finding.advice, 'cyan', colours)}")
+    for (_, name), count in alike.items():
+        if count > ALIKE_MAX and not everything:
+            print(f"{'':<8} {name}: and {count - ALIKE_MAX} more; --all shows them")
     if everything:
         print(f"Looked at: {', '.join(reply.checks)}.")
     silent = sorted(set(reply.hosts_asked) - set(reply.hosts_answered))
@@ -115,7 +125,10 @@ def _print_findings(reply: doctor_pb2.DoctorReply, everything: bool, notes: bool
     broken = sum(finding.level == doctor_pb2.FINDING_LEVEL_ERROR for finding in reply.findings)
     warnings = sum(finding.level == doctor_pb2.FINDING_LEVEL_WARNING for finding in reply.findings)
     summary = "All is well" if not broken and not warnings else f"{broken} broken, {words.plural(warnings, 'warning')}"
-    print(f"{summary}: {asked}{', silent: ' + ', '.join(silent) if silent else ''}.")
+    names = ", ".join(silent) if len(silent) <= ALIKE_MAX else f"{len(silent)} hosts"
+    print(f"{summary}: {asked}{', silent: ' + names if silent else ''}.")
+    if reply.hosts_left_out:
+        print(f"{reply.hosts_left_out} more were judged by their reports only; --all-hosts asks them too.")
 
 
 def _grouped(findings: list[doctor_pb2.Finding]) -> list[tuple[doctor_pb2.Finding, str]]:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Sequence
 
 from cli.commands.inspect import fetch
+from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, counted, pages, wants_summary
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.moments import option_duration_ms
@@ -22,14 +23,33 @@ REASONS_SECONDS = 2.0  # how often a drain asks why replacements are pending
 
 
 def ls(options: argparse.Namespace) -> int:
-    nodes = sorted(_list(connect(options, all_tenants=True), "list nodes", ""), key=lambda view: view.node.meta.name)
-    if options.quiet:
+    nodes = all_nodes(connect(options, all_tenants=True), "list nodes")
+    if wants_summary(options, len(nodes)):
+        summarise_nodes(nodes)
+    elif options.quiet:
         print("".join(f"{view.node.meta.name}\n" for view in nodes), end="")
     elif options.output == "json":
         output.print_items(nodes)
     else:
         print_nodes(nodes, wide=options.output == "wide")
     return EXIT_OK
+
+
+def all_nodes(cluster: Cluster, asked: str) -> list[control_pb2.NodeView]:
+    """By name."""
+    replies = pages(cluster.read(asked).ListNodes, control_pb2.ListNodesRequest(), NODES_PER_PAGE)
+    return sorted((view for reply in replies for view in reply.nodes), key=lambda view: view.node.meta.name)
+
+
+def summarise_nodes(nodes: list[control_pb2.NodeView]) -> None:
+    """Counts, and rows for the voters and for what is not plainly ready."""
+    states = counted(state_words(view.node).replace(", ", " and ") for view in nodes)
+    print(f"{words.plural(len(nodes), 'node')}: {states}\n")
+    notable = [view for view in nodes if view.node.voter or state_words(view.node) != "ready" or _message(view.node)]
+    notable.sort(key=lambda view: not view.node.voter)
+    print_nodes(notable[:SUMMARY_ROWS_MAX], wide=False)
+    more = f"{len(notable) - SUMMARY_ROWS_MAX} more nodes need attention. " * (len(notable) > SUMMARY_ROWS_MAX)
+    print(f"\n{more}To list all nodes: fairway node ls -o wide")
 
 
 def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
@@ -49,7 +69,7 @@ def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
             f"{words.cores(view.cpu_reserved_millis)}/{words.cores(description.cpu_millis)}",
             f"{words.size(view.memory_reserved_bytes)}/{words.size(description.memory_bytes)}",
             words.age(node.meta.created_unix_ms, now),
-            node.state_message or "; ".join(description.missing_features) or _troubles(node),
+            _message(node),
         ]
         if wide:
             labels = ",".join(f"{key}={value}" for key, value in sorted(node.meta.labels.items()))
@@ -62,6 +82,10 @@ def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
             ]
         rows.append(row)
     output.print_table(headings, rows)
+
+
+def _message(node: objects_pb2.Node) -> str:
+    return node.state_message or "; ".join(node.description.missing_features) or _troubles(node)
 
 
 def _troubles(node: objects_pb2.Node) -> str:

@@ -21,6 +21,7 @@ from daemon.rpc.caller import Caller
 from daemon.rpc.service import Method
 from proto import objects_pb2 as objects
 from proto.process import clock
+from proto.rules.callers import Runs
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 
@@ -76,6 +77,11 @@ class Call(VoterContext):
     @cached_property
     def store(self) -> Store:
         return reading_view(self.member.store, self.access)
+
+    async def current_store(self) -> Store:
+        if self.method.rule.runs is Runs.CURRENT_VOTER and self.leadership.current is None:
+            return self.store  # a follower has caught up before it took the call
+        return await super().current_store()
 
     def entering(self, task: objects.Task, debug: bool = False) -> objects.Task:
         """The task, for a call that runs something in it or reads from it. Raises Refused."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
@@ -189,16 +190,18 @@ def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
 
 
 def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
+    waiting: Counter[str] = Counter()  # tasks by host
     for node in facts.nodes:
         answer = facts.answers.get(node.meta.id)
         finding: Finding | None = None
         left_ms = node.awaited_until_unix_ms - facts.now_unix_ms
         if node.state == objects.NODE_STATE_DOWN and left_ms > 0:
-            waiting = sum(task.node_id == node.meta.id and alive(task) for task in facts.tasks)
+            waiting = waiting or Counter(task.node_id for task in facts.tasks if alive(task))
             why = "fell silent with many others" if node.held else "is not back since the whole cluster stopped"
             finding = error(
                 "hosts",
-                f"the host {why}: {waiting} of its tasks wait for it, and start elsewhere in {left_ms // 1000 + 1} s",
+                f"the host {why}: {waiting[node.meta.id]} of its tasks wait for it, "
+                f"and start elsewhere in {left_ms // 1000 + 1} s",
                 "switch it on; if it is lost, `fairway node rm --force` ends the wait "
                 f"(`timing.{'host_hold_s' if node.held else 'host_return_s'}` in fairwayd.toml)",
             )

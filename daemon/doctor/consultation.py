@@ -1,6 +1,10 @@
-"""Asks every host how it is, at once and in bounded time, and judges it together (cluster_findings_plan.py)."""
+"""Asks hosts how they are, at once and in bounded time, and judges it together (cluster_findings_plan.py)."""
 
 from __future__ import annotations
+
+import contextlib
+import random
+from collections.abc import Sequence
 
 import grpc
 import trio
@@ -26,6 +30,7 @@ from proto.rules.addresses import place_text
 from proto.webhooks_pb2 import Webhook
 
 HOST_S_MAX = 5.0
+KEPT_CHANNELS_MAX = 100  # hosts of a cluster; in a larger one, none stays open
 
 
 class Consultation:
@@ -35,7 +40,8 @@ class Consultation:
         self._context = context
         self._own = own
 
-    async def ask(self) -> doctor.DoctorReply:
+    async def ask(self, hosts_max: int = 0) -> doctor.DoctorReply:
+        """`hosts_max`: as in DoctorRequest."""
         context, store = self._context, self._context.store
         if context.leadership.current is None:
             await context.is_up_to_date()  # with the change that the caller has just made, if a leader answers
@@ -51,11 +57,12 @@ class Consultation:
         async def ask_self() -> None:
             answers[own_id] = Answer(await self._own.examine())
 
+        others = [node for node in nodes if node.meta.id != own_id and node.state != objects.NODE_STATE_DOWN]
+        chosen = _most_telling(others, hosts_max - 1) if hosts_max else others
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask_raft)
             nursery.start_soon(ask_self)
-            others = [node for node in nodes if node.meta.id != own_id and node.state != objects.NODE_STATE_DOWN]
-            await ask_each(others, lambda node: self._ask_host(node, answers))
+            await ask_each(chosen, lambda node: self._ask_host(node, answers, len(nodes) > KEPT_CHANNELS_MAX))
         facts = ClusterFacts(
             nodes,
             answers,
@@ -84,15 +91,22 @@ class Consultation:
             hosts_answered=[node.meta.name for node in nodes if isinstance(answers.get(node.meta.id), Answer)],
             checks=[*CHECKS, *HOST_CHECKS],
             asked=next((node.meta.name for node in nodes if node.meta.id == own_id), own_id),
+            hosts_left_out=len(others) - len(chosen),
         )
 
-    async def _ask_host(self, node: objects.Node, answers: dict[str, Answer | str]) -> None:
-        stub = self._context.host(node)
+    async def _ask_host(self, node: objects.Node, answers: dict[str, Answer | str], briefly: bool) -> None:
+        context = self._context
+        channel = (
+            context.peers.briefly(node.meta.id, node.address, node.api_port)
+            if briefly
+            else contextlib.nullcontext(context.host(node))
+        )
         began = clock.unix_s()
         try:
-            reply: doctor.ExamineReply = await call(
-                stub.Examine(doctor.ExamineRequest(), timeout=HOST_S_MAX)  # type: ignore[arg-type]
-            )
+            async with channel as stub:
+                reply: doctor.ExamineReply = await call(
+                    stub.Examine(doctor.ExamineRequest(), timeout=HOST_S_MAX)  # type: ignore[arg-type]
+                )
         except grpc.aio.AioRpcError as error:
             answers[node.meta.id] = why(node, error)
             return
@@ -105,6 +119,13 @@ class Consultation:
             expires = validity_unix_ms(load_certificate(cluster.ca_certificate_pem))[1]
             return expires - clock.unix_ms()
         return None
+
+
+def _most_telling(nodes: Sequence[objects.Node], count: int) -> Sequence[objects.Node]:
+    if len(nodes) <= count:
+        return nodes
+    shuffled = random.sample(nodes, len(nodes))
+    return sorted(shuffled, key=lambda node: (not node.voter, not node.conditions and not node.state_message))[:count]
 
 
 def why(node: objects.Node, error: grpc.aio.AioRpcError) -> str:

@@ -154,10 +154,10 @@ class LocalApi:
             raise Refused("this host is a worker and cannot sign certificates; run the command on a voter", Kind.DENIED)
         return await create_context(voter, request)
 
-    async def examine_host(self, _request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
+    async def examine_host(self, request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
         parts = self._membership.parts
         if parts is not None and parts.voter is not None:
-            return await Consultation(parts.voter, parts.doctor).ask()
+            return await Consultation(parts.voter, parts.doctor).ask(request.hosts_max)
         if parts is not None:
             return alone(await parts.doctor.examine(), parts.identity.membership.node_name, member=True)
         return alone(

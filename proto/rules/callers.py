@@ -77,14 +77,16 @@ METHODS: dict[str, dict[str, Rule]] = {
     ),
     "fairway.v1.Control": {
         # Any caller
-        **_reads(Verb.VIEW, Scope.OWN, "GetCluster ListNodes ListTenants ListQuotas ListPermissions GetRouteCa"),
+        **_reads(Verb.VIEW, Scope.OWN, "GetCluster ListNodes GetRouteCa"),
+        **_reads(Verb.VIEW, Scope.OWN, "ListTenants ListQuotas ListPermissions", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.OWN, "GetCaller CheckAccess"),
         **_reads(Verb.VIEW, Scope.OWN, "GetContext CheckTenants", Runs.ANY_VOTER),
         **_changes(Verb.VIEW, Scope.OWN, "RenewContext"),
         # Viewers
-        **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks WatchTasks Why Inspect ListEvents"),
-        **_reads(Verb.VIEW, Scope.TENANT, "ListImages InspectImage ListRegistries ListFiles ExplainVolume"),
-        **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes ReadTraffic ListAlerts"),
+        **_reads(Verb.VIEW, Scope.TENANT, "WatchTasks Why ListEvents InspectImage ReadTraffic"),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks Inspect ListAlerts", Runs.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListImages ListRegistries ListFiles ExplainVolume", Runs.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "TracePath ReadHistory", Runs.ANY_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "ListSummaries GetOverview Watch", Runs.CURRENT_VOTER),

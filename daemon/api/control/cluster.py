@@ -50,23 +50,22 @@ async def remove_node(
 class ControlCluster:
     """Runs on the leader."""
 
-    async def get_cluster(self, _request: control.GetClusterRequest, call: Call) -> control.GetClusterReply:
+    async def get_cluster(self, request: control.GetClusterRequest, call: Call) -> control.GetClusterReply:
         store = await call.current_store()
         status = call.member.status()
-        services = list(store.table(objects.Service))
-        wanted, running = views.wanted_and_running(store.table(objects.Task), services)
         reply = control.GetClusterReply(
             leader_id=status.leader_id or "",
             term=status.term,
             revision=store.revision,
-            nodes=sorted(store.table(objects.Node), key=lambda node: node.meta.name),
             voters=status.voters,
             app_count=len(store.table(objects.App)),
-            service_count=len(services),
-            task_wanted_count=wanted,
-            task_running_count=running,
+            service_count=len(store.table(objects.Service)),
             overload=call.leading().overload(),
         )
+        if not request.brief:
+            counts = views.wanted_and_running(store.table(objects.Task), store.table(objects.Service))
+            reply.task_wanted_count, reply.task_running_count = counts
+            reply.nodes.extend(sorted(store.table(objects.Node), key=lambda node: node.meta.name))
         for cluster in store.table(objects.Cluster):
             reply.cluster.CopyFrom(without_secrets(cluster))
         return reply
@@ -76,11 +75,11 @@ class ControlCluster:
         sessions = call.leading().sessions
         leader_id = call.member.status().leader_id or ""
         nodes = [lookup.find_node(store, request.node)] if request.node else list(store.table(objects.Node))
+        nodes = sorted((node for node in nodes if node.meta.name > request.after), key=lambda node: node.meta.name)
+        page = nodes[: request.limit or None]
         return control.ListNodesReply(
-            nodes=[
-                views.node_view(store, node, leader_id, sessions.silent_ms(node.meta.id))
-                for node in sorted(nodes, key=lambda node: node.meta.name)
-            ]
+            nodes=[views.node_view(store, node, leader_id, sessions.silent_ms(node.meta.id)) for node in page],
+            next=page[-1].meta.name if len(page) < len(nodes) else "",
         )
 
     async def update_node(self, request: control.UpdateNodeRequest, call: Call) -> control.UpdateNodeReply:

@@ -20,8 +20,8 @@ class ControlDoctor:
     def __init__(self, own: HostDoctor) -> None:
         self._own = own
 
-    async def doctor(self, _request: messages.DoctorRequest, call: Call) -> messages.DoctorReply:
-        return await Consultation(call, self._own).ask()
+    async def doctor(self, request: messages.DoctorRequest, call: Call) -> messages.DoctorReply:
+        return await Consultation(call, self._own).ask(request.hosts_max)
 
     async def trace_path(self, request: messages.TracePathRequest, call: Call) -> messages.TracePathReply:
         return await Tracing(call, self._own, call.access.sees_hosts).trace(request)

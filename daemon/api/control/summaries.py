@@ -44,14 +44,14 @@ class ControlSummaries:
 
     async def list_summaries(self, query: Query, call: Call) -> SummaryPage:
         _check(call, [query])
-        await _catch_up(call)
+        await call.current_store()
         revision = call.store.revision
         page = await self._page(call, self._lists(call), query)
         page.revision = revision
         return page
 
     async def get_overview(self, _request: summaries.GetOverviewRequest, call: Call) -> summaries.Overview:
-        await _catch_up(call)
+        await call.current_store()
         return await self._overview(call, self._lists(call))
 
     async def watch(self, request: summaries.WatchRequest, call: Call, send: Send) -> None:
@@ -59,7 +59,7 @@ class ControlSummaries:
         if len(request.queries) > QUERIES_MAX or not (request.queries or request.overview):
             raise Refused(f"a watch needs the overview or a query, and takes at most {QUERIES_MAX} queries")
         _check(call, request.queries)
-        await _catch_up(call)
+        await call.current_store()
         sent, next_reply_s = _Sent(), 0.0
         while True:
             began_s = trio.current_time()
@@ -131,12 +131,6 @@ def _check(call: Call, queries: Sequence[Query]) -> None:
     for query in queries:
         check_query(query)
         check_app(call.access, query.app)
-
-
-async def _catch_up(call: Call) -> None:
-    """A follower has done so before it took the call."""
-    if call.leadership.current is not None:
-        await call.current_store()
 
 
 async def _wait_for_change(call: Call, revision: int, until_s: float) -> None:

@@ -32,7 +32,7 @@ class ControlTasks:
     """Logs and processes run on any voter, the others on the leader."""
 
     async def list_tasks(self, request: control.ListTasksRequest, call: Call) -> control.ListTasksReply:
-        return views.list_tasks(await call.current_store(), request)
+        return (views.page_of_tasks if request.limit else views.list_tasks)(await call.current_store(), request)
 
     async def why(self, request: why_pb2.WhyRequest, call: Call) -> why_pb2.WhyReply:
         from daemon.orchestration.placement.explain import why  # loads the scheduler, as being the leader does
@@ -41,6 +41,8 @@ class ControlTasks:
 
     async def watch_tasks(self, request: control.ListTasksRequest, call: Call, send: Send) -> None:
         store = await call.current_store()
+        if request.limit or request.after:
+            raise Refused("a watch has no pages: leave out `limit` and `after`")
         before: control.ListTasksReply | None = None
         while True:
             revision = store.revision

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Iterable
+from itertools import islice
 from typing import Any, cast
 
 from daemon import lookup
@@ -65,26 +67,47 @@ def without_history(service: objects.Service) -> objects.Service:
 def list_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
     """Tasks and services that a request asks for, oldest slot first. Where a task is named in place of a service: that
     task."""
+    services, tasks = _listed(store, request)
+    found = sorted(tasks, key=task_order)
+    return control.ListTasksReply(
+        tasks=found,
+        services=[without_history(service) for service in services],
+        revision=store.revision,
+        nodes=_nodes_of(store, found),
+    )
+
+
+def page_of_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
+    """The same in the order of their ids, in which no change makes a later page skip or repeat a task."""
+    _, tasks = _listed(store, request)
+    if request.node or request.service or request.app:
+        tasks = sorted((task for task in tasks if task.meta.id > request.after), key=lambda task: task.meta.id)
+    found = list(islice(tasks, request.limit + 1))
+    page = found[: request.limit]
+    return control.ListTasksReply(
+        tasks=page,
+        revision=store.revision,
+        nodes=[objects.Node(meta=node.meta) for node in _nodes_of(store, page)],
+        next=page[-1].meta.id if len(found) > len(page) else "",
+    )
+
+
+def _nodes_of(store: Store, tasks: Iterable[objects.Task]) -> list[objects.Node]:
+    return list(filter(None, map(store.table(objects.Node).get, sorted({task.node_id for task in tasks}))))
+
+
+def _listed(store: Store, request: control.ListTasksRequest) -> tuple[list[objects.Service], Iterable[objects.Task]]:
     services, named = _asked_for(store, request)
-    ids = {service.meta.id for service in services}
-    node_id = lookup.find_node(store, request.node).meta.id if request.node else ""
     by_app = bool(request.app or request.service)
-    tasks = [
+    ids = {service.meta.id for service in services if by_app}
+    node_id = lookup.find_node(store, request.node).meta.id if request.node else ""
+    return services, (
         task
         for task in _candidates(store, request, services, node_id)
         if (not by_app or task.service_id in ids or (not request.service and task.app == request.app))
         and (not node_id or task.node_id == node_id)
         and (request.all or not is_history(task))
         and (named is None or task.meta.id in named)
-    ]
-    tasks.sort(key=task_order)
-    node_ids = {task.node_id for task in tasks if task.node_id}
-    nodes = (store.get(objects.Node, node_id) for node_id in sorted(node_ids))
-    return control.ListTasksReply(
-        tasks=tasks,
-        services=[without_history(service) for service in services],
-        revision=store.revision,
-        nodes=[node for node in nodes if node is not None],
     )
 
 
@@ -100,6 +123,9 @@ def _candidates(
     if request.app:  # also those that have outlasted their service
         keys = [key for key in whole(store).table(objects.Task).index_keys("app") if cast(Any, key)[1] == request.app]
         return [task for key in keys for task in table.by("app", key)]
+    if request.limit:
+        task_ids = sorted(whole(store).table(objects.Task).by_id())
+        return filter(None, map(table.get, task_ids[bisect(task_ids, request.after) :]))
     return table
 
 
