@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from copy import deepcopy
 
 import trio
@@ -23,6 +24,8 @@ from proto import why_pb2
 from proto.process import clock
 from proto.rules.task_listings import changes_between
 from raft.store import Store
+from raft.view import whole
+from raft.watch import Change
 
 WATCH_INTERVAL_S_MIN = 0.1
 FOLLOW_LOOK_S = 1.0
@@ -44,20 +47,25 @@ class ControlTasks:
         if request.limit or request.after:
             raise Refused("a watch has no pages: leave out `limit` and `after`")
         before: control.ListTasksReply | None = None
-        while True:
-            revision = store.revision
-            call.leading()
-            reply = views.list_tasks(store, request)
-            reply.ClearField("revision")
-            if reply != before:
-                known = before if request.changes_only else None
-                sent = deepcopy(reply) if known is None else changes_between(known, reply)
-                before, sent.revision = reply, revision
-                await send(sent)
-            await trio.sleep(WATCH_INTERVAL_S_MIN)
-            with trio.move_on_after(FOLLOW_LOOK_S):
-                await store.changed(revision)
-            await call.meter.pay()
+        async with whole(store).watch() as batches:
+            while True:
+                batches.take()
+                revision = store.revision
+                call.leading()
+                reply = views.list_tasks(store, request)
+                reply.ClearField("revision")
+                if reply != before:
+                    known = before if request.changes_only else None
+                    sent = deepcopy(reply) if known is None else changes_between(known, reply)
+                    before, sent.revision = reply, revision
+                    await send(sent)
+                await trio.sleep(WATCH_INTERVAL_S_MIN)
+                node_ids = {node.meta.id for node in reply.nodes}
+                with trio.move_on_after(FOLLOW_LOOK_S):
+                    async for batch in batches:
+                        if batch.resync or any(_may_show(change, request.app, node_ids) for change in batch.changes):
+                            break
+                await call.meter.pay()
 
     async def logs(self, request: control.LogsRequest, call: Call, send: Send) -> None:
         await LogRelay(call, call.store, request, send, call.meter).run()
@@ -74,6 +82,12 @@ class ControlTasks:
             start.debug.image_digest = debug_image(store, task, start.debug.image).manifest_digest
         await call.audit(task)
         await call.pass_on(task.node_id, "Exec", begun(first, receive), send)
+
+
+def _may_show(change: Change, app: str, node_ids: Collection[str]) -> bool:
+    """In the tasks of this app, or of all, on these nodes."""
+    stored = change.after or change.before
+    return app in ("", stored.app) if isinstance(stored, objects.Task | objects.Service) else change.id in node_ids
 
 
 def _attachable(store: Store, task_id: str) -> objects.Task:
