@@ -31,6 +31,7 @@ from proto.process import grpc_trio
 
 ADDRESSES = ipaddress.ip_network("10.98.0.0/16")
 JOINS_AT_ONCE, JOIN_TRIES_MAX = 8, 5
+OPENING_MAX = 8  # first sessions at once
 
 
 class Fleet:
@@ -45,17 +46,25 @@ class Fleet:
         numbers = range(self._numbered + 1, self._numbered + count + 1)
         self._numbered += count
         new = [Host(f"simulated-{number}", str(ADDRESSES[number]), self._shared) for number in numbers]
-        waiting = iter(new)
+        waiting, began_s = iter(new), trio.current_time()
 
         async def join_in_turn() -> None:
             for host in waiting:
                 await _join(host, voter, token)
-                self._hosts.append(host)
-                self._nursery.start_soon(host.run)
 
         async with trio.open_nursery() as nursery:
             for _ in range(JOINS_AT_ONCE):
                 nursery.start_soon(join_in_turn)
+        if count > 1:
+            print(f"{count} hosts joined in {trio.current_time() - began_s:.0f} s", file=sys.stderr)
+        # Only now: every host in session would be told of each further join.
+        opening: list[Host] = []
+        for host in new:
+            while len(opening := [each for each in opening if not each.connection.connected]) >= OPENING_MAX:
+                await trio.sleep(0.01)
+            opening.append(host)
+            self._hosts.append(host)
+            self._nursery.start_soon(host.run)
 
     async def lose(self, count: int) -> None:
         lost = self._random.sample(self._hosts, count)

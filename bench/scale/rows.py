@@ -54,11 +54,11 @@ class Rows:
         self._apps = 0
 
     def fill(self, hosts: int) -> Cost:
-        cluster = self._cluster
+        cluster, began_s = self._cluster, time.monotonic()
         with self._measured("fill") as cost:
             cluster.join(hosts)
             cluster.settle()
-            print(f"{hosts} hosts have joined", file=sys.stderr, flush=True)
+            print(f"all are in session after {time.monotonic() - began_s:.0f} s", file=sys.stderr, flush=True)
             apps, rest = divmod(hosts * TASKS_PER_HOST, sum(APP))
             self.add_apps([APP] * apps + [(rest,)] * bool(rest))
         return cost
