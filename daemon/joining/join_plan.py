@@ -17,6 +17,7 @@ from daemon.identity.key_wrapping import public_key_der, wrap
 from daemon.identity.keys import PublicKey, node_id_of, public_key_sha256
 from daemon.identity.network_settings import check_outside_pools, check_reached
 from daemon.identity.node_names import node_name_error, own_labels_error
+from daemon.known_peers import has_voter_role
 from daemon.leader.feature_level_plan import too_old
 from daemon.leader.reported_address_plan import version_of
 from proto import host_pb2
@@ -155,14 +156,21 @@ def _check_request(store: Store, cluster: objects.Cluster, request: host_pb2.Joi
 def _check_family(store: Store, request: host_pb2.JoinRequest) -> None:
     """The overlay has one kind of outer packet: every host must be reached by the same family."""
     wanted = ipaddress.ip_address(request.address).version
-    for node in store.table(objects.Node):
-        if version_of(node.address) not in (wanted, 0):
-            other = 10 - wanted  # 4 and 6
-            raise Refused(
-                f"host {request.name!r} cannot join: its address {request.address} is an IPv{wanted} address, and the "
-                f"cluster's hosts reach each other by IPv{other} ({node.meta.name} is at {node.address}); "
-                f"give the host's IPv{other} address: --address ADDRESS"
-            )
+    other = 10 - wanted  # 4 and 6
+    for node in store.table(objects.Node).grouped(_family, str(other)):
+        raise Refused(
+            f"host {request.name!r} cannot join: its address {request.address} is an IPv{wanted} address, and the "
+            f"cluster's hosts reach each other by IPv{other} ({node.meta.name} is at {node.address}); "
+            f"give the host's IPv{other} address: --address ADDRESS"
+        )
+
+
+def _family(node: objects.Node) -> list[str]:
+    return [str(version_of(node.address))]
+
+
+def _address(node: objects.Node) -> list[str]:
+    return [node.address]
 
 
 def _check_free(store: Store, request: host_pb2.JoinRequest, node_id: str) -> None:
@@ -173,8 +181,8 @@ def _check_free(store: Store, request: host_pb2.JoinRequest, node_id: str) -> No
             f"Give another name, or remove a host that was reinstalled with `fairway node rm {request.name}`",
             Kind.CONFLICT,
         )
-    for node in store.table(objects.Node):
-        if node.address == request.address and node.meta.id != node_id:
+    for node in store.table(objects.Node).grouped(_address, request.address):
+        if node.meta.id != node_id:
             raise Refused(
                 f"address {request.address} is that of node {node.meta.name} already. Give this host's own "
                 f"address, or remove the old node with `fairway node rm {node.meta.name}`",
@@ -205,11 +213,7 @@ def _reply(
     store: Store, cluster: objects.Cluster, node: objects.Node, certificate_pem: bytes, cluster_key: bytes
 ) -> host_pb2.JoinReply:
     voter = node.role == objects.NODE_ROLE_VOTER
-    others = (
-        other
-        for other in store.table(objects.Node)
-        if other.role == objects.NODE_ROLE_VOTER and other.meta.id != node.meta.id
-    )
+    others = (other for other in store.table(objects.Node).where(has_voter_role) if other.meta.id != node.meta.id)
     # Those that have a vote first: they are sure to be there.
     known = sorted(others, key=lambda other: (not other.voter, other.meta.id))
     return host_pb2.JoinReply(

@@ -145,10 +145,14 @@ def _describe(node: objects.Node, report: HostReport, store: Store) -> None:
 
 
 def _note_conditions(node: objects.Node, report: HostReport, store: Store, now_unix_ms: int) -> None:
-    down = {node.meta.id for node in store.table(objects.Node) if node.state == objects.NODE_STATE_DOWN}
+    down = {each.meta.id for each in store.table(objects.Node).where(_is_down)} if report.conditions else set()
     conditions = merged(node.conditions, report.conditions, down, now_unix_ms)
     del node.conditions[:]
     node.conditions.extend(conditions)
+
+
+def _is_down(node: objects.Node) -> bool:
+    return node.state == objects.NODE_STATE_DOWN
 
 
 def _note_encryption(node: objects.Node, report: EncryptionReport) -> None:
