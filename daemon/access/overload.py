@@ -12,7 +12,7 @@ from daemon.rpc.service import Method
 from proto.process.leaky_bucket import LeakyBucket
 from proto.rules.metadata import TOO_FAST
 
-CALLS_PER_SECOND_WHILE_BUSY = 2
+CALLS_PER_SECOND_WHILE_BUSY = 2  # of admins, and as many of all others
 BURST_S = 2.0
 WAIT_S_MAX = 2.0
 REFUSAL_PAUSE_S_MIN, REFUSAL_PAUSE_S_MAX = 1.0, 3.0  # clients call again as soon as they are refused
@@ -31,15 +31,16 @@ class BusyGate:
 
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter
-        self._bucket = LeakyBucket(BURST_S)
+        self._of_admins, self._of_others = LeakyBucket(BURST_S), LeakyBucket(BURST_S)
         self._pausing = 0
 
-    async def admit(self, method: Method) -> None:
+    async def admit(self, method: Method, by_admin: bool) -> None:
         """Waits until a call may begin. Raises Refused (EXHAUSTED)."""
         if method.is_stream or method.descriptor.name in ALWAYS_ADMITTED or not self._is_busy():
             return
-        if self._bucket.paid_until_s <= trio.current_time() + WAIT_S_MAX:
-            await trio.sleep_until(self._bucket.charge(1 / CALLS_PER_SECOND_WHILE_BUSY))
+        bucket = self._of_admins if by_admin else self._of_others
+        if bucket.paid_until_s <= trio.current_time() + WAIT_S_MAX:
+            await trio.sleep_until(bucket.charge(1 / CALLS_PER_SECOND_WHILE_BUSY))
             return
         if self._pausing < PAUSING_MAX:
             self._pausing += 1

@@ -84,7 +84,7 @@ from daemon.ingress.leading import IngressKeeper
 from daemon.joining.join_registration import Registration, is_genuine
 from daemon.joining.join_server import JoinServer, LeaderPlace
 from daemon.key_sets.keeper import KeySetKeeper
-from daemon.known_peers import keep_peers_known
+from daemon.known_peers import has_voter_role, keep_peers_known
 from daemon.leader.loops import Loop, changes_to
 from daemon.maintenance.leading import Maintainer
 from daemon.maintenance.on_host import HostMaintenance
@@ -205,7 +205,7 @@ def joining(parts: Parts) -> Iterator[Feature]:
         exchanges=parts.exchanges,
         is_genuine=lambda request: is_genuine(voter.store, request),
         is_voter=lambda address: any(
-            node.address == address and node.role == objects.NODE_ROLE_VOTER for node in voter.store.table(objects.Node)
+            node.address == address for node in voter.store.table(objects.Node).where(has_voter_role)
         ),
     )
     yield Feature(starts=[partial(server.run, parts.config.join.listen_address, parts.config.join.port)])

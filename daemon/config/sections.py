@@ -270,8 +270,8 @@ class TimingConfig:
     withdraw_wait_ms_max: int = _setting(
         12_000,
         check.between(0, 60_000),
-        "how long a stopping task waits for all hosts to remove it from load balancing; longer than a host may be "
-        "silent",
+        "how long a stopping task waits for all hosts to remove it from load balancing; longer than a host of a "
+        "small cluster may be silent",
     )
     raft_heartbeat_ms: int = _setting(
         100, check.between(10, 10_000), "interval of the leader's heartbeat to voters; up to 2.5 times that while idle"

@@ -46,6 +46,7 @@ def starve(cluster: Cluster, host: Host, seconds: int) -> None:
         cluster.simulation.later(delay_s, lambda: host.stall_daemon(0.95))
 
 
+@pytest.mark.release
 def test_one_host_is_down_after_three_long_heartbeats(large: Cluster) -> None:
     lost = large.hosts[1]
     lost.cut_power()
@@ -100,7 +101,7 @@ def test_a_real_loss_of_half_is_made_good_when_the_hold_ends_also_under_the_next
     assert large.wait_serving(WEB, REPLICAS) < 10
 
 
-@pytest.mark.parametrize("fault", ["cut off", "stopped"])
+@pytest.mark.parametrize("fault", ["cut off", pytest.param("stopped", marks=pytest.mark.release)])
 def test_a_leader_that_comes_back_takes_no_endpoint_away(large: Cluster, fault: str) -> None:
     leader, before, fewest = large.hosts[0], running(large), []
     large.on_commit.append(lambda *_: fewest.append(len(large.serving(WEB))))
@@ -111,12 +112,14 @@ def test_a_leader_that_comes_back_takes_no_endpoint_away(large: Cluster, fault: 
     assert min(fewest, default=REPLICAS) == REPLICAS and running(large) == before
 
 
+@pytest.mark.release
 def test_a_loss_of_nearly_all_hosts_is_made_good_when_the_hold_ends(large: Cluster) -> None:
     for host in large.hosts[1:]:
         host.cut_power()
     assert HOLD_S < large.wait_serving(WEB, REPLICAS) < HOLD_S + 15
 
 
+@pytest.mark.release
 def test_the_last_hosts_are_given_up_soon_after_most_are_back(large: Cluster) -> None:
     large.hosts[5].cut_power()
     large.links.partition(large.hosts[3:5])

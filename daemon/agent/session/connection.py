@@ -130,6 +130,7 @@ class LeaderConnection:
         self._configured_silence_ms_max = silence_ms_max
         self._lengthened_ms = 0  # the heartbeat, where it is longer than configured
         self._told = False
+        self._fell_silent = False  # the last session
 
     @property
     def _heartbeat_s(self) -> float:
@@ -149,6 +150,7 @@ class LeaderConnection:
             if not self._told:
                 self._lengthened_ms = self._longer(pulses.lengthened_heartbeat_ms(self._host_count()))
             leader = await self._find()
+            self._fell_silent = False
             opened = leader is not None and await self._session(leader)
             failures = 0 if opened else failures + 1
             if leader is not None and self._lengthened_ms:
@@ -157,8 +159,9 @@ class LeaderConnection:
                 await self._leader_changed()
 
     def _retry_s(self, failures: int) -> float:
-        """Random, since all hosts lose their leader at the same moment."""
-        if self._lengthened_ms:
+        """Random, since all hosts lose their leader at the same moment. Silence they notice at different times, and
+        have little time left then."""
+        if self._lengthened_ms and (failures or not self._fell_silent):
             least_s, most_s = RETRY_S_MIN, self._heartbeat_s * min(max(failures - 1, 1), RETRY_HEARTBEATS_MAX)
         else:
             most_s = min(RETRY_S_MIN * 2.0 ** min(failures, 16), RETRY_S_MAX)
@@ -257,7 +260,7 @@ class LeaderConnection:
                 await self._host.instructed(instruction)
             self.error = "the leader ended the session"
         if session.silence.cancelled_caught:
-            self.error = "the leader is silent"
+            self.error, self._fell_silent = "the leader is silent", True
             logger.info("session with the leader ended: it is silent")
 
     def _note_heartbeat(self, session: _Session, instruction: HostInstruction) -> None:
