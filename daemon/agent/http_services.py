@@ -20,17 +20,21 @@ class HttpServices:
         self.members: dict[str, list[str]] = {}  # service id -> addresses of its tasks on this host
         self._current: list[Frontend] = []
         self._proxies_call_hosts = False
-        self._version = (-1, -1)
+        self._apps: set[tuple[str, str]] = set()  # (tenant, app) of `_current`
+        self._keys: set[str] = set()  # of its items
+        self._position = self._cluster_version = -1
         self._endpoints = _EndpointsByService()
         self._page: tuple[int, list[Endpoint]] = (-1, [])  # and the version of the nodes
         self._mesh: tuple[object, Mesh | None] = (None, None)  # and what it was made from
 
     def follow(self, view: HostView) -> None:
-        if self._version != (version := (view.version("frontend"), view.version("cluster"))):
-            self._version = version
+        told, self._position = view.told_since(self._position, "frontend"), view.position
+        version, self._cluster_version = self._cluster_version, view.version("cluster")
+        if told is None or version != self._cluster_version or any(self._concerns(key, view) for key in told):
             every = [item.frontend for _, item in view.items_of("frontend")] + page_frontends(view.cluster)
-            apps = {(each.tenant, each.app) for each in every if each.HasField("http")}
+            apps = self._apps = {(each.tenant, each.app) for each in every if each.HasField("http")}
             self._current = sorted((e for e in every if (e.tenant, e.app) in apps), key=lambda each: each.service_id)
+            self._keys = {f"frontend/{each.service_id}" for each in self._current}
             self._proxies_call_hosts = any(
                 route.rate_limit.cluster_wide or each.service_id == WEB_PAGE
                 for each in self._current
@@ -46,6 +50,12 @@ class HttpServices:
         self.services = self._current + [_unreachable(each) for each in self.services if each.service_id in leaving]
         meshed = (each.service_id for each in self.services if each.http.HasField("mesh"))
         self.members = {each: sorted(here[each]) for each in meshed if each in here}
+
+    def _concerns(self, key: str, view: HostView) -> bool:
+        """Whether a frontend that changed was, or is now, of an app that uses the proxy."""
+        if (item := view.item(key)) is None or key in self._keys:
+            return key in self._keys
+        return item.frontend.HasField("http") or (item.frontend.tenant, item.frontend.app) in self._apps
 
     def mesh(self, view: HostView) -> Mesh | None:
         """For the kernel."""

@@ -76,6 +76,7 @@ def test_changes_lead_to_the_same_as_a_fresh_start(seed: int, monkeypatch: pytes
         if step % 8 == 7:
             planners.look()
             fresh = Planners(view)
+            assert [each for each in planners.http.services if each.vip] == fresh.http.services
             if planners.http.services == fresh.http.services:  # else a removed member of the mesh lingers
                 assert planners.result() == fresh.result()
 
@@ -89,6 +90,7 @@ def test_the_work_for_a_change_does_not_grow_with_the_tasks() -> None:
             "gone": HostState(removed_keys=[endpoint(1, hosts).key]),
             "added": HostState(put=[endpoint(1, hosts, again=True)]),
             "network": HostState(put=[HostItem(key="network/new", network=network)]),
+            "service": HostState(put=[frontend(9_999)]),
             "join": HostState(put=[node(hosts)]),
         }.items():
             with counted() as work:
