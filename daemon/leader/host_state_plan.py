@@ -345,7 +345,7 @@ def _alerts_item(service: objects.Service | None) -> HostItem | None:
 
 def _endpoint_item(store: Store, task_id: str) -> HostItem | None:
     task = store.get(objects.Task, task_id)
-    endpoint = endpoint_of(store, task) if task is not None else None
+    endpoint = endpoint_of(store, task, starting=True) if task is not None else None
     if endpoint is None:
         return None
     return HostItem(key=f"endpoint/{task_id}", endpoint=endpoint)

@@ -210,8 +210,7 @@ class Sessions:
             if session.outbox.digests is None:
                 await send(self._next_instruction(session))
             else:
-                async with self._outboxes.turn():
-                    await send(self._next_instruction(session))
+                await self._outboxes.complete_states.send(lambda: self._next_instruction(session), send)
 
     def _next_instruction(self, session: Session) -> bytes:
         session.told_heartbeat_ms = heartbeat_ms_of(self._store, session.node_id)

@@ -43,10 +43,11 @@ def is_partial(node: objects.Node, by_default: bool | None) -> bool:
     return label == NEEDED or (by_default and not node.voter)
 
 
-def endpoint_of(store: Store, task: objects.Task) -> objects.Endpoint | None:
-    """The task's endpoint; None where there is nothing to send to."""
-    absent = task.absence.reachable
-    if not absent and task.status.state not in (objects.TASK_STATE_RUNNING, objects.TASK_STATE_STOPPING):
+def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> objects.Endpoint | None:
+    """The task's endpoint; None where there is nothing to send to. `starting`: also before it runs. Other hosts must
+    know it by then, or they refuse its first connections, and those of its init tasks."""
+    absent, first = task.absence.reachable, objects.TASK_STATE_ASSIGNED if starting else objects.TASK_STATE_RUNNING
+    if not absent and not first <= task.status.state <= objects.TASK_STATE_STOPPING:
         return None
     if not task.address or not task.networks:
         return None

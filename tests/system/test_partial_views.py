@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -9,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.system.cluster import Cluster, run_in_task
-from tests.system.reaching import WEB, reached
+from tests.system.reaching import GET, WEB, reached
 
 pytestmark = [pytest.mark.lab, pytest.mark.release]
 
@@ -104,3 +105,10 @@ def test_neighbours_published_ports_and_the_stand_in_for_names(
     nodes = [view["node"] for view in cluster.json("node", "ls")]
     tunnels = {node["meta"]["name"]: node["network"]["tunnel_address"] for node in nodes}
     assert [host for host, address in tunnels.items() if f"{address} " in peers.replace(",", " ")] == ["host-1"]
+
+
+def test_an_init_task_reaches_a_service_on_another_host(partial: Cluster, deployed: Callable[[str], str]) -> None:
+    command = json.dumps(["python3", "-c", GET, "http://db:8000/healthz"])
+    more = f"    depends_on: [db]\n    x-fairway: {{init_tasks: [{{command: {command}}}]}}\n"
+    shop = deployed("services:\n" + service("db", "host-2") + service("web", "host-3", more))
+    assert len(partial.tasks(f"{shop}/web")) == 1

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
 import trio
@@ -24,11 +23,12 @@ CHANGES_AT_ONCE_MAX = 1_024
 UNHELD_HOSTS_MAX = 32
 HOLD_S_PER_HOST = 0.001
 HOLD_S_MAX = 2.0
+PROMPT_S_MAX = 0.05  # in which the replacement of a task that has failed is usually placed
 CROWD_S = 0.5
 CHANGES_PENDING_MAX = 256  # of one session, before they are merged
 ENTRIES_PENDING_MAX = 20_000  # of one session after that, before it gets the complete state instead
-COMPLETE_STATES_AT_ONCE_MAX = 32
-COMPLETE_STATE_S_MAX = 1.0  # for which a slow host keeps its turn
+COMPLETE_BYTES_MAX = 64 << 20  # of complete states on their way
+COMPLETE_S_MAX = 1.0  # for which one counts: its host may never read it
 
 
 @dataclass(eq=False)
@@ -67,6 +67,38 @@ class _Crowd:
         return max(len(self._hosts), self._count_before)
 
 
+class CompleteStates:
+    """Bounds those on their way: when all hosts come at once, their states would not fit into memory.
+
+    There is no queue. In one, every host would wait until it is about to give up."""
+
+    def __init__(self) -> None:
+        self._sending: dict[object, tuple[float, int]] = {}  # since when, and how many bytes; oldest first
+        self._bytes = 0
+        self._waiting = trio.lowlevel.ParkingLot()
+
+    async def send(self, make: Callable[[], bytes], send: Callable[[bytes], Awaitable[None]]) -> None:
+        while self._is_full():
+            with trio.move_on_after(COMPLETE_S_MAX):
+                await self._waiting.park()
+        key, data = object(), make()
+        self._sending[key] = trio.current_time(), len(data)
+        self._bytes += len(data)
+        try:
+            await send(data)
+        finally:
+            self._bytes -= self._sending.pop(key, (0, 0))[1]
+            self._waiting.unpark()
+
+    def _is_full(self) -> bool:
+        while self._bytes > COMPLETE_BYTES_MAX:
+            oldest = next(iter(self._sending))
+            if trio.current_time() < self._sending[oldest][0] + COMPLETE_S_MAX:
+                return True
+            self._bytes -= self._sending.pop(oldest)[1]
+        return False
+
+
 class Outboxes:
     """Of one time in office."""
 
@@ -80,7 +112,7 @@ class Outboxes:
         self._held: list[tuple[float, str]] = []  # a heap: when it is due, node id
         self._crowd = _Crowd()
         self._waiting: dict[str, dict[str, None]] = {}  # matter -> hosts to tell when it is settled further
-        self._turns = trio.Semaphore(COMPLETE_STATES_AT_ONCE_MAX)
+        self.complete_states = CompleteStates()
 
     def close(self) -> None:
         self._changes.close()
@@ -115,20 +147,6 @@ class Outboxes:
         if self._plan.confirmations.is_calm():
             return self._plan.revision
         return min(self._plan.withdrawals(node_id).values(), default=self._plan.confirmations.settled(ANY))
-
-    @asynccontextmanager
-    async def turn(self) -> AsyncIterator[None]:
-        """To send a complete state in: when all hosts come at once, their states would not fit into memory."""
-
-        async def hold(task_status: trio.TaskStatus[None]) -> None:
-            async with self._turns:
-                task_status.started()
-                await trio.sleep(COMPLETE_STATE_S_MAX)
-
-        async with trio.open_nursery() as nursery:
-            await nursery.start(hold)
-            yield
-            nursery.cancel_scope.cancel()
 
     def take(self, outbox: Outbox, instruction: HostInstruction) -> bytes:
         """`instruction` serialised, with all that there is for the host."""
@@ -186,6 +204,7 @@ class Outboxes:
         hosts = max(len(node_ids), crowd)
         held = delivery.pace is not Pace.AT_ONCE and hosts > UNHELD_HOSTS_MAX
         hold_s = min(hosts * HOLD_S_PER_HOST, HOLD_S_MAX) if held else 0.0
+        soonest_s = now_s + (min(hold_s, PROMPT_S_MAX) if delivery.pace is Pace.PROMPT else hold_s)
         for node_id in node_ids:
             outbox = self._outboxes.get(node_id)
             if outbox is None or outbox.digests is not None:
@@ -193,7 +212,7 @@ class Outboxes:
             if delivery.entries:
                 _add(outbox, delivery.entries)
             outbox.confirm |= delivery.confirm
-            due_s = (outbox.sent_s if delivery.pace is Pace.PROMPT else now_s) + hold_s
+            due_s = max(soonest_s, outbox.sent_s + hold_s)
             if due_s < outbox.due_s and (outbox.pending or outbox.confirm):
                 outbox.due_s = due_s
                 if due_s <= now_s:

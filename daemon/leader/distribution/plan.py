@@ -30,7 +30,7 @@ class Pace(enum.Enum):
     """Where a delivery is for many hosts."""
 
     AT_ONCE = "never held"
-    PROMPT = "held only if the host was sent something a moment ago"
+    PROMPT = "hardly held, unless the host was sent something a moment ago"
     UNHURRIED = "held, for what may follow"
 
 
@@ -49,7 +49,7 @@ class _Gathered:
     """Changes of the endpoints of one service, or of all on one channel."""
 
     entries: Entries = field(default_factory=dict)
-    takes_traffic_away: bool = False
+    prompt: bool = False  # traffic is to stop, or a new task to be let in
     awaited: set[str] = field(default_factory=set)  # services with a task that may wait for its withdrawal
 
 
@@ -182,8 +182,9 @@ class Distribution:
                 self._count(was.endpoint, -1)
             if item is not None:
                 self._count(item.endpoint, 1)
+            gathered.prompt |= was is None
             if was is not None and was.endpoint.ready and endpoint.task_id not in self._ready:
-                gathered.takes_traffic_away = True
+                gathered.prompt = True
                 task = self._store.get(objects.Task, endpoint.task_id)
                 if task is None or task.status.state not in _ENDED_ON_HOST:
                     gathered.awaited.add(endpoint.service_id)
@@ -193,11 +194,11 @@ class Distribution:
             for channel in sorted(self._scopes.channels_of(service_id)):
                 gathered = by_channel[channel]
                 gathered.entries |= of_service.entries
-                gathered.takes_traffic_away |= of_service.takes_traffic_away
+                gathered.prompt |= of_service.prompt
                 gathered.awaited |= of_service.awaited
         for channel, gathered in by_channel.items():
             if hosts := tuple(self._scopes.hosts_on(channel)):
-                pace = Pace.PROMPT if gathered.takes_traffic_away else Pace.UNHURRIED
+                pace = Pace.PROMPT if gathered.prompt else Pace.UNHURRIED
                 self._deliveries.append(Delivery(hosts, gathered.entries, pace, bool(gathered.awaited)))
                 if gathered.awaited:
                     self.confirmations.expect(gathered.awaited, hosts)

@@ -109,7 +109,7 @@ def test_after_a_failure_in_the_middle_of_a_change_hosts_get_everything(monkeypa
 def test_hosts_that_read_nothing_keep_others_from_their_state_only_for_a_moment(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(outboxes, "COMPLETE_STATES_AT_ONCE_MAX", 1)
+    monkeypatch.setattr(outboxes, "COMPLETE_BYTES_MAX", 1)
 
     async def body(fleet: Fleet) -> None:
         times_s = []

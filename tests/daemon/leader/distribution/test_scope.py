@@ -7,7 +7,7 @@ import trio
 
 from daemon.commands.services import plan_scale
 from daemon.host.view import HostView
-from daemon.leader.distribution.outboxes import HOLD_S_PER_HOST
+from daemon.leader.distribution.outboxes import HOLD_S_PER_HOST, PROMPT_S_MAX
 from daemon.leader.distribution.plan import Distribution
 from daemon.leader.loops import PAUSE_S_MIN
 from daemon.state.endpoints import ALL_ENDPOINTS_HOSTS_MAX
@@ -116,7 +116,7 @@ def test_workers_get_only_what_they_need_from_a_size_on() -> None:
     in_fleet(model, body)
 
 
-def test_a_task_comes_in_one_message_with_the_endpoints_that_it_needs() -> None:
+def test_a_task_comes_with_the_endpoints_that_it_needs_and_its_peers_know_it_before_it_starts() -> None:
     model = with_blog()
     model.settle()
 
@@ -127,6 +127,7 @@ def test_a_task_comes_in_one_message_with_the_endpoints_that_it_needs() -> None:
         model.plan()
         await fleet.rest()
         assert {pair for pair in seen if pair[0]} == {(1, 2)}
+        assert [each.ready for each in fleet["host-2"].endpoints if each.task_name == "new.1"] == [False]
 
     in_fleet(model, body)
 
@@ -183,7 +184,7 @@ def test_holding_delays_a_withdrawal_only_while_much_changes_and_then_for_a_boun
         model.apply(plan_scale(model.store, model.service("web"), 1)[1])
         model.plan()
         await fleet.rest()
-        assert times_s[0] - began_s <= busy * hosts * HOLD_S_PER_HOST + 2 * PAUSE_S_MIN
+        assert times_s[0] - began_s <= (hosts * HOLD_S_PER_HOST if busy else PROMPT_S_MAX) + 2 * PAUSE_S_MIN
         assert len(times_s) <= 6
 
     in_fleet(model, body)
