@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import select
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -15,6 +16,7 @@ import pytest
 from net.processes import start_time
 from net.proxy.passwords.checker import CLIENT_WAITING_MAX
 from net.proxy.proxy import Proxy
+from tests.proxy.lone import SECONDS_MAX
 from tests.proxy.passwords import HASHES, PASSWORD
 
 pytestmark = pytest.mark.root
@@ -72,7 +74,9 @@ def test_the_checker_outlives_the_daemon_closes_when_it_dies_and_ends_when_unuse
     lone.proxy = Proxy(lone.settings)  # of the next daemon
     lone.serve(GUARDED, secrets=users)
     assert checker_of(lone) == first and os.getsid(first) != os.getsid(0)
-    os.kill(first, signal.SIGKILL)
+    with os.fdopen(os.pidfd_open(first), "rb", 0) as ended:
+        os.kill(first, signal.SIGKILL)
+        assert select.select([ended], [], [], SECONDS_MAX)[0]
     assert lone.get("/", headers=login("ann")).status == 503
     assert lone.proxy.passwords.is_missing()
     lone.serve(GUARDED, secrets=users)

@@ -51,6 +51,14 @@ def test_so_does_a_route_below_its_own_path(lone):
     assert passed(lone, UNUSUAL[1]) == UNUSUAL[1]
 
 
+def test_the_examples_of_the_manual(lone):
+    lone.serve({}, {"path": "/admin", "allow_from": "127.0.0.1"})
+    wanted = {each: each for each in ("/files/a//b", "/files/a%2Fb", "/admin/a%2Fb")}
+    wanted |= dict.fromkeys(("//admin", "/%61dmin", "/files/../admin"), "/admin")
+    wanted |= dict.fromkeys(("/admin%2Fa", "/admin;a", "/files/..%2Fadmin"), 400)
+    assert {each: passed(lone, each) for each in wanted} == wanted
+
+
 def readings(path):
     """What servers make of it: any of these steps, in any order."""
     steps = [
