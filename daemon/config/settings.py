@@ -55,8 +55,9 @@ def proxy_settings(config: Config) -> ProxySettings:
     proxy = config.proxy
     every = ("0.0.0.0", "::") if ipv6_support.is_there() else ("0.0.0.0",)  # noqa: S104 - as the settings say
     host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    values = dataclasses.asdict(proxy) | {"memory_bytes_max": limit_bytes(proxy.memory_bytes_max, host_bytes)}
-    del values["page_user_id"], values["listen_address"]
+    names = {each.name for each in dataclasses.fields(ProxySettings)}
+    values = {name: value for name, value in dataclasses.asdict(proxy).items() if name in names}
+    values["memory_bytes_max"] = limit_bytes(proxy.memory_bytes_max, host_bytes)
     return ProxySettings(
         folder=Path(f"{config.host.run_folder}-proxy"),
         log_folder=config.logs.folder.parent / "proxy",

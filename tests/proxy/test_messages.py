@@ -178,6 +178,13 @@ def test_an_answer_may_have_both_chunks_and_a_length(way, lone):
         assert exchange(way(OWN_PORT)(), request("GET /")).body == b"ab"
 
 
+def test_credentials_for_a_proxy_and_the_headers_of_an_old_server_pass(way, lone):
+    assert exchange(way()(), request("GET /", "Proxy-Authorization: a"))["headers"]["proxy-authorization"] == "a"
+    with lone.backend(answering(b"HTTP/1.0 200 OK\r\nContent-type: image/svg+xml\r\n\r\na"), OWN_PORT):
+        answer = exchange(way(OWN_PORT)(), request("GET /"))
+    assert ("Content-type", "image/svg+xml") in answer.fields and answer.body == b"a"
+
+
 def test_a_broken_answer_ends_the_connection(way, lone):
     with lone.backend(answering(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nabc"), OWN_PORT):
         answer = exchange(way(OWN_PORT)(), request("GET /"))

@@ -8,7 +8,7 @@ import socketserver
 
 import pytest
 
-from tests.proxy.wire import exchange, request
+from tests.proxy.wire import answering, exchange, request
 
 pytestmark = pytest.mark.root
 
@@ -46,6 +46,22 @@ def test_any_bytes_pass_and_either_half_can_close(lone):
         assert kept.recv(1, socket.MSG_PEEK)
         lone.deploy(services(allow=["web", "new"]) | {"new": {"mesh": True}})
         assert repeated(kept, b"still here") == b"still here"
+
+
+@pytest.mark.parametrize(
+    ("path", "head", "otherwise"),
+    [
+        ("/?q=\xc3\xa4", "200 OK", 400),
+        ("/", "204 None\r\nTransfer-Encoding: chunked", 502),
+        ("/", "200 OK" + "\r\nTransfer-Encoding: chunked" * 2, 502),
+    ],
+)
+def test_what_envoy_takes_for_malformed_passes_only_here(lone, path, head, otherwise):
+    lone.deploy(services() | {"other": {"port": OWN_PORT, "mesh": True}})
+    text = f"HTTP/1.1 {head}\r\n\r\n0\r\n\r\n".encode()
+    with lone.backend(answering(text), OWN_PORT):
+        assert exchange(lone.call("web", "other", OWN_PORT), request(f"GET {path}")).status == otherwise
+        assert exchange(lone.call("web", "api", OWN_PORT), request(f"GET {path}")).status == int(head[:3])
 
 
 def test_rules_and_routes_hold(lone):
