@@ -7,8 +7,9 @@ from collections.abc import Iterable
 from ipaddress import ip_network
 
 from net.proxy import syntax
+from net.proxy.messages import RESTORE_REFERER
 from net.proxy.model import ProxySettings
-from net.proxy.syntax import CLIENT_ADDRESS, Json, extension, header, http_filter, typed
+from net.proxy.syntax import CLIENT_ADDRESS, Json, extension, header, typed
 from proto.http_pb2 import Route
 
 TOLD = [
@@ -27,7 +28,7 @@ def _removing(name: Json) -> Json:
 
 
 def _filter_removing(name: Json) -> Json:
-    return http_filter("header_mutation.v3.HeaderMutation", mutations={"request_mutations": [_removing(name)]})
+    return syntax.mutating(_removing(name), RESTORE_REFERER)  # a filter of its own would slow every request
 
 
 # CGI and WSGI read X_User as X-User, which a route may vouch for.

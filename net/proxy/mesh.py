@@ -15,9 +15,10 @@ from net.proxy import routes, syntax
 from net.proxy.clusters import ADDRESS, KEEPALIVE, addressed_task, local_task
 from net.proxy.filters import allowing, choosing_tasks, filters_of, per_route
 from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
+from net.proxy.messages import RESTORE_REFERER
 from net.proxy.model import INGRESS, mesh_port, spiffe_id
 from net.proxy.parts import Lacking, Parts
-from net.proxy.syntax import Json, answer, extension, header_is, with_headers
+from net.proxy.syntax import Json, answer, extension, header_is
 from net.proxy.table import MESH_LABEL, Entry
 from net.proxy.tunnels import ENDS_TUNNEL, outgoing_tunnels
 from proto.http_pb2 import MeshRule
@@ -70,9 +71,8 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
 
 
 def _chain(parts: Parts, table: str, **more: object) -> Json:
-    restore = with_headers(
-        {syntax.EXPECTED_TIMEOUT: f"%REQ({syntax.DEADLINE})%", "x-forwarded-proto": f"%REQ({syntax.SCHEME})%"}
-    )
+    noted = {syntax.EXPECTED_TIMEOUT: f"%REQ({syntax.DEADLINE})%", "x-forwarded-proto": f"%REQ({syntax.SCHEME})%"}
+    restore = syntax.mutating(*syntax.replaced(noted), RESTORE_REFERER)
     return http_chain(parts, table, [restore], syntax.replaced(_NOTED), **more)
 
 

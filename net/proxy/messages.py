@@ -27,6 +27,9 @@ NOTE_UPGRADE = [
     *syntax.replaced({syntax.UPGRADE: "%REQ(upgrade)%"}),
     {"append": header("upgrade", f"{_ANY_PROTOCOL}%REQ(transfer-encoding)%", "OVERWRITE_IF_EXISTS")},
 ]
+# Envoy removes a Referer that it finds malformed, as with a fragment or a space, after the early changes.
+NOTE_REFERER = syntax.replaced({syntax.REFERER: "%REQ(referer)%"})
+RESTORE_REFERER = {"append": header("referer", f"%REQ({syntax.REFERER})%", "ADD_IF_ABSENT")}  # in the first filter
 # Envoy holds back all that follows the headers until the server has switched, so one that waits for a body would hang.
 _NO_BODY = http_filter(
     "fault.v3.HTTPFault",
@@ -70,7 +73,8 @@ def from_clients(header_bytes_max: int, streams_max: int, window_bytes: int, idl
 def with_upgrades(filters: Sequence[Json], early: Sequence[Json]) -> Json:
     """Fields of a connection manager. `early`: changes of headers before a route is chosen."""
     restore = with_headers({"upgrade": f"%REQ({syntax.UPGRADE})%"}) | {"name": "upgrade"}
-    note = extension("http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=[*early, *NOTE_UPGRADE])
+    noted = [*early, *NOTE_UPGRADE, *NOTE_REFERER]
+    note = extension("http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=noted)
     return {
         "early_header_mutation_extensions": [note],
         "http_filters": filters,

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from net.proxy import messages, syntax
+from net.proxy.filters import per_route
 from net.proxy.forwarded import KEEP_UNDERSCORES
 from net.proxy.listeners import BUFFER_BYTES_MAX, ingress_chain
 from net.proxy.parts import Parts
@@ -29,7 +30,7 @@ def doubted_paths(parts: Parts, routes: Sequence[Route]) -> list[Json]:
             "match": _match(each, second_pass=False),
             "route": {"cluster": _cluster(parts), "timeout": "0s", "idle_timeout": "0s"},
             "request_headers_to_add": [header(syntax.SOURCE, syntax.CLIENT_ADDRESS)],
-            "typed_per_filter_config": KEEP_UNDERSCORES,  # the route decides on them
+            **per_route([syntax.mutating(messages.RESTORE_REFERER)], **KEEP_UNDERSCORES),  # the route decides on them
         }
         for each in normalized(routes)
     ]

@@ -11,8 +11,9 @@ from typing import Any
 Json = dict[str, Any]
 CLIENT_ADDRESS = "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"
 # Headers that the proxy sets for its own use. They replace what a client sent, and reach no task.
-SOURCE, TARGET, DEADLINE, NOW, LIMIT, LIMIT_KEY, UPGRADE, SCHEME = OWN_HEADERS = tuple(
-    f"x-fairway-{name}" for name in ("source", "target", "deadline", "now", "limit", "limit-key", "upgrade", "scheme")
+SOURCE, TARGET, DEADLINE, NOW, LIMIT, LIMIT_KEY, UPGRADE, SCHEME, REFERER = OWN_HEADERS = tuple(
+    f"x-fairway-{name}"
+    for name in ("source", "target", "deadline", "now", "limit", "limit-key", "upgrade", "scheme", "referer")
 )
 EXPECTED_TIMEOUT = "x-envoy-expected-rq-timeout-ms"
 EXTERNAL_ADDRESS = "x-envoy-external-address"  # Envoy adds it, and routes remove it from what they pass on
@@ -84,8 +85,13 @@ def answer(status: int, text: str = "") -> Json:
     return {"direct_response": some(status=status, body=text and {"inline_string": text})}
 
 
+def mutating(*mutations: Json) -> Json:
+    """A filter for the headers of requests."""
+    return http_filter("header_mutation.v3.HeaderMutation", mutations={"request_mutations": list(mutations)})
+
+
 def with_headers(headers: dict[str, str]) -> Json:
-    return http_filter("header_mutation.v3.HeaderMutation", mutations={"request_mutations": replaced(headers)})
+    return mutating(*replaced(headers))
 
 
 def asking(cluster: str, timeout_ms: int, headers: dict[str, str]) -> Json:
