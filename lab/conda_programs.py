@@ -12,16 +12,17 @@ from lab.layout import CACHE, LabError
 _DOWNLOAD_TIMEOUT_SECONDS = 300
 
 
-def program(name: str) -> Path:
-    """From PATH, or else from the package `name`, which is kept in CACHE. Raises LabError."""
+def program(name: str, package: str = "") -> Path:
+    """From PATH, or else from its package, by default `name`, which is kept in CACHE. Raises LabError."""
     if own := shutil.which(name):
         return Path(own)
-    folder = CACHE / "conda" / name
+    package = package or name
+    folder = CACHE / "conda" / package
     folder.parent.mkdir(parents=True, exist_ok=True)
-    with (folder.parent / f"{name}.lock").open("w") as lock:
+    with (folder.parent / f"{package}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (folder / ".complete").exists():
-            _fetch(name, folder)
+            _fetch(package, folder)
             (folder / ".complete").touch()
     return folder / "bin" / name
 

@@ -39,7 +39,7 @@ class Echo(socketserver.StreamRequestHandler):
         headers: dict[str, str] = {}
         for name, value in fields:
             headers[name.lower()] = f"{headers[name.lower()]},{value}" if name.lower() in headers else value
-        if headers.get("expect") == "100-continue":
+        if headers.get("expect", "").lower() == "100-continue":
             self.wfile.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         chunked = "transfer-encoding" in headers
         body = read_chunks(self.rfile) if chunked else self.rfile.read(int(headers.get("content-length", 0)))

@@ -1,0 +1,1 @@
+"""Clients and servers for test_applications.py."""
