@@ -1,0 +1,1 @@
+"""Generated requests, sent directly and through the proxy, and compared."""
