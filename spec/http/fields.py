@@ -9,7 +9,7 @@ from typing import Any
 from proto import objects_pb2 as objects
 from spec.kinds import Integer, Kind, Pairs, Text, one_of, text_of
 from spec.problems import At
-from spec.table import Field, Table, value_of
+from spec.table import Field, Table
 
 TOKEN = r"[A-Za-z0-9!#$&'*+.^_`|~-]+"  # noqa: S105 - RFC 9110, section 5.6.2, without %
 LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
@@ -48,17 +48,25 @@ class Checked(Table):
         super().read(value, message, at)
 
     def given(self, message: Any, keys: tuple[str, ...]) -> list[str]:
-        return [key for key in keys if value_of(message, self._by_key[key].target) is not None]
+        return self._among(keys, _set_fields(message))
+
+    def _among(self, keys: tuple[str, ...], fields: set[str]) -> list[str]:
+        return [key for key in keys if self._by_key[key].target in fields]
 
     def check(self, message: Any, at: At, whole: Any = None) -> None:
-        if missing := [key for key in self._needs if not self.given(message, (key,))]:
+        fields = _set_fields(message)
+        if missing := [key for key in self._needs if not self._among((key,), fields)]:
             at.refuse(f"needs {' and '.join(missing)}")
         for group in self._apart:
-            if len(given := self.given(message, group)) > 1:
+            if len(given := self._among(group, fields)) > 1:
                 at.below(given[1].split(".")).refuse(f"cannot be combined with {given[0]}")
         if self._rule is not None:
             self._rule(message, at)
         super().check(message, at, whole)
+
+
+def _set_fields(message: Any) -> set[str]:
+    return {field.name for field, _ in message.ListFields()}
 
 
 class FileName(Kind):
