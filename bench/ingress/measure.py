@@ -32,7 +32,7 @@ from bench.ingress.peers import (
 from bench.ingress.upload import ROUND_TRIP_MS, UPLOAD_BYTES, upload_rates
 from bench.process_cost import programs_beside
 from bench.programs import running, wait
-from bench.table import Report, Row, quotient
+from bench.table import Report, Row
 from cli.compose.project import parse
 from lab import conda_programs, debian_packages
 from lab.cluster import Lab
@@ -89,6 +89,7 @@ def measure(sides: Sequence[str]) -> Report:
         f"Profiles by function are in {PROFILES}.",
         f"{RUNS} turns of {SECONDS} s. Each proxy has one thread, on a core without client and backend. Memory is PSS,",
         "so Envoy's program counts in parts: all Envoys of this machine share it.",
+        "A ratio is the median of the turns' ratios.",
         f"HTTPS is HTTP/1.1 with TLS. HTTP/2 has TLS too, and {HTTP2_CONNECTIONS} connections.",
         "+: with metrics and retries of failed connections, which every route has. The bare Envoy only forwards.",
         "Mesh: from a task to another host through two proxies, on any core. Plain: the same call without proxies.",
@@ -208,8 +209,9 @@ def _upload_row(rates: Mapping[str, list[float]]) -> Row:
 
 
 def _row(what: str, unit: str, ours: list[float], peer: str, theirs: list[float], ratio_min: float) -> Row:
-    """`ratio_min` 0: it has no bar."""
-    ratio = quotient(ours, theirs)
+    """`ratio_min` 0: it has no bar. The machine's speed drifts, so each turn is compared with the peer's next to it."""
+    ratios = [own / other for own, other in zip(ours, theirs, strict=False) if other]
+    ratio = statistics.median(ratios) if ratios else None
     met = ratio >= ratio_min if ratio_min and ratio is not None else None
     return Row(what, unit, ours, peer, theirs, "", ratio, f"at least {ratio_min}" if ratio_min else "", met)
 
