@@ -21,6 +21,7 @@ def services(**mesh):
             "near", 1, "host-2", mesh=True, routes=[{"hosts": "near.test", "tls": "cluster", "allow_http": True}]
         ),
         "plain": service("plain", 1, "host-3", routes=["plain.test"]),
+        "raw": service("raw", 1, "host-3", mesh={"transparent": True, "allow": ["near"]}),
         "first": {
             "image": "busybox:1",
             "command": "wget -qO- http://api:8000/open",
@@ -78,6 +79,16 @@ def test_rules_and_network_policies_hold(edge):
     assert call(edge, "front", f"http://{edge.cluster.vip('mesh/near')}:8000/").status == 403
     assert call(edge, "near", "http://front:8000/").status == 200
     assert "x-forwarded-client-cert" not in call(edge, "near", "http://plain:8000/")["headers"]
+
+
+def test_a_transparent_member_gets_only_what_its_callers_send(edge):
+    prefix, vip = edge.cluster.json("status")["cluster"]["network"]["ipv6_prefix"], edge.cluster.vip("mesh/raw")
+    direct = call(edge, "near", "http://plain:8000/")["headers"].keys()
+    for address in (vip, *edge.cluster.serving("mesh/raw")):
+        for host in (address, f"[{ipv6_of(prefix, address)}]"):
+            assert call(edge, "near", f"http://{host}:8000/")["headers"].keys() == direct
+    assert call(edge, "plain", f"http://{vip}:8000/").body == b"ConnectionRefusedError"
+    assert call(edge, "front", f"http://{vip}:8000/").status == 403
 
 
 def test_a_deadline_is_passed_on(edge):
