@@ -10,6 +10,7 @@ import re
 import time
 
 import pytest
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
 from tests.ingress.edge import HOSTS, service
 from tests.metrics.programs import promtool
@@ -174,15 +175,18 @@ def test_preflights_are_answered_before_authentication(edge):
 def test_what_would_break_other_routes_is_refused(edge):
     edge.serve({})
 
-    def refusal(web):
-        done = edge.cluster.deploy(edge.compose("second", {"web": web}), ok=False)
+    def refusal(web, **files):
+        done = edge.cluster.deploy(edge.compose("second", {"web": web}, **files), ok=False)
         assert done.returncode
         return done.stderr
 
     assert "as a route of site/web" in refusal(service("x", routes=["site.test"]))
     assert "which the routes of app" in refusal({"image": "busybox:1", "ports": ["443:8000"]})
-    too_large = {"name": "odd", "hosts": "b.test", "path_pattern": "/" + "[a-z]{1000}" * 40}  # only for Envoy
-    assert "route second/web/odd: " in refusal(service("x", routes=["a.test", too_large, "c.test"]))
+    method = {"name": "Get", "input_type": ".Unknown", "output_type": ".Unknown"}  # only Envoy looks them up
+    described = FileDescriptorSet(file=[{"name": "a", "package": "a", "service": [{"name": "B", "method": [method]}]}])
+    odd = {"name": "odd", "hosts": "b.test", "transcode": {"descriptors": "api", "services": "a.B"}}
+    web = service("x", protocol="grpc", routes=["a.test", odd, "c.test"])
+    assert "route second/web/odd: " in refusal(web, configs={"api": described.SerializeToString()})
     assert edge.get("/").status == 200
 
 
