@@ -108,8 +108,7 @@ def _of_answer(case: Case, way: str, sent: Message, got: Message) -> Iterator[st
     own: Set = {} if sent.values("date") else {"date": ".* GMT"}
     if way == ROUTE and case.route == SECURE:
         own["alt-svc"] = 'h3=":443"; ma=86400'
-    no_websocket = case.request.tokens("upgrade") == ["websocket"] and sent.status != 101
-    if _is_upgrade(case.request) and sent.values("upgrade") and not no_websocket:
+    if _is_upgrade(case.request) and "upgrade" in sent.tokens("connection"):
         own |= {"upgrade": re.escape(*sent.values("upgrade")), "connection": "(?i)upgrade"}
     elif got.values("connection"):
         own["connection"] = "close|keep-alive"
