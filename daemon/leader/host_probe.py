@@ -31,9 +31,14 @@ class Knocking:
         self._asked_s: dict[str, float] = {}
         self._under_way: set[str] = set()
 
-    def knock(self, nursery: trio.Nursery, nodes: Iterable[tuple[objects.Node, float]]) -> None:
-        """Begins to ask those that were not asked just now, the longest waiting first; returns at once. Each comes with
-        the seconds by which it is asked less often."""
+    def knock(
+        self,
+        nursery: trio.Nursery,
+        nodes: Iterable[objects.Node],
+        longer_s: Callable[[objects.Node], float] = lambda _: 0.0,
+    ) -> None:
+        """Begins to ask those that were not asked just now, the longest waiting first; returns at once. `longer_s`: by
+        how much a host is asked less often."""
         now_s = self._clock()
 
         def waited_s(node: objects.Node) -> float:
@@ -41,8 +46,8 @@ class Knocking:
 
         due = [
             node
-            for node, longer_s in nodes
-            if node.meta.id not in self._under_way and waited_s(node) >= self._timeout_s + longer_s
+            for node in nodes
+            if node.meta.id not in self._under_way and waited_s(node) >= self._timeout_s + longer_s(node)
         ]
         for node in sorted(due, key=waited_s, reverse=True)[: KNOCKS_AT_ONCE_MAX - len(self._under_way)]:
             self._asked_s[node.meta.id] = now_s

@@ -79,9 +79,7 @@ class Liveness:
         self._follow_hold(suspects, limits)
         blind = is_blind(self._hold, limits, clock())
         silent = [] if blind else falling_silent(store, signs, limits, clock(), suspects)
-        self._knocking.knock(
-            self._nursery, ((node, (signs.down_s(node, limits) - limits.down_s) / 2) for node in silent)
-        )
+        self._knocking.knock(self._nursery, silent, lambda node: (signs.down_s(node, limits) - limits.down_s) / 2)
         node_ids, full = [node.meta.id for node in suspects], False
 
         def plan(store: Store, now_unix_ms: int) -> TransactionBuilder:
