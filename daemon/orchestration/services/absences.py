@@ -37,7 +37,7 @@ REPORT_WAIT_MS_MAX = 60_000  # from a host's return
 
 def plan_absences(draft: Draft, tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> None:
     """Of tasks of one service, before the rest is planned for it."""
-    for task in [task for task in tasks if task.HasField("absence")]:
+    for task in sorted((task for task in tasks if task.HasField("absence")), key=age_key):
         if draft.full:
             return
         _plan_absence(draft, task, nodes.get(task.node_id))
