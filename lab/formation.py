@@ -78,14 +78,15 @@ def wait_for_daemon(socket: Path, host: str, check: Callable[[], None]) -> contr
 
 
 def initialise(
-    socket: Path, cluster: str, host: str, address: str, host_pool: str = ""
+    socket: Path, cluster: str, host: str, address: str, network: objects_pb2.NetworkSettings | None = None
 ) -> tuple[FormedCluster, str, str]:
-    """`fairway init` on the first host; also the tokens for voters and for workers."""
+    """`fairway init` on the first host; also the tokens for voters and for workers. Without `network`, the underlay
+    is trusted."""
     request = control_pb2.InitialiseRequest(
         cluster_name=cluster,
         node_name=host,
         address=address,
-        network=objects_pb2.NetworkSettings(trusted_cidrs=[UNDERLAY_CIDR], host_pool=host_pool),
+        network=network or objects_pb2.NetworkSettings(trusted_cidrs=[UNDERLAY_CIDR]),
     )
     with grpc.insecure_channel(f"unix:{socket}") as channel:
         try:

@@ -82,13 +82,13 @@ class Cluster:
     def join(self, count: int) -> None:
         self.fleet("join", count, self.lab.address(self.leader() or VOTERS[0]), self._token)
 
-    def deploy(self, name: str, replicas: Sequence[int]) -> None:
-        """An app with a service for each of `replicas`."""
+    def deploy(self, name: str, replicas: Sequence[int], published: int = 0) -> None:
+        """An app with a service for each of `replicas`. `published`: a port of its first service."""
         app = control.AppSpec(name=name, tenant="default")
         for number, count in enumerate(replicas):
             spec = app.services[f"service-{number}"]
             spec.replicas, spec.container.image = count, IMAGE
-            spec.ports.add(protocol="tcp", target=80)
+            spec.ports.add(protocol="tcp", target=80, published=0 if number else published)
             spec.networks.append("default")
         self._ask("DeployApp", control.DeployAppRequest(app=app))
         self.tasks += sum(replicas)
@@ -174,7 +174,7 @@ def _form(lab: Lab) -> None:
         formation.wait_for_daemon(lab.socket(host), host, lambda: None)
     first, *others = lab.hosts()
     _, voter_token, worker_token = formation.initialise(
-        lab.socket(first), lab.name, first, lab.address(first), HOST_POOL
+        lab.socket(first), lab.name, first, lab.address(first), objects.NetworkSettings(host_pool=HOST_POOL)
     )
     for host in others:
         token = voter_token if host in VOTERS else worker_token

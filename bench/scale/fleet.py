@@ -3,7 +3,8 @@
 It reads one command a line, as a JSON list, and answers each with its counters:
 
     ["join", N, VOTER, TOKEN]   N more hosts join, and then open their sessions
-    ["lose", N]                 N hosts lose power        ["crash"]   a running task exits with 1
+    ["lose", N]                 N hosts lose power
+    ["crash", APP]              a running task exits with 1; without APP, one of any app
     ["count"]                   only the counters
 """
 
@@ -73,9 +74,10 @@ class Fleet:
             host.power.cancel()
             self._hosts.remove(host)
 
-    async def crash(self) -> None:
-        host = self._random.choice([host for host in self._hosts if host.ready])
-        host.crash(self._random.choice(sorted(host.ready)))
+    async def crash(self, app: str = "") -> None:
+        found = [(host, task) for host in self._hosts for task, of in host.ready.items() if app in ("", of)]
+        host, task_id = self._random.choice(found)
+        host.crash(task_id)
 
     async def count(self) -> None:
         pass

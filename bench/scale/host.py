@@ -73,7 +73,8 @@ class Host:
     def __init__(self, name: str, address: str, shared: Shared) -> None:
         self.name, self._address, self._shared = name, address, shared
         self.power = trio.CancelScope()
-        self.ready: set[str] = set()  # task ids
+        self.ready: dict[str, str] = {}  # task id -> app
+        self._apps: dict[str, str] = {}  # the same of all tasks
         self._key = keys.new_private_key()
         self._reports = Reports()
         self._statuses: dict[str, objects.TaskStatus] = {}
@@ -198,7 +199,7 @@ class Host:
             removed = self._statuses.keys() - {task.meta.id for task in tasks}
         for task_id in removed & self._statuses.keys():
             self._set(task_id, objects.TASK_STATE_EXITED)
-            del self._statuses[task_id]
+            del self._statuses[task_id], self._apps[task_id]
             self._reports.forget_task(task_id)
         for task in tasks:
             self._follow(task, state.revision)
@@ -211,7 +212,7 @@ class Host:
     def _follow(self, task: objects.Task, revision: int) -> None:
         task_id, wanted = task.meta.id, task.desired == objects.DESIRED_STATE_RUNNING
         if task_id not in self._statuses:
-            self._statuses[task_id] = objects.TaskStatus()
+            self._statuses[task_id], self._apps[task_id] = objects.TaskStatus(), task.app
             if wanted:
                 self._shared.counts["tasks_started"] += 1
                 self._set(task_id, objects.TASK_STATE_PREPARING)
@@ -229,9 +230,9 @@ class Host:
         status.state, status.ready = state, state == objects.TASK_STATE_RUNNING
         if status.ready:
             status.started_unix_ms, status.pid = unix_ms(), 4242
-            self.ready.add(task_id)
+            self.ready[task_id] = self._apps[task_id]
         else:
-            self.ready.discard(task_id)
+            self.ready.pop(task_id, None)
         if gone := state >= objects.TASK_STATE_EXITED:
             status.exit_code, status.finished_unix_ms = int(state == objects.TASK_STATE_FAILED), unix_ms()
             self._stopping.pop(task_id, None)

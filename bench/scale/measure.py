@@ -29,11 +29,12 @@ WORKER_HOSTS, WORKER_CHANGE_MS_MAX = 5_000, 10.0
 class Quantity:
     words: str
     unit: str
-    targets: tuple[float, float]  # at TARGET_SIZES
+    targets: tuple[float, ...] = ()  # at TARGET_SIZES
 
 
 QUANTITIES = {
     "restart": Quantity("one task restarts", "s", (0.03, 0.05)),
+    "published": Quantity("a restart, port published", "s"),
     "deploy": Quantity("deploy of 100 tasks", "s", (0.5, 1)),
     "join": Quantity("a host joins", "s", (0.2, 0.5)),
     "loss": Quantity("a tenth of the hosts is lost", "s", (5, 30)),
@@ -42,7 +43,7 @@ QUANTITIES = {
     "memory": Quantity("memory", "MB", (500, 1_500)),
 }
 ROWS = (*QUANTITIES, "starved", "services", "worker")
-_IN_TURN = ("restart", "deploy", "join", "leader", "starved", "loss")
+_IN_TURN = ("restart", "published", "deploy", "join", "leader", "starved", "loss")
 
 
 @dataclass
@@ -66,7 +67,8 @@ class ScaleReport(Report):
         table = [heading]
         for name, quantity in QUANTITIES.items():
             cells = [shown(figures.get(name)) for figures in self.figures.values()]
-            table.append([f"{quantity.words}, {quantity.unit}", *cells, *(f"{each:g}" for each in quantity.targets)])
+            cells += [f"{each:g}" for each in quantity.targets] or ["-"] * len(TARGET_SIZES)
+            table.append([f"{quantity.words}, {quantity.unit}", *cells])
         verdicts = {True: "met", False: "MISSED", None: "not measured"}
         bars = [[row.what, shown(*row.fairway), row.unit, row.bar, verdicts[row.met]] for row in self.rows]
         parts = [[self.title], aligned(table) if self.figures else [], aligned(bars), self.notes]
@@ -117,7 +119,7 @@ def _check_size(report: ScaleReport, size: int, wanted: set[str]) -> None:
     figures, costs = report.figures[size], report.costs[size]
     column = int(size > TARGET_SIZES[0])
     for name, quantity in QUANTITIES.items():
-        if name in wanted and size >= TARGET_SIZES[0]:
+        if name in wanted and quantity.targets and size >= TARGET_SIZES[0]:
             report.check(
                 f"{quantity.words}, {size:,} hosts", quantity.unit, figures.get(name), quantity.targets[column]
             )

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from bench.scale.measure import QUANTITIES, TARGET_SIZES, Quantity, shown
 
-COLUMNS, WIDTH, HEIGHT = 4, 240, 200  # of a panel
+COLUMNS, WIDTH, HEIGHT = 3, 290, 190  # of a panel
 LEFT, RIGHT, TOP, BOTTOM = 46, 22, 40, 30  # its margins
 MEASURED, TARGET, GRID = "#0b62a4", "#b3401c", "#dddddd"
 
@@ -36,7 +36,8 @@ def picture(figures: Mapping[int, Mapping[str, float]]) -> str:
 
 
 def _panel(quantity: Quantity, sizes: Sequence[int], values: Mapping[int, float]) -> Iterator[str]:
-    powers = [math.log10(each) for each in (*values.values(), *quantity.targets)]
+    targets = dict(zip(TARGET_SIZES, quantity.targets, strict=False))
+    powers = [math.log10(each) for each in (*values.values(), *quantity.targets)] or [0]
     low, high = math.floor(min(powers)), math.floor(max(powers)) + 1
 
     def x(size: int) -> float:
@@ -51,13 +52,13 @@ def _panel(quantity: Quantity, sizes: Sequence[int], values: Mapping[int, float]
         yield _text(LEFT - 8, y(level) + 4, f"{level:g}", "end", "gray")
     for size in sizes:
         yield _text(x(size), HEIGHT - BOTTOM + 16, f"{size:,}", ink="gray")
-    for size, target in zip(TARGET_SIZES, quantity.targets, strict=True):
+    for size, target in targets.items():
         yield f'<circle cx="{x(size)}" cy="{y(target)}" r="4" fill="none" stroke="{TARGET}" stroke-width="1.5"/>'
     points = " ".join(f"{x(size)},{y(value)}" for size, value in values.items())
     yield f'<polyline points="{points}" fill="none" stroke="{MEASURED}" stroke-width="2"/>'
     for size, value in values.items():
         yield f'<circle cx="{x(size)}" cy="{y(value)}" r="3" fill="{MEASURED}"/>'
-        below = size in TARGET_SIZES and value < quantity.targets[TARGET_SIZES.index(size)]
+        below = value < targets.get(size, 0)
         yield _text(x(size) + 4, y(value) + (15 if below else -8), shown(value), ink=MEASURED)
 
 

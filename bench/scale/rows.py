@@ -8,7 +8,7 @@ import pstats
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,10 +20,10 @@ from bench.scale.worker import TASKS_PER_HOST
 from daemon.rpc.pulses import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
 
 APP = (50, 20, 10, 10, 10)  # replicas of its services
-SMALL_APP = (1, 1, 1, 1, 1)
+SMALL_APP, PUBLIC_APP = (1, 1, 1, 1, 1), (20,)
 APPS_UNDER_WAY_MAX = 5  # while the cluster is filled
 IDLE_SECONDS = 10.0  # the period of the daemon's slowest common beat
-RESTARTS, DEPLOYS, JOINS = 10, 3, 3
+RESTARTS, PUBLISHED_RESTARTS, DEPLOYS, JOINS = 10, 2, 3, 3
 STARVED_SECONDS, STARVED_SHARE, STARVED_PERIOD_SECONDS = 60.0, 0.02, 0.1
 VERDICT_SECONDS = 10.0  # beyond a host's limit of silence: a late verdict on it would come within this time
 PROFILE_LINES = 35
@@ -56,14 +56,17 @@ class Rows:
     def fill(self, hosts: int) -> Cost:
         cluster, began_s = self._cluster, time.monotonic()
         with self._measured("fill") as cost:
+            full, rest = divmod(hosts * TASKS_PER_HOST, sum(APP))
+            apps = [APP] * full + [(rest,)] * bool(rest)
+            for number, replicas in enumerate(apps, start=1):  # now, while few hosts must be told of the services
+                cluster.deploy(f"app-{number}", [0] * len(replicas))
             cluster.join(hosts)
             cluster.settle()
             print(f"all are in session after {time.monotonic() - began_s:.0f} s", file=sys.stderr, flush=True)
-            apps, rest = divmod(hosts * TASKS_PER_HOST, sum(APP))
-            self.add_apps([APP] * apps + [(rest,)] * bool(rest))
+            self.add_apps(apps)
         return cost
 
-    def add_apps(self, apps: list[tuple[int, ...]]) -> None:
+    def add_apps(self, apps: Sequence[tuple[int, ...]]) -> None:
         cluster = self._cluster
         for replicas in apps:
             cluster.wait(lambda now: cluster.tasks - now["ready"] < APPS_UNDER_WAY_MAX * sum(APP))
@@ -85,6 +88,18 @@ class Rows:
                 self._cluster.fleet("crash")
                 self._cluster.settle(wholly=False)
             self._cluster.settle()
+        return cost
+
+    def published(self) -> Cost:
+        """A restart that every host must be told of."""
+        self._cluster.deploy("public", PUBLIC_APP, published=8080)
+        self._cluster.settle()
+        with self._measured("published", PUBLISHED_RESTARTS) as cost:
+            for _ in range(PUBLISHED_RESTARTS):
+                self._cluster.fleet("crash", "public")
+                self._cluster.settle()
+        self._cluster.remove("public", PUBLIC_APP)
+        self._cluster.settle()
         return cost
 
     def deploy(self, replicas: tuple[int, ...] = APP) -> Cost:
