@@ -61,7 +61,7 @@ class Fleet:
         # Only now: every host in session would be told of each further join.
         opening: list[Host] = []
         for host in new:
-            while len(opening := [each for each in opening if not each.connection.connected]) >= OPENING_MAX:
+            while len(opening := [each for each in opening if not each.connection.connected]) >= OPENING_MAX:  # noqa: ASYNC110
                 await trio.sleep(0.01)
             opening.append(host)
             self._hosts.append(host)
