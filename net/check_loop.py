@@ -24,6 +24,7 @@ CHECK_AFTER_CHANGE_REST_SECONDS = 0.2
 CHECK_AFTER_CHANGE_REST_SECONDS_MAX = 1.0
 CHECK_AGAIN_SECONDS_FIRST = 0.5  # after one that failed: mostly, somebody changed more while it repaired
 CHECK_SECONDS_MAX = 60.0  # between two, however long they take or often they fail
+HOSTS_PER_CALM_BEAT = 100  # a check lists the routes to all hosts: a larger cluster has fewer that find nothing
 
 
 class CheckLoop:
@@ -31,8 +32,14 @@ class CheckLoop:
     compare or repair. `encrypted`: whether there is WireGuard, whose changes the kernel does not report."""
 
     def __init__(
-        self, prefix: str, check: Callable[[], Awaitable[object]], counters: Counters, encrypted: Callable[[], bool]
+        self,
+        prefix: str,
+        check: Callable[[], Awaitable[object]],
+        counters: Counters,
+        encrypted: Callable[[], bool],
+        host_count: Callable[[], int] = lambda: 1,
     ) -> None:
+        self._host_count = host_count
         self._encrypted = encrypted
         self._hears_changes = True
         self._prefix = prefix
@@ -58,7 +65,8 @@ class CheckLoop:
         calm = False
         while True:
             now = trio.current_time()
-            with trio.move_on_at(max(now + wait_seconds, beat.due(beat.CALM_S) if calm else now)):
+            calm_seconds = min(max(self._host_count() // HOSTS_PER_CALM_BEAT, 1) * beat.CALM_S, CHECK_SECONDS_MAX)
+            with trio.move_on_at(max(now + wait_seconds, beat.due(calm_seconds) if calm else now)):
                 await self._changed_outside.wait()
                 await trio.sleep_until(now + rest_seconds)
             if self._changed_outside.is_set():  # else others still wait for it

@@ -96,7 +96,13 @@ class Network:
         self._pending: Change | None = None  # applied to the index, not yet to the kernel
         self._lingering = Lingering()
         self._applied = trio.Event()
-        self._check_loop = CheckLoop(interface_prefix, self.check, self.counters, lambda: any(self.encryption()))
+        self._check_loop = CheckLoop(
+            interface_prefix,
+            self.check,
+            self.counters,
+            lambda: any(self.encryption()),
+            lambda: len(self.desired.hosts) if self.desired else 0,
+        )
         self.wait_touched = self._check_loop.wait_touched
         self._tunnel_address = ""
         self._without_ipv6 = ""  # why this host has no IPv6 although the cluster has, in words

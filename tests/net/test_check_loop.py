@@ -113,3 +113,18 @@ def test_a_waiter_hears_of_a_change_that_follows_a_periodic_check() -> None:
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+@pytest.mark.parametrize(("hosts", "period_s"), [(3, 10), (199, 10), (300, 30), (5_000, 60)])
+def test_a_larger_cluster_has_fewer_checks_that_find_nothing(hosts: int, period_s: int) -> None:
+    times: list[float] = []
+
+    async def check() -> None:
+        times.append(trio.current_time())
+
+    async def main() -> None:
+        with trio.move_on_after(200):
+            await CheckLoop("unused", check, Counters(), lambda: False, lambda: hosts)._check_forever()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert times[-1] - times[-2] == period_s
