@@ -152,8 +152,8 @@ class Turns:
                 failed, reason = task, self._step(task, found, len(unit.tasks) == 1, may_preempt)
                 if reason:
                     break
-            if reason and plain and ignores_slots(first.spec):
-                self._refused[key] = (before, reason, found.hindrances)
+        if reason and plain and ignores_slots(first.spec):
+            self._refused[key] = (before, reason, found.hindrances)
         if not reason and not found.rooms:
             failed, reason = self._lease(found)
         if reason:
