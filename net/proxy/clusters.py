@@ -27,6 +27,8 @@ CANARY, ADDRESS = "canary", "address"  # metadata of endpoints, and of requests 
 TCP_BUFFER_BYTES_MAX = 256 << 10
 # Finds a peer that is gone, and keeps a silent connection in the tables of NAT gateways. In seconds.
 KEEPALIVE = {"keepalive_time": 60, "keepalive_interval": 15, "keepalive_probes": 8}
+# TCP_LINGER2: no TIME_WAIT after the last answer, or 500 requests a second to one task would use up the ports.
+_FORGET_AT_CLOSE = {"level": 6, "name": 8, "int_value": -1}
 Way = Route | RouteBackend | RouteMirror
 _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
@@ -48,14 +50,32 @@ def cluster_of(
     def plan(own: Parts) -> Json:
         secured = meshed or target.service_id == WEB_PAGE  # tokens and cookies cross the network
         subsets = {"fallback_policy": "ANY_ENDPOINT", "subset_selectors": [{"keys": [CANARY]}]}
-        return {
+        made = {
             **(_through_mesh(own, name, target, caller) if secured else _direct(own, name, target, spoken)),
             **_balanced(own, name, target, MESH_IN_PORT if meshed else port),
             **some(lb_subset_config=http.canary_header and subsets),
         }
+        if not secured and not spoken.http2:
+            _add_single_use(own, made)
+        return made
 
     parts.shared_cluster(name, plan)
     return name
+
+
+def single_use_name(cluster: str) -> str:
+    """Of the twin that a cluster has if it leads to servers of HTTP/1. See streamed.py."""
+    return f"{cluster}/once"
+
+
+def _add_single_use(parts: Parts, made: Json) -> None:
+    name, options = single_use_name(made["name"]), made["typed_extension_protocol_options"][f"envoy.{_OPTIONS}"]
+    once = options["common_http_protocol_options"] | {"max_requests_per_connection": 1}
+    parts.clusters[name] = made | {
+        "name": name,
+        "typed_extension_protocol_options": {f"envoy.{_OPTIONS}": options | {"common_http_protocol_options": once}},
+        "upstream_bind_config": {"socket_options": [_FORGET_AT_CLOSE]},
+    }
 
 
 def tcp_cluster(parts: Parts, name: str, target: Frontend, port: int) -> Json:
@@ -121,6 +141,8 @@ def local_task(parts: Parts, target: Frontend) -> str:
         "lb_policy": "CLUSTER_PROVIDED",
         "original_dst_lb_config": {"upstream_port_override": target.http.port},
     }
+    if not target.http.http2:
+        _add_single_use(parts, parts.clusters[name])
     return name
 
 

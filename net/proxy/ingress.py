@@ -13,6 +13,7 @@ from net.proxy.model import INGRESS, SecretName
 from net.proxy.parts import Lacking, Parts
 from net.proxy.paths import doubted_paths, normalizer
 from net.proxy.planned_hosts import PlannedHosts
+from net.proxy.streamed import with_streamed
 from net.proxy.syntax import Json, answer, extension, header, header_is, some
 from net.proxy.table import Entry, certified_as, tcp_of, tls_of, withheld_names
 from net.proxy.tcp import MISDIRECTED, tcp_chains
@@ -59,7 +60,7 @@ def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], 
         if secure and not entry.route.allow_http:
             plain = routes.match(entry.route, header_is("x-forwarded-proto", ["http"]))
             listed.append({"name": entry.name, "match": plain, **_TO_HTTPS})
-        listed.append({"match": routes.match(entry.route), **routes.handling(parts, entry)})
+        listed += with_streamed(parts, {"match": routes.match(entry.route), **routes.handling(parts, entry)})
     made: Json = {"domains": names, "routes": listed}
     if secure and not parts.settings.proxy_protocol:
         made["response_headers_to_add"] = [header("alt-svc", f'h3=":{HTTPS_PORT}"; ma=86400')]

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from net.proxy import syntax
+from net.proxy.messages import LENGTH_DIGITS_MAX, STREAMED
 from net.proxy.parts import Parts
 from net.proxy.syntax import Json, extension, http_filter, seconds, share, typed
 from proto.http_pb2 import Route
@@ -16,6 +17,8 @@ from proto.http_pb2 import Route
 PAUSE, SOCKET = "pause", "sockets/pause"
 PAUSE_MS = 500
 SMALL_BYTES_MAX = 16 << 10  # such a body has been written before the answer arrives
+# Matches the requests whose body may be larger, and spares the others the script.
+MAY_LINGER = {"name": syntax.BODY, "string_match": syntax.pattern(rf"{STREAMED}(\d{{{LENGTH_DIGITS_MAX}}})?")}
 _REFUSING = ("basic_auth", "jwt_auth", "external_auth", "rate_limit")  # a client that is told so can try again
 _SCRIPT = f"""
 function envoy_on_request(handle)
@@ -39,8 +42,12 @@ end
 def lingering(parts: Parts, route: Route) -> Iterator[Json]:
     """The first filter of a route that needs it."""
     if route.body_bytes_max or any(field.name in _REFUSING for field, _ in route.ListFields()):
-        parts.clusters[PAUSE] = syntax.own_cluster(PAUSE, parts.settings.folder / SOCKET)
-        yield syntax.script(PAUSE, _SCRIPT)
+        yield pausing(parts)
+
+
+def pausing(parts: Parts) -> Json:
+    parts.clusters[PAUSE] = syntax.own_cluster(PAUSE, parts.settings.folder / SOCKET)
+    return syntax.script(PAUSE, _SCRIPT)
 
 
 def pause_listeners(parts: Parts) -> list[Json]:

@@ -14,10 +14,12 @@ from net.model import MESH_IN_PORT, MESH_OUT_PORT
 from net.proxy import routes, syntax
 from net.proxy.clusters import ADDRESS, KEEPALIVE, addressed_task, local_task
 from net.proxy.filters import allowing, choosing_tasks, filters_of, per_route
+from net.proxy.lingering import MAY_LINGER, pausing
 from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
 from net.proxy.messages import RESTORE_REFERER
 from net.proxy.model import INGRESS, mesh_port, spiffe_id
 from net.proxy.parts import Lacking, Parts
+from net.proxy.streamed import with_streamed
 from net.proxy.syntax import Json, answer, extension, header_is
 from net.proxy.table import MESH_LABEL, Entry
 from net.proxy.tunnels import ENDS_TUNNEL, outgoing_tunnels
@@ -114,14 +116,18 @@ def _incoming(parts: Parts, members: Sequence[Frontend], target: Frontend) -> Js
         allowed = [(rule, [each for each in able if _is_named(rule, each, target)]) for rule in mesh.allow]
     if _is_routed_to(parts, target):
         allowed.append((MeshRule(), [None]))
-    policies = [_policy(parts, rule, callers) for rule, callers in allowed if callers]
+    guard = allowing([_policy(parts, rule, callers) for rule, callers in allowed if callers])
     # The caller's proxy has the timeouts.
     forward = {"cluster": local_task(parts, target), "timeout": "0s", "idle_timeout": "0s"}
-    route = {"match": routes.EVERY_PATH, "route": forward, **per_route([allowing(policies)])}
+    route = {"match": routes.EVERY_PATH, "route": forward, **per_route([guard])}
     tunnel = route | {"match": {"connect_matcher": {}}, "route": forward | ENDS_TUNNEL}
+    listed = with_streamed(parts, route)
+    if not target.http.http2:
+        upload = {"match": routes.EVERY_PATH | {"headers": [MAY_LINGER]}, **per_route([pausing(parts), guard])}
+        listed = with_streamed(parts, route | upload) + listed
     return {
         "domains": parts.desired.members[target.service_id],
-        "routes": [route, tunnel] if mesh.transparent else [route],
+        "routes": [*listed, tunnel] if mesh.transparent else listed,
     }
 
 

@@ -30,6 +30,10 @@ NOTE_UPGRADE = [
 # Envoy removes a Referer that it finds malformed, as with a fragment or a space, after the early changes.
 NOTE_REFERER = syntax.replaced({syntax.REFERER: "%REQ(referer)%"})
 RESTORE_REFERER = {"append": header("referer", f"%REQ({syntax.REFERER})%", "ADD_IF_ABSENT")}  # in the first filter
+# A number: 1, the first digits of the body's length, and a duration if the request has ended with its headers, which in
+# HTTP/2 no header tells. So it is 1 alone where a body of unknown length follows.
+STREAMED, LENGTH_DIGITS_MAX = "1", 5
+NOTE_BODY = {"append": header(syntax.BODY, f"{STREAMED}%REQ(content-length):{LENGTH_DIGITS_MAX}%%REQUEST_DURATION%")}
 # Envoy holds back all that follows the headers until the server has switched, so one that waits for a body would hang.
 _NO_BODY = http_filter(
     "fault.v3.HTTPFault",
@@ -73,7 +77,7 @@ def from_clients(header_bytes_max: int, streams_max: int, window_bytes: int, idl
 def with_upgrades(filters: Sequence[Json], early: Sequence[Json]) -> Json:
     """Fields of a connection manager. `early`: changes of headers before a route is chosen."""
     restore = with_headers({"upgrade": f"%REQ({syntax.UPGRADE})%"}) | {"name": "upgrade"}
-    noted = [*early, *NOTE_UPGRADE, *NOTE_REFERER]
+    noted = [*early, *NOTE_UPGRADE, *NOTE_REFERER, NOTE_BODY]
     note = extension("http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=noted)
     return {
         "early_header_mutation_extensions": [note],

@@ -11,9 +11,9 @@ from typing import Any
 Json = dict[str, Any]
 CLIENT_ADDRESS = "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"
 # Headers that the proxy sets for its own use. They replace what a client sent, and reach no task.
-SOURCE, TARGET, DEADLINE, NOW, LIMIT, LIMIT_KEY, UPGRADE, SCHEME, REFERER = OWN_HEADERS = tuple(
+SOURCE, TARGET, DEADLINE, NOW, LIMIT, LIMIT_KEY, UPGRADE, SCHEME, REFERER, BODY = OWN_HEADERS = tuple(
     f"x-fairway-{name}"
-    for name in ("source", "target", "deadline", "now", "limit", "limit-key", "upgrade", "scheme", "referer")
+    for name in ("source", "target", "deadline", "now", "limit", "limit-key", "upgrade", "scheme", "referer", "body")
 )
 EXPECTED_TIMEOUT = "x-envoy-expected-rq-timeout-ms"
 EXTERNAL_ADDRESS = "x-envoy-external-address"  # Envoy adds it, and routes remove it from what they pass on

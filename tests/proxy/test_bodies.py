@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import socketserver
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
@@ -55,6 +56,25 @@ def test_a_client_that_sends_all_before_it_reads_gets_the_refusal(lone, keys):
     lone.serve(keys, secrets={"users": "a:b"})
     assert lone.get("/", "PUT", body=bytes(10_000_000)).status in (401, 413)
     assert lone.get("/", "PUT", body=iter([bytes(100_000)] * 20)).status in (401, 413)
+
+
+@pytest.mark.parametrize("by", ["policy", "service"])
+def test_a_refusal_during_an_upload_reaches_a_caller_in_the_mesh(lone, by):
+    mesh = {"allow": [{"from": "web", "methods": "GET"}]} if by == "policy" else True
+    lone.deploy({"web": {"mesh": True}, "api": {"port": OWN_PORT, "mesh": mesh}})
+
+    class Refusing(socketserver.StreamRequestHandler):
+        def handle(self):
+            read_fields(self.rfile)
+            self.wfile.write(b"HTTP/1.1 403 No\r\nContent-Length: 0\r\n\r\n")
+            self.rfile.read()
+
+    def upload(body):
+        return lone.get("/", "PUT", body=body, over=lone.call("web", "api", OWN_PORT)).status
+
+    bodies = [bytes(4_000_000), [bytes(100_000)] * 40]  # with a length, and in chunks
+    with lone.backend(Refusing, OWN_PORT), ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(upload, bodies)) == [403, 403]
 
 
 def test_in_a_grpc_stream_it_limits_each_message(lone):

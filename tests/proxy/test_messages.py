@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from tests.proxy.echo import Echo, read_chunks, read_fields
+from tests.proxy.echo import Echo, read_fields
 from tests.proxy.wire import Answer, answering, exchange, over_http2, request
 
 pytestmark = pytest.mark.root
@@ -146,25 +146,6 @@ def test_a_route_matches_the_protocol_that_was_asked_for(lone):
     lone.serve({}, {"headers": {"Upgrade": "websocket"}, "respond": 410})
     asked = [request("GET /", "Connection: Upgrade", f"Upgrade: {each}") for each in ("websocket", "other")]
     assert [exchange(lone.connect(), each).status for each in asked] == [410, 200]
-
-
-def test_a_server_of_http_1_0_gets_a_connection_for_each_request(lone):
-    """On one that such a server has kept open, Envoy would send a body of unknown length without its chunks."""
-
-    class Old(Echo):
-        def answer(self, method, path, version):
-            chunked = any(name.lower() == "transfer-encoding" for name, _ in read_fields(self.rfile))
-            body = read_chunks(self.rfile) + self.rfile.readline() if chunked else b""
-            self.wfile.write(
-                b"HTTP/1.0 200 OK\r\nConnection: keep-alive\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
-            )
-            return True
-
-    lone.serve({}, port=OWN_PORT, pool={"max_requests_per_connection": 1})
-    with lone.backend(Old, OWN_PORT), lone.connect() as connection, connection.makefile("rb") as stream:
-        for _ in range(2):
-            connection.sendall(request("POST /", "Transfer-Encoding: chunked", body="1\r\na\r\n0\r\n\r\n"))
-            assert Answer(stream).body == b"a\r\n"
 
 
 def test_any_referer_passes_unless_the_route_removes_it(lone):

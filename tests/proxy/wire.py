@@ -52,12 +52,16 @@ def answering(text: bytes):
     return Handler
 
 
-def over_http2(connection: socket.socket, path: bytes, *fields: tuple[str, str]) -> tuple[int, bytes]:
+def over_http2(
+    connection: socket.socket, path: bytes, *fields: tuple[str, str], body: bytes = b""
+) -> tuple[int, bytes]:
     """Status and body of a GET; 0 where it is reset."""
     client = h2.connection.H2Connection(h2.config.H2Configuration(validate_outbound_headers=False))
     client.initiate_connection()
     own = [(":method", "GET"), (":scheme", "http"), (":authority", "site.test"), (":path", path)]
-    client.send_headers(1, [*own, *fields], end_stream=True)
+    client.send_headers(1, [*own, *fields], end_stream=not body)
+    if body:
+        client.send_data(1, body, end_stream=True)
     status, body = 0, b""
     with connection:
         connection.sendall(client.data_to_send())

@@ -103,10 +103,11 @@ def test_tasks_keep_their_port_in_a_rollout_and_a_rollback_keeps_the_routes(mode
     model.deploy(app_with("a.test"))
     model.settle()
     model.deploy(app_with({"hosts": "a.test", "allow_from": "192.0.2.0/24"}, port=9000))
-    (cluster,) = plan(
+    cluster, twin = plan(
         ProxyView(view_of(model, "node-host-1"), "node-host-1", {}.get).desired(), SETTINGS
     ).clusters.values()
     assert "'port_value': 8000" in str(cluster["load_assignment"])
+    assert twin["load_assignment"] == cluster["load_assignment"]
     model.settle()
     service = model.service("web")
     back, _ = plan_revert(model.store, LeasePool(model.store), service, find_revision(service), 0, "")

@@ -211,8 +211,7 @@ def _answer(random: Random, request: Message, any_http2: bool) -> Message:
     made = Message(line, version, _fields(random, ANSWER_FIELDS))
     if not any_http2 and random.random() < 0.3:
         offer = [("Connection", "Upgrade"), ("Upgrade", "h2,h2c")]  # as Apache sends
-        # test_messages.py has the server of HTTP/1.0 that keeps its connection, which would spoil the next case.
-        made.fields += random.choice([*OF_CONNECTION, offer] if version == HTTP11 else OF_CONNECTION[:1])
+        made.fields += random.choice([*OF_CONNECTION, offer])
     way = random.choice(["length", "length", "chunks", "end"])
     if not has_body(request, made):
         made.fields += [("Content-Length", "1234")] if way == "length" and made.status != 204 else []
