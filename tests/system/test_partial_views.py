@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.cluster import Cluster, run_in_task
+from tests.system.cluster import Cluster
 from tests.system.reaching import GET, WEB, reached
 
 pytestmark = [pytest.mark.lab, pytest.mark.release]
@@ -36,14 +36,20 @@ from net.conntrack.entries import listing, read_entries
 from net.netlink.socket import PROTOCOL_NETFILTER, Netlink
 print(*(each.source for each in read_entries(Netlink(PROTOCOL_NETFILTER).dump(listing())) if each.port == 9000))
 """
-IN_BACKGROUND = (
-    "import subprocess as s, sys; "
-    "s.Popen([sys.executable, '-c', *sys.argv[1:]], stdout=s.DEVNULL, stderr=s.DEVNULL, start_new_session=True)"
-)
 
 
 def service(name: str, host: str, more: str = "") -> str:
     return f'  {name}:{WEB}{more}    deploy: {{placement: {{constraints: ["node.hostname == {host}"]}}}}\n'
+
+
+def program(name: str, host: str, *arguments: str) -> str:
+    described = {
+        "image": "shop-api:1",
+        "entrypoint": ["python3", "-c", *arguments],
+        "stop_grace_period": "100ms",
+        "deploy": {"placement": {"constraints": [f"node.hostname == {host}"]}},
+    }
+    return f"  {name}: {json.dumps(described)}\n"
 
 
 @pytest.fixture
@@ -64,26 +70,23 @@ def test_a_policy_brings_endpoints_and_its_end_cuts_connections(
     partial: Cluster, deployed: Callable[[str], str], tmp_path: Path
 ) -> None:
     cluster = partial
-    shop = deployed("services:\n" + service("db", "host-2"))
-    blog = deployed("services:\n" + service("pages", "host-3"))
-    db, pages = (cluster.tasks(name)[0]["address"] for name in (f"{shop}/db", f"{blog}/pages"))
+    shop = deployed("services:\n" + service("db", "host-2") + program("echo", "host-2", ECHO))
+    db, echo = (cluster.tasks(f"{shop}/{name}")[0]["address"] for name in ("db", "echo"))
+    blog = deployed("services:\n" + service("pages", "host-3") + program("sender", "host-3", SENDER, echo))
+    pages, sender = (cluster.tasks(f"{blog}/{name}")[0]["address"] for name in ("pages", "sender"))
     cluster.wait(lambda: knows(cluster, "host-1", db) and knows(cluster, "host-1", pages), "host-1 knows all")
     assert not knows(cluster, "host-3", db) and not knows(cluster, "host-2", pages)
     assert reached(cluster, f"{blog}/pages", db) == []
 
     file = tmp_path / "policies.yaml"
-    file.write_text(
-        f"policies: [{{name: {shop}, selects: {{service: {shop}/db}}, ingress: [{{from: [{{app: {blog}}}]}}]}}]"
-    )
+    file.write_text(f"policies: [{{name: {shop}, selects: {{app: {shop}}}, ingress: [{{from: [{{app: {blog}}}]}}]}}]")
     cluster.fairway("net", "policy", "apply", str(file))
     ways = [db, f"db.{shop}", f"tasks.db.{shop}"]
     cluster.wait(lambda: reached(cluster, f"{blog}/pages", *ways) == ways, "by address, VIP and name")
 
     def is_tracked() -> bool:
-        return pages in cluster.lab.run_in("host-2", [sys.executable, "-c", SENDERS]).stdout.split()
+        return sender in cluster.lab.run_in("host-2", [sys.executable, "-c", SENDERS]).stdout.split()
 
-    run_in_task(cluster, f"{shop}/db", "python3", "-c", IN_BACKGROUND, ECHO)
-    run_in_task(cluster, f"{blog}/pages", "python3", "-c", IN_BACKGROUND, SENDER, db)
     cluster.wait(is_tracked, "the datagrams flow")
     cluster.fairway("net", "policy", "rm", shop)
     cluster.wait(lambda: not is_tracked(), "the target's host cuts them, although it has forgotten the sender", 20)
