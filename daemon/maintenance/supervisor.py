@@ -59,11 +59,15 @@ class Output:
         with contextlib.suppress(OSError):  # a full disk must not end a package manager halfway
             self._file.write(data)
 
-    def finish(self) -> None:
-        """Puts on disk what the program has written until its end."""
+    def drain(self) -> None:
+        """Keeps what is still in the pipe."""
         until_s = time.monotonic() + LAST_OUTPUT_S_MAX
         while self.pump(0) and time.monotonic() < until_s:
             pass
+
+    def finish(self) -> None:
+        """Puts on disk what the program has written until its end."""
+        self.drain()
         if self._tail:
             self.keep(f"\n[more than {OUTPUT_BYTES_MAX >> 20} MiB of output; only its end follows]\n".encode())
             self.keep(self._tail)
@@ -89,6 +93,7 @@ def supervise(order_file: Path) -> None:
             # Background programs would die of SIGPIPE without a reader, and with this process's systemd unit.
             while _reap({}):
                 output.pump(BACKGROUND_LOOK_S)
+            output.drain()
 
 
 def _run(order: dict[str, Any], output: Output) -> dict[str, int]:
