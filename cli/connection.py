@@ -186,7 +186,7 @@ class Cluster:
     def call(self, asked: str, invoke: Callable[[control_pb2_grpc.ControlStub], T], *, repeatable: bool = False) -> T:
         """One call of Control. `asked` begins the message of a failure. With `repeatable`, the other
         addresses are tried where one is unavailable: only for what changes nothing the second time."""
-        until_s, told = time.monotonic() + RATE_LIMITED_SECONDS_MAX, not self._for_people
+        until_s, told = time.monotonic() + RATE_LIMITED_SECONDS_MAX, not sys.stderr.isatty()
         while True:
             try:
                 return self._attempt(asked, lambda channel: invoke(self._control(channel)), repeatable)
