@@ -118,6 +118,7 @@ class Lone:
         assert configuration == plan(desired, wanted), "what was kept of the plan before is outdated"
         try:
             self.inside(lambda: self.proxy.apply(configuration))
+            assert not self.proxy._not_taken(configuration.keys)  # the product does not wait for keys
         except Exception as error:
             error.add_note(self.log()[-3000:])
             raise

@@ -319,12 +319,17 @@ services:
           - path: /posts
             redirects: [{pattern: "^/posts/0+(.*)", replacement: /posts/$$1, permanent: true}]
             rewrite: {pattern: "^/posts/(.*)", replacement: "/?p=$$1"}
+          - {path: /files, pass_path: as-sent, underscore_headers: true}
           - {respond: {status: 503, page: site}}
           - {hosts: c.example.com, port: 8443, protocol: https, backend_tls: {server_name: inner, ca: outside}}
           - hosts: d.example.com
             backends: [{service: routed, port: 8443, protocol: h2, backend_tls: {verify: false}}]
             mirrors: [{service: routed, port: 8443, protocol: h2, backend_tls: {verify: false}}]
           - {hosts: e.example.com, port: 1883, tls: cluster, tcp: {tls: terminate, alpn: mqtt, proxy_protocol: v2}}
+
+  tunnelled:
+    image: shop-cache
+    x-fairway: {http: {port: 6379, mesh: {transparent: true}}}
 
   report:
     image: shop-report

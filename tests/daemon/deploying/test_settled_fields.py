@@ -21,6 +21,7 @@ WITHOUT_A_ROW = {
     *("services.container.logging.driver", "services.http.mesh.restricted"),
     "services.http.mesh.calls",  # its check refuses the fields that have no row
     *(f"services.http.routes.rewrite.{name}" for name in ("scheme", "port", "status")),  # only redirects use them
+    *(f"services.http.routes.redirect.{name}" for name in ("pattern", "replacement")),  # only rewrites use them
     *(
         f"services.container.probes.{probe}.http.status_{end}"
         for probe in ("start", "live", "ready")

@@ -31,6 +31,7 @@ EXCEPTIONS = {
     "alerts.py": "runs the leader's own plan at once; nothing of the request goes into it",
     "history.py": "words a refusal",
     "summaries.py": "admits the caller to the audit log by the rule of ListAudit",
+    "tasks.py": "a change in the whole store wakes a watch, which then lists from the view",
     "views.py": "reads the keys of an index; the tasks come from the view",
     "webhooks.py": "narrows the visible webhooks for a limited caller",
 }
@@ -41,6 +42,7 @@ ALLOWED = {
     "alerts.py": {"call.leading().writer"},
     "history.py": {"call.access.rights"},
     "summaries.py": {"call.access_now().rights"},
+    "tasks.py": {"whole"},
     "views.py": {"whole"},
     "webhooks.py": {"call.access.rights", "call.access.rights.is_admin"},
 }
