@@ -223,6 +223,21 @@ def test_the_census_knows_what_a_count_of_all_tasks_knows(seed: int) -> None:
                 assert quotas[0].refusal(task) == quotas[1].refusal(task)
 
 
+def test_the_agenda_follows_a_store_that_is_replaced_by_a_snapshot() -> None:
+    model = ClusterModel()
+    model.deploy(app_spec(web=service_spec(2)))
+    snapshot = list(model.store.objects())
+    model.settle()
+    model.store.restore(snapshot, (), model.store.revision + 1)
+    assert not model.tasks()
+    model.settle()
+    assert len(model.serving()) == 2
+    lost = model.serving()[0].meta.id
+    model.fails = lambda task: task.meta.id == lost
+    model.settle()
+    assert len({task.meta.id for task in model.serving()} - {lost}) == 2
+
+
 def test_the_sweep_finds_what_the_agenda_has_missed_and_has_it_done() -> None:
     model = ClusterModel()
     model.deploy(app_spec(web=service_spec(150)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import io
+import math
 import tarfile
 from collections.abc import AsyncIterator, Callable
 from functools import partial
@@ -20,6 +21,7 @@ from daemon.ids import new_id
 from daemon.leader.host_state_plan import HostStates
 from daemon.leader.report_plan import plan_reports
 from daemon.leader.volume_leases import VolumeLeases
+from daemon.orchestration.agenda import Agenda
 from daemon.state import claims
 from daemon.state.services import slots_of, volume_of
 from daemon.state.tasks import alive, gone, named_volumes, serving
@@ -62,6 +64,8 @@ class VolumeCluster(ClusterModel):
         return new_id()
 
     def _elect(self) -> None:
+        """Makes anew what a leader keeps for one time in office."""
+        self.agenda = Agenda(self.store, slice_weight_max=math.inf)
         self._leases = VolumeLeases(self, lambda: self.now_unix_ms / 1000, self._last_heard_s)
 
     async def carry_out(self, plan) -> None:
