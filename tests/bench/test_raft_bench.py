@@ -59,6 +59,7 @@ def test_a_bar_that_is_missed_or_not_measured_fails_the_report() -> None:
     assert "MISSED" in report.text()
 
 
+@pytest.mark.release
 def test_three_members_write_read_and_survive_their_leader(tmp_path: Path) -> None:
     with FairwayMembers(tmp_path, election_ms_min=4000, election_ms_max=5000, leader_silence_ms_max=4500) as members:
         assert members.write(4, 0.5).per_second > 0

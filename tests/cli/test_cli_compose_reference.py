@@ -9,8 +9,9 @@ import pytest
 from tests.compose_reference import damaging, generating, program
 from tests.compose_reference.comparing import Reading, differences, read_by_fairway, read_by_program
 from tests.compose_reference.project import CASES, of_case
+from tests.tiers import scaled
 
-GENERATED = 150
+GENERATED = scaled(50, 150)
 SEED = 1
 DAMAGED = 100
 

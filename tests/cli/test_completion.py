@@ -111,7 +111,9 @@ def cluster(server: ControlServer, tmp_path: Path) -> ControlServer:
     return server
 
 
-@pytest.fixture(params=["bash", *(pytest.param(name, marks=pytest.mark.root) for name in ("zsh", "fish"))])
+@pytest.fixture(
+    params=["bash", *(pytest.param(name, marks=[pytest.mark.root, pytest.mark.release]) for name in ("zsh", "fish"))]
+)
 def shell(request: pytest.FixtureRequest, cluster: ControlServer, tmp_path: Path) -> Iterator[Shell]:
     folder = tmp_path / "here"
     folder.mkdir()

@@ -105,6 +105,7 @@ def test_an_interrupted_run_removes_only_its_own(
     assert other_run.remains() == EVERYTHING
 
 
+@pytest.mark.release
 def test_the_next_run_cleans_up_after_a_killed_one(temporary: Path, other_run: Run) -> None:
     with running(temporary) as run:
         run.process.kill()

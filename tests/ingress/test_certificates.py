@@ -110,6 +110,7 @@ def test_each_kind_of_challenge_gets_a_certificate_for_all_hosts(edge, pebble):
     assert not kept["sealed_key"]
 
 
+@pytest.mark.release
 def test_a_certificate_is_renewed_when_its_issuer_says_so(edge, pebble):
     name = new_name(edge, pebble)
     pebble.issuer("advising", advises=True)

@@ -60,6 +60,7 @@ def test_an_update_of_the_service_or_of_envoy_fails_no_request(edge):
     update_under_load(edge, rate=20)
 
 
+@pytest.mark.release
 def test_a_balancer_in_front_tells_the_client_by_the_proxy_protocol(edge):
     edge.serve({})
     host = next(each for each in HOSTS if each != edge.cluster.leader())

@@ -129,6 +129,7 @@ def test_a_shell_runs_through_the_route(page):
         assert json.loads(shell.recv(60))["error"]["code"] == "unauthenticated"
 
 
+@pytest.mark.release
 def test_a_person_signs_in_at_a_provider(page):
     inside = ["nsenter", f"--net=/proc/{page.lab.process_ids(page.cluster.leader())['fairwayd']}/ns/net"]
     program = ["node", str(ROOT / "tests/oidc/partner/provider.mjs"), str(ROOT / ".cache/oidc-provider")]

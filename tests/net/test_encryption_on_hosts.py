@@ -226,6 +226,7 @@ def test_a_device_that_is_deleted_or_changed_by_hand_is_mended(unchecked: World)
         wait_until(lambda: reaches(world), f"mended after `{command}`")
 
 
+@pytest.mark.release
 def test_hosts_that_reach_each_other_by_ipv6_encrypt_too(on: EncryptedWorld) -> None:
     world = on.world
     on.step(3, 3, 0)

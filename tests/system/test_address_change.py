@@ -26,7 +26,7 @@ def voter_address(cluster: Cluster, host: str, seen_by: str) -> str:
     return str(next(member["address"] for member in members if member["name"] == host))
 
 
-@pytest.mark.parametrize("role", ["follower", "leader"])
+@pytest.mark.parametrize("role", [pytest.param("follower", marks=pytest.mark.release), "leader"])
 def test_the_overlay_and_the_vote_follow_a_new_address(
     cluster: Cluster, deployed: Callable[[str], str], role: str
 ) -> None:

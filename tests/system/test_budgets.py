@@ -100,6 +100,7 @@ def test_a_task_beyond_the_quota_waits_until_it_is_raised(
         cluster.remove("beyond")
 
 
+@pytest.mark.release
 def test_a_host_that_takes_tasks_again_gets_its_share(
     cluster: Cluster, deployed: Callable[[str], str], hosts_as_before: None
 ) -> None:

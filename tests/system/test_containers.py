@@ -142,6 +142,7 @@ def test_a_run_has_the_input_and_the_exit_status_of_its_client(cluster: Cluster)
     cluster.wait(lambda: not cluster.json("ls"), "nothing of the runs is left")
 
 
+@pytest.mark.release
 def test_a_run_at_a_terminal_ends_with_its_client(cluster: Cluster) -> None:
     terminal = Terminal(cluster, "run", "-it", "static-web:1", "--", "sh")
     try:

@@ -87,6 +87,7 @@ def test_commands_and_streams_work_through_ssh_and_sudo(cluster: Cluster, laptop
         cluster.let_go("by-ssh")
 
 
+@pytest.mark.release
 def test_ssh_failures_name_their_cause(cluster: Cluster, laptop: Laptop) -> None:
     for url, cause in (
         ("ssh://stranger", "Host key verification failed"),

@@ -10,7 +10,7 @@ import pytest
 
 from tests.system.cluster import Cluster, run_in_task
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.release]
 
 FUSE, LOOP = "example.com/fuse", "example.com/loop"
 HOSTS = ("host-1", "host-2", "host-3")

@@ -64,6 +64,7 @@ def test_no_request_fails_while_encryption_comes_changes_its_keys_and_goes(plain
     site.wait(lambda: wireguard_process(site, "host-1") == "", "nothing of it is left")
 
 
+@pytest.mark.release
 def test_a_host_that_cannot_encrypt_says_why_gets_no_tasks_and_is_used_again(plain_again: Cluster) -> None:
     site, host = plain_again, "host-3"
     site.fairway("net", "encryption", "set", "wireguard", "--timeout", "60s")

@@ -114,6 +114,7 @@ services:
     cluster.wait(sticks, "one task for one client")
 
 
+@pytest.mark.release
 def test_a_busy_task_gets_less_of_the_new_connections(cluster: Cluster, deployed: Deploy) -> None:
     app = deployed("""
 services:
@@ -203,7 +204,7 @@ def test_a_floating_address_stays_without_a_leader_and_moves_after_a_power_cut(c
     assert len(holders(cluster)) == 1
 
 
-@pytest.mark.parametrize("role", ["follower", "leader"])
+@pytest.mark.parametrize("role", [pytest.param("follower", marks=pytest.mark.release), "leader"])
 def test_a_host_that_is_cut_off_drops_a_floating_address_before_another_has_it(
     cluster: Cluster, floating: str, role: str
 ) -> None:

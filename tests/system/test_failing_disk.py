@@ -74,7 +74,7 @@ def place(journal: bytes, mark: bytes) -> int | None:
     return None
 
 
-@pytest.mark.parametrize("which", ["follower", "leader"])
+@pytest.mark.parametrize("which", [pytest.param("follower", marks=pytest.mark.release), "leader"])
 def test_a_voter_whose_disk_fails_stops_and_comes_back_with_a_sound_one(site: Cluster, which: str) -> None:
     leader = site.leader()
     host = leader if which == "leader" else others(leader)[0]
@@ -107,6 +107,7 @@ def test_a_voter_whose_disk_fails_stops_and_comes_back_with_a_sound_one(site: Cl
     assert term > before[0] or before[1] in ("-", vote), "a vote that was given was given again"
 
 
+@pytest.mark.release
 def test_a_flipped_bit_in_the_journal_is_refused_in_words(site: Cluster) -> None:
     host = others(site.leader())[0]
     left = others(host)[0]

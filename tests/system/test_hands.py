@@ -199,6 +199,7 @@ volumes: {data: {}}
 """
 
 
+@pytest.mark.release
 def test_habits_of_compose_and_swarm_lead_from_a_deploy_to_its_removal(cluster: Cluster, tmp_path: Path) -> None:
     app, file = f"habits-{os.getpid()}", tmp_path / "compose.yaml"
     file.write_text(COUNTERS)

@@ -138,6 +138,7 @@ def test_settings_that_are_wrong_are_named(lonely: Cluster) -> None:
     assert "/tmp/wrong.toml" in done.stderr
 
 
+@pytest.mark.release
 def test_a_host_that_lacks_a_program_gets_no_tasks_and_says_why(lonely: Cluster) -> None:
     runc = lonely.lab.run_in(HOST, ["sh", "-c", "readlink -f $(command -v runc)"]).stdout.strip()
     lonely.lab.run_in(HOST, ["sh", "-c", f"touch /run/no-program && mount --bind /run/no-program {runc}"])

@@ -10,7 +10,7 @@ import pytest
 from tests.system.cluster import Cluster
 from tests.system.own_program import own_program
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.release]
 
 Deploy = Callable[[str], str]
 ASK = """

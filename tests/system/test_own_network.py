@@ -9,7 +9,7 @@ import pytest
 
 from tests.system.cluster import Cluster, run_in_task
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.release]
 
 PORT = 17_777
 SERVICES = f"""

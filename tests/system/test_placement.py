@@ -116,6 +116,7 @@ def reservable(cluster: Cluster, host: str) -> tuple[int, int]:
     return (int(has["memory_bytes"]), int(has["cpu_millis"])) if node["state"] == "ready" else (0, 0)
 
 
+@pytest.mark.release
 def test_a_host_gives_more_or_less_than_it_has_as_it_is_told(cluster: Cluster, deployed: Callable[[str], str]) -> None:
     host = next(host for host in reversed(cluster.lab.hosts()) if host != cluster.leader())
     app = deployed(RESERVING.format(host=host))

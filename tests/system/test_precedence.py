@@ -117,6 +117,7 @@ def test_a_task_of_high_priority_gets_its_place_and_clients_of_the_lower_see_not
     cluster.wait(lambda: cluster.ready(full.batch, 4, "host-1"), "what was stopped runs again")
 
 
+@pytest.mark.release
 def test_a_group_waits_as_a_whole_and_comes_in_one_transaction(full: Full) -> None:
     cluster = full.cluster
     full.deploy(RING, "--detach")

@@ -118,6 +118,7 @@ def test_a_run_is_as_if_it_were_here(cluster: Cluster) -> None:
     cluster.wait(lambda: not any(task["app"].startswith("run-") for task in cluster.tasks()), "its task has ended")
 
 
+@pytest.mark.release
 def test_a_log_ends_while_more_is_written_and_has_whole_lines(app: App) -> None:
     script = "head -c 100000 /dev/zero | tr '\\0' x; echo; while :; do echo more; done"
     app.deploy(web=shell(script, logging={"options": {"max-size": "1m", "max-file": "3"}}))  # all of it is read
@@ -131,6 +132,7 @@ def test_a_log_ends_while_more_is_written_and_has_whole_lines(app: App) -> None:
         assert logs.wait(timeout=60) == 0
 
 
+@pytest.mark.release
 def test_whatever_fails_each_deploy_says_what_runs(app: App) -> None:
     """A migration that fails now and then, tasks that are killed, daemons that start again; all under load."""
     cluster, seed = app.cluster, int(os.environ.get("FAIRWAY_TEST_SEED", "13"))

@@ -112,6 +112,7 @@ def test_a_deploy_pulls_an_image_once_for_all_hosts_and_all_its_tasks_run_the_sa
     assert digests(cluster, app) == {first}, "without the registry"
 
 
+@pytest.mark.release
 def test_a_service_waits_for_its_registry_and_starts_when_the_cluster_is_let_in(
     cluster: Cluster, place: Place, forget: Callable[[str], None], deployed: Callable[[str], str], tmp_path: Path
 ) -> None:
@@ -222,6 +223,7 @@ def remove_tenant(cluster: Cluster, name: str) -> None:
     cluster.wait(lambda: cluster.fairway("tenant", "rm", name, ok=False).returncode == 0, f"tenant {name} is removed")
 
 
+@pytest.mark.release
 def test_tenants_need_their_own_login_and_run_their_own_image_of_one_name(
     cluster: Cluster, place: Place, tmp_path: Path
 ) -> None:

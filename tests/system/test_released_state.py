@@ -282,6 +282,7 @@ def check_one_old_host(cluster: Released) -> None:
     assert not unclear, "".join(unclear)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("version", FIRST_VERSIONS)
 def test_hosts_of_a_release_and_of_this_version_work_together_whoever_leads(three_hosts: Released) -> None:
     check_mixed_hosts(three_hosts)

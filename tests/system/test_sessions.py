@@ -173,6 +173,7 @@ def test_logs_are_chosen_by_task_stream_and_time(cluster: Cluster, app: str) -> 
     assert first == ""
 
 
+@pytest.mark.release
 def test_clients_that_are_killed_leave_nothing(cluster: Cluster, app: str, tmp_path: Path) -> None:
     box, shell = f"{app}/box.1", f"{app}/shell.1"
     there = host_of(cluster, box)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.system.cluster import Cluster, run_in_task
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.release]
 
 Pairs = dict[int, tuple[dict[str, Any], dict[str, Any]]]
 OWNER = (

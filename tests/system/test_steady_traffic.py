@@ -59,6 +59,7 @@ def no_request_failed(result: dict[str, Any], of_at_least: int = RATE_PER_SECOND
     assert result["ok"] >= of_at_least
 
 
+@pytest.mark.release
 def test_replacing_all_tasks_fails_no_request(steady: Steady) -> None:
     before = steady.ids()
     with steady_load(steady.cluster, steady.url, rate=RATE_PER_SECOND) as finish:

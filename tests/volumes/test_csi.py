@@ -16,7 +16,7 @@ from tests.storage.csi_driver import ALL, NAME, SECRET, state_of
 from tests.system.conftest import keep_logs, make_lab
 from tests.volumes.site import Site
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.release]
 
 ZONES = {"host-1": "west", "host-2": "east", "host-3": "east"}
 SOCKET = "/run/csi.sock"

@@ -55,7 +55,7 @@ def viewer(users: Users) -> Iterator[User]:
     yield from _for_one_test(users["viewer"])
 
 
-@pytest.fixture(params=["viewer", "admin"])
+@pytest.fixture(params=[pytest.param("viewer", marks=pytest.mark.release), "admin"])
 def user(request: pytest.FixtureRequest, users: Users) -> Iterator[User]:
     """Runs a test as each of the two."""
     yield from _for_one_test(users[request.param])

@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 from tests.system.cluster import Cluster
 from tests.system.web.browser import PHONE, User
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.release]
 
 
 def test_charts_of_a_host(cluster: Cluster, viewer: User) -> None:

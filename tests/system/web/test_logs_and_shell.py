@@ -78,6 +78,7 @@ def test_lines_are_readable_and_searched(user: User, api: str) -> None:
     expect(texts(page)).to_have_text(["WARNING: no password set"])
 
 
+@pytest.mark.release
 def test_new_lines_are_followed_once_and_old_ones_are_dropped(cluster: Cluster, viewer: User, api: str) -> None:
     page = viewer.open(f"/tasks/{api}?tab=logs")
     expect(texts(page).last).to_have_text("last words")
@@ -112,6 +113,7 @@ def test_the_shell_has_the_size_of_its_window_and_tells_the_exit_status(admin: U
         expect(status).to_have_text("Exited with status 7")
 
 
+@pytest.mark.release
 def test_a_shell_from_a_link_waits_for_a_click_and_a_viewer_gets_none(viewer: User, api: str) -> None:
     page = viewer.open(f"/shell?tenant=default&task={api}&name=api.1")
     expect(page.get_by_role("status")).to_have_text("Not connected")

@@ -193,6 +193,7 @@ def test_scaling_asks_first_and_others_see_it_live(admin: User, viewer: User, cl
     expect(row(page, "scale-service").filter(has_text=admin.actor)).to_have_count(1)
 
 
+@pytest.mark.release
 def test_promote_roll_back_and_restart(admin: User, viewer: User, cluster: Cluster) -> None:
     deploy(cluster, "2")
     for user in (viewer, admin):
@@ -267,6 +268,7 @@ def test_maintenance(admin: User, viewer: User, cluster: Cluster) -> None:
         cluster.fairway("maintenance", "abort", ok=False)
 
 
+@pytest.mark.release
 def test_keyboard_search_theme_and_phone(viewer: User, cluster: Cluster) -> None:
     page = viewer.open("/apps/default/nothing")
     expect(page.get_by_role("alert")).to_contain_text("There is no app nothing")
@@ -306,6 +308,7 @@ def test_a_hidden_tab_holds_no_stream(viewer: User) -> None:
         page.evaluate(hide, False)
 
 
+@pytest.mark.release
 def test_a_tenant_sees_its_own_and_the_page_says_when_it_is_offline(
     cluster: Cluster, chromium: Browser, viewer: User
 ) -> None:
