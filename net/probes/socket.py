@@ -36,7 +36,7 @@ _NOTE_COST = 0.25  # in answers: a leader gets one from every host
 _DATAGRAMS_A_WAKE_MAX = 64
 _REQUESTS_A_WAKE_MAX = 512
 # Waking up costs several times as much as an answer, so at a high rate requests are gathered.
-_GATHERING_PER_SECOND_MIN, _GATHERING_SECONDS = 100, 0.04
+_GATHERING_PER_SECOND_MIN, _GATHERING_SECONDS = 30, 0.08
 _RECEIVE_BUFFER_BYTES = 4 << 20  # a pulse of each of 5,000 hosts
 _RETRY_SECONDS_FIRST, _RETRY_SECONDS_MAX = 0.5, 30.0
 

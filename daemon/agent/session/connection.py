@@ -331,9 +331,12 @@ class LeaderConnection:
         session.pulse_number += 1
         pulse = pulses.Pulse(session.pulse_number, session.sequence, session.instruction_count)
         data = pulses.write_pulse(session.pulse_key, self._node_id, pulse)
+        unacknowledged = bool(session.sent_s)
         answered = await session.line.pulse(data, self._heartbeat_s * PULSE_WAIT_HEARTBEATS)
         answer = pulses.read_answer(session.pulse_key, answered or b"")
         if answer is None or answer.number != pulse.number:
+            if unacknowledged or session.instruction_count != pulse.instruction_count:
+                return False  # it has crossed a message on the stream, which says nothing of its path
             session.pulse_missed, session.pulses_from_s = True, sent_s + session.pulse_pause_s
             session.pulse_pause_s = min(2 * session.pulse_pause_s, PULSE_PAUSE_S_MAX)
             return False

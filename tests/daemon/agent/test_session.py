@@ -223,3 +223,16 @@ def test_a_long_heartbeat_hides_no_stuck_stream(sender: str, monkeypatch: pytest
         assert not world.connection.connected
 
     in_session(body)
+
+
+def test_a_pulse_that_crosses_an_instruction_costs_one_heartbeat_on_the_stream() -> None:
+    async def body(world: World) -> None:
+        await trio.sleep(0.4)
+        world.datagrams_pass = False
+        await trio.sleep(0.2)
+        world.sessions._sessions[NODE].notify()
+        world.datagrams_pass, written = True, world.written
+        await trio.sleep(10)
+        assert world.written == written + 1
+
+    in_session(body)
