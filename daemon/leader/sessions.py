@@ -101,11 +101,11 @@ class Sessions:
     async def serve_serialised(self, node_id: str, receive: Receive, send: Send) -> None:
         """One session, until the host or its connection ends it. Raises Refused for a removed or outdated host."""
         self.require_member(node_id)
-        if self._over:
-            raise Refused("this leader's time in office is over", Kind.UNAVAILABLE)
+        self._require_office()
         first: HostReport | None = await receive()
         if first is None:
             return
+        self._require_office()  # `close` did not know of this session yet
         self._require_level(node_id, first)
         with trio.CancelScope() as scope:
             session = Session(node_id, scope, self._outboxes.open(node_id, first.digests))
@@ -193,6 +193,10 @@ class Sessions:
                 session.acknowledged_sequence = max(session.acknowledged_sequence, report.sequence)
                 session.notify()
             report = await receive()
+
+    def _require_office(self) -> None:
+        if self._over:
+            raise Refused("this leader's time in office is over", Kind.UNAVAILABLE)
 
     def _require_level(self, node_id: str, first: HostReport) -> None:
         """Refused where the host's build does not know all that the cluster uses: it would misread its assignments."""

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from daemon.commands.services import plan_remove_app
+from daemon.errors import Refused
 from daemon.host import parts
 from daemon.host.view import HostView
 from daemon.leader.distribution import outboxes
@@ -16,7 +17,8 @@ from daemon.leader.distribution.plan import Distribution
 from daemon.leader.host_state_plan import HostStates
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.host_pb2 import HostInstruction, HostItem, HostState
+from proto.host_pb2 import HostInstruction, HostItem, HostReport, HostState
+from raft.features import FEATURE_LEVEL
 from tests.daemon.cluster_model import ClusterModel, app_spec, with_volume
 from tests.daemon.leader.distribution.fleet import Fleet, change, in_fleet, known, model_of, on
 
@@ -125,3 +127,20 @@ def test_hosts_that_read_nothing_keep_others_from_their_state_only_for_a_moment(
         assert [each - times_s[0] for each in times_s] == [0, 1, 2]
 
     in_fleet(site(), body)
+
+
+def test_a_session_that_begins_as_the_leader_loses_office_is_refused() -> None:
+    """Nobody would commit its reports or end it, and the host would never look for the next leader."""
+
+    async def body(fleet: Fleet) -> None:
+        async def first_report() -> HostReport:
+            fleet.sessions.close()
+            return HostReport(feature_level=FEATURE_LEVEL)
+
+        async def send(_data: bytes) -> None:
+            pytest.fail("the session is served")
+
+        with pytest.raises(Refused, match="time in office is over"):
+            await fleet.sessions.serve_serialised(HOST, first_report, send)
+
+    in_fleet(model_of(3), body)
