@@ -23,6 +23,7 @@ from proto import objects_pb2 as objects
 
 FAILURES_TOLERATED = 2  # so many failures of a service on a host within the window count against it
 ZONE_KEYS = (constraints.LABEL_PREFIX + ZONE_LABEL,)
+IMAGE_LEAD_TASKS_MAX = 3  # over the emptiest host, or the first hosts of a common image would get all tasks
 COARSE_PARTS = LOAD_PARTS // 10
 
 # Bits of the fields of `_policy`. Counts are above the smallest and leave HEADROOM for what is placed before they are
@@ -62,6 +63,9 @@ class Board:
         self._pack = task.spec.placement.pack
         self._allowed = allowed
         self._absent = image_absent if image_absent is not None else hosts.zeros()
+        self._crowded_tasks = 1 << 62  # from so many tasks on, having the image does not count
+        if image_absent is not None and allowed.any():
+            self._crowded_tasks = int(hosts.task_count[allowed].min()) + IMAGE_LEAD_TASKS_MAX
         self._filters = filters
         self._log = log
         self._keys = spread_keys(task.spec)
@@ -113,7 +117,7 @@ class Board:
         hosts = self._hosts
         load = np.minimum(hosts.load(rows, self._cpu_millis, self._memory_bytes), LOAD_MAX)
         coarse = np.minimum(load // COARSE_PARTS, COARSE_MAX)
-        room = (coarse << 1) + self._absent[rows]
+        room = (coarse << 1) + (self._absent[rows] | (hosts.task_count[rows] >= self._crowded_tasks))
         if self._pack:
             fullness = np.clip(hosts.fullness(rows), 0, FULLNESS_MAX)
             room += (FULLNESS_MAX - fullness) << 6
@@ -124,7 +128,8 @@ class Board:
         """The same of one host: arrays of one number cost several times as much as numbers."""
         hosts = self._hosts
         load = min(hosts.load_at(host, self._cpu_millis, self._memory_bytes), LOAD_MAX)
-        room = (min(load // COARSE_PARTS, COARSE_MAX) << 1) + int(self._absent[host])
+        absent = bool(self._absent[host] or hosts.task_count[host] >= self._crowded_tasks)
+        room = (min(load // COARSE_PARTS, COARSE_MAX) << 1) + absent
         if self._pack:
             room += (FULLNESS_MAX - min(max(hosts.fullness_at(host), 0), FULLNESS_MAX)) << 6
         return (((room << 22) + load) << 12) + min(int(hosts.task_count[host]), TASKS_MAX)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -220,3 +222,13 @@ def test_whatever_happens_the_cluster_comes_to_rest_as_it_was_asked_for(
     check_invariants(model)
     assert running(model) == ["99"] * replicas
     assert [task.slot for task in model.alive()] == list(range(1, replicas + 1))
+
+
+def test_hosts_that_have_the_image_are_preferred_but_do_not_get_all_tasks() -> None:
+    model = ClusterModel(6)
+    model.load_image("docker.io/library/web:1", "1", node_ids=["node-host-6"])
+    for number in range(12):
+        model.deploy(app_spec(f"app-{number}", web=version(1, replicas=1)))
+        model.plan()
+    counts = Counter(task.node_id for task in model.store.table(objects.Task))
+    assert counts["node-host-6"] == min(counts.values()) + 3 and len(counts) == 6
