@@ -127,7 +127,7 @@ def test_a_leader_that_stands_before_what_is_known_is_not_heard_for_a_while() ->
             agent = agent_with(runner.task, runner, nursery)
             agent._start_runner = lambda task: None  # type: ignore[method-assign]
             agent._images = agent._volumes = agent._network = SimpleNamespace(
-                changed=lambda: None, note=lambda _: None, groups=None
+                changed=lambda: None, groups=None
             )  # type: ignore
             agent._logs = SimpleNamespace(changed=lambda: None, note=lambda _: None, groups=None)  # type: ignore[assignment]
             newer, older = (
