@@ -24,7 +24,7 @@ COMPOSE_LEVEL = 3  # files that travel with a deploy, further keys of Compose fi
 STORAGE_LEVEL = 4  # drivers, claims and copies of volumes
 DATA_LEVEL = 5  # hosts know which volumes have held data, and promise each other not to take one over
 ACCESS_LEVEL = 6  # accounts, isolated tenants, the audit log, rotation of the CA and the cluster key
-MONITORING_LEVEL = 7  # alerts, silences and their receivers; summaries of the history
+MONITORING_LEVEL = 7  # alerts and their receivers, summaries of the history, new keys of routes, partial views
 FEATURE_LEVEL = 7
 CLUSTERS = "clusters"
 
