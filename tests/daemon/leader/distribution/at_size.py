@@ -1,4 +1,4 @@
-"""The leader's planners and sessions at a size that a lab cannot carry, in one process and on simulated time:
+"""The leader's planners and sessions at any size, in one process and on simulated time:
 
     python -m tests.daemon.leader.distribution.at_size HOSTS
 
