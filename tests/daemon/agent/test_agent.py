@@ -126,9 +126,7 @@ def test_a_leader_that_stands_before_what_is_known_is_not_heard_for_a_while() ->
             runner = Runner()
             agent = agent_with(runner.task, runner, nursery)
             agent._start_runner = lambda task: None  # type: ignore[method-assign]
-            agent._images = agent._volumes = agent._network = SimpleNamespace(
-                changed=lambda: None, groups=None
-            )  # type: ignore
+            agent._images = agent._volumes = agent._network = SimpleNamespace(changed=lambda: None, groups=None)  # type: ignore
             agent._logs = SimpleNamespace(changed=lambda: None, note=lambda _: None, groups=None)  # type: ignore[assignment]
             newer, older = (
                 host.HostInstruction(state=host.HostState(complete=True, revision=number)) for number in (20, 10)
