@@ -42,6 +42,8 @@ LOCAL = control_pb2.DESCRIPTOR.services_by_name["Local"]
 CONTROL = control_pb2.DESCRIPTOR.services_by_name["Control"]
 HOST = host_pb2.DESCRIPTOR.services_by_name["Host"]
 
+# gRPC refuses further messages and the status while a cancelled write is under way, and the caller would wait for ever.
+WRITE_GRACE_S = 1.0
 STEP_DOWN_S_MAX = 3.0  # from a leader's first refusal until it knows that it leads no more
 STEP_DOWN_LOOK_S = 0.05
 
@@ -186,7 +188,7 @@ async def _run(
 
     async def send(message: Any) -> None:
         if streams_out:
-            await call(context.write(message))
+            await call(context.write(message), WRITE_GRACE_S)
         else:
             replies.append(message)
 

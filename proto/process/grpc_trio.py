@@ -53,11 +53,11 @@ def run(main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
     return asyncio.run(host())
 
 
-async def call(awaitable: Awaitable[T]) -> T:
+async def call(awaitable: Awaitable[T], grace_s: float = 0.0) -> T:
     """Awaits `awaitable` (a grpc.aio call, an asyncio future or coroutine) from a trio task.
 
-    When the trio side is cancelled the asyncio side is cancelled too, and its end is waited for. Raises Aborted, and
-    ConnectionAbortedError where a stream had ended before it was written to.
+    When the trio side is cancelled the asyncio side is cancelled too, after `grace_s`, and its end is waited for. Raises
+    Aborted, and ConnectionAbortedError where a stream had ended before it was written to.
 
     Where trio runs without asyncio, so do the channels (a simulated cluster has such), and `awaitable` is trio's own.
     """
@@ -73,12 +73,15 @@ async def call(awaitable: Awaitable[T]) -> T:
     def abort(cancel: Callable[[], Any]) -> trio.lowlevel.Abort:
         nonlocal raise_cancel
         raise_cancel = cancel
-        future.cancel()
+        if grace_s:
+            future.get_loop().call_later(grace_s, future.cancel)
+        else:
+            future.cancel()
         return trio.lowlevel.Abort.FAILED
 
     future.add_done_callback(done)
     await trio.lowlevel.wait_task_rescheduled(abort)
-    if raise_cancel is not None and future.cancelled():
+    if raise_cancel is not None and (future.cancelled() or (grace_s and future.exception())):
         raise_cancel()
     if future.cancelled():
         raise Aborted("the connection was closed")

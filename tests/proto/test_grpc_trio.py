@@ -58,3 +58,21 @@ def test_a_trio_with_other_internals_waits_in_its_own_way(monkeypatch: pytest.Mo
 async def _wait_for_both_sides() -> str:
     await trio.sleep(0.01)
     return await grpc_trio.call(asyncio.sleep(0.01, "woken"))
+
+
+@pytest.mark.parametrize(("needed_s", "grace_s", "finishes"), [(0.01, 60, True), (60, 0.01, False)])
+def test_a_cancelled_call_may_finish_within_its_grace(needed_s: float, grace_s: float, finishes: bool) -> None:
+    """A cancelled write of grpc.aio stays under way, and makes the next one fail."""
+    finished = []
+
+    async def write() -> None:
+        await asyncio.sleep(needed_s)
+        finished.append(True)
+
+    async def body() -> None:
+        with trio.move_on_after(0) as scope:
+            await grpc_trio.call(write(), grace_s)
+            await trio.lowlevel.checkpoint()
+        assert scope.cancelled_caught and bool(finished) == finishes
+
+    grpc_trio.run(body)

@@ -84,13 +84,13 @@ class ControlImages:
 
     async def pull_image(self, request: control.PullImageRequest, call: Call, send: Send) -> None:
         """Ends with the caller, unless another one waits for the same image."""
-        progress = Progress()
+        progress, ended = Progress(), trio.Event()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_tell, progress, send)
+            nursery.start_soon(_tell, progress, send, ended)
             image, present = await self._pulls.pull(
                 importer_of(call.access), call, request.image, request.refresh, progress
             )
-            nursery.cancel_scope.cancel()
+            ended.set()
         await send(
             control.PullImageReply(
                 layers=progress.layers,
@@ -137,10 +137,12 @@ async def _receive_archive(receive: Receive, file: IO[bytes], reservation: Reser
     return name
 
 
-async def _tell(progress: Progress, send: Send) -> None:
+async def _tell(progress: Progress, send: Send, ended: trio.Event) -> None:
     before: list[control.LayerProgress] = []
     while True:
-        await trio.sleep(PROGRESS_INTERVAL_S)
+        with trio.move_on_after(PROGRESS_INTERVAL_S):
+            await ended.wait()
+            return
         if progress.layers != before:
             before = deepcopy(progress.layers)
             await send(control.PullImageReply(layers=before))
