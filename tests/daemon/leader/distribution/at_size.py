@@ -28,8 +28,17 @@ from daemon.orchestration.orchestrator import Orchestrator, relevant
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
-from tests.daemon.leader.distribution.fleet import Commits, Fleet, Host, add_node, change, in_fleet, model_of
-from tests.daemon.leader.distribution.test_cost import report, start_tasks
+from tests.daemon.leader.distribution.fleet import (
+    Commits,
+    Fleet,
+    Host,
+    add_node,
+    change,
+    in_fleet,
+    model_of,
+    report,
+    start_tasks,
+)
 
 RESTARTS, ROUNDS_MAX = 5, 200
 

@@ -223,3 +223,17 @@ def known(view: HostView) -> dict[str, HostItem]:
             for name in ("status", "meta", "address"):
                 item.task.ClearField(name)
     return items
+
+
+def report(host: Host, task_id: str, state: objects.TaskState.ValueType) -> None:
+    running = state == objects.TASK_STATE_RUNNING
+    status = objects.TaskStatus(state=state, ready=running, exit_code=int(not running), started_unix_ms=1)
+    host.reports.task(task_id, status, not running, 1)
+    host.view.note_status(task_id, status)
+    host.send(host.reports.next())
+
+
+def start_tasks(host: Host) -> None:
+    for task in host.view.tasks:
+        if task.status.state < objects.TASK_STATE_RUNNING:
+            report(host, task.meta.id, objects.TASK_STATE_RUNNING)

@@ -13,25 +13,19 @@ from daemon.orchestration import plan
 from daemon.orchestration.orchestrator import Orchestrator, relevant
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import app_spec, service_spec
-from tests.daemon.leader.distribution.fleet import Commits, Fleet, Host, add_node, in_fleet, model_of
+from tests.daemon.leader.distribution.fleet import (
+    Commits,
+    Fleet,
+    add_node,
+    in_fleet,
+    model_of,
+    report,
+    start_tasks,
+)
 from tests.work import counted
 
 SMALL, LARGE = 50, 500
 Costs = dict[str, Counter[str]]
-
-
-def report(host: Host, task_id: str, state: objects.TaskState.ValueType) -> None:
-    running = state == objects.TASK_STATE_RUNNING
-    status = objects.TaskStatus(state=state, ready=running, exit_code=int(not running), started_unix_ms=1)
-    host.reports.task(task_id, status, not running, 1)
-    host.view.note_status(task_id, status)
-    host.send(host.reports.next())
-
-
-def start_tasks(host: Host) -> None:
-    for task in host.view.tasks:
-        if task.status.state < objects.TASK_STATE_RUNNING:
-            report(host, task.meta.id, objects.TASK_STATE_RUNNING)
 
 
 async def measure(patch: pytest.MonkeyPatch, fleet: Fleet) -> Costs:
