@@ -56,8 +56,8 @@ def run(main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
 async def call(awaitable: Awaitable[T], grace_s: float = 0.0) -> T:
     """Awaits `awaitable` (a grpc.aio call, an asyncio future or coroutine) from a trio task.
 
-    When the trio side is cancelled the asyncio side is cancelled too, after `grace_s`, and its end is waited for. Raises
-    Aborted, and ConnectionAbortedError where a stream had ended before it was written to.
+    When the trio side is cancelled the asyncio side is cancelled too, after `grace_s`, and its end is waited for.
+    Raises Aborted, and ConnectionAbortedError where a stream had ended before it was written to.
 
     Where trio runs without asyncio, so do the channels (a simulated cluster has such), and `awaitable` is trio's own.
     """
