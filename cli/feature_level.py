@@ -13,6 +13,7 @@ STORAGE_LEVEL = 4
 DATA_LEVEL = 5
 ACCESS_LEVEL = 6
 MONITORING_LEVEL = 7
+SITES_LEVEL = 8
 
 
 def level_of(cluster: Cluster, asked: str) -> int:

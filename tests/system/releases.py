@@ -19,7 +19,14 @@ from tests.system.cluster import COMMAND_SECONDS_MAX, ROOT
 from tests.system.conftest import keep_logs, make_lab
 from tests.volumes.site import Site
 
-COMMITS = {"0.1.0": "7d1748f", "0.2.0": "b04b7f1", "0.3.0": "e6a954dd", "0.4.0": "0091551e", "0.5.0": "159dc8e2"}
+COMMITS = {
+    "0.1.0": "7d1748f",
+    "0.2.0": "b04b7f1",
+    "0.3.0": "e6a954dd",
+    "0.4.0": "0091551e",
+    "0.5.0": "159dc8e2",
+    "0.6.0": "9980adb2",
+}
 COPIED = {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "2s"}}  # a volume, since 0.3.0
 
 

@@ -73,7 +73,7 @@ services:
 TABLES = ("apps", "services", "volumes", "networks", "task_files", "tenants", "leases")
 TABLES_SINCE_0_3 = ("certificates", "maintenances", "schedules", "webhooks")
 FIRST_VERSIONS = ["0.1.0", pytest.param("0.2.0", marks=pytest.mark.release)]
-VERSIONS_SINCE_0_3 = ("0.3.0", "0.4.0", "0.5.0")
+VERSIONS_SINCE_0_3 = ("0.3.0", "0.4.0", "0.5.0", "0.6.0")
 LAST_WITHOUT_ACCOUNTS = "0.4.0"
 NEED_LEVEL_6 = (
     "auth token create ci --role viewer",
@@ -288,7 +288,7 @@ def test_hosts_of_a_release_and_of_this_version_work_together_whoever_leads(thre
     check_mixed_hosts(three_hosts)
 
 
-@pytest.mark.parametrize("version", since_0_3(by_default="0.5.0"))
+@pytest.mark.parametrize("version", since_0_3(by_default="0.6.0"))
 def test_a_volume_with_a_copy_keeps_its_task_and_data_through_a_rolling_upgrade(
     three_hosts: Released, version: str
 ) -> None:
