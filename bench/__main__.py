@@ -11,6 +11,7 @@ from pathlib import Path
 from bench import (
     balance,
     busy,
+    cli,
     deploy,
     dns,
     endpoints,
@@ -71,6 +72,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "tenants": ("a deploy while another tenant floods the API, beside the same deploy alone", tenants.measure),
     "observe": (f"monitoring beside its peers; parts: {', '.join(observe.PARTS)}", observe.measure),
     "scale": ("the leader's CPU for each kind of change, with 50, 250 and 1,000 simulated hosts", scale.measure),
+    "cli": ("`fairway ps` beside importing gRPC and protobuf, and beside `docker ps`", cli.measure),
     "idle": ("memory and CPU of fairwayd, idle and with 50 tasks, beside dockerd", idle.measure),
 }
 SIDES = (

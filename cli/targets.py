@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from cli.compose_files import app_here
 from cli.connection import Cluster
 from cli.failure import EXIT_USAGE, CommandFailed
 from proto import control_pb2
@@ -27,6 +26,8 @@ def or_app_here(cluster: Cluster, asked: str, targets: Sequence[str]) -> list[st
     apps there are."""
     if targets:
         return [*targets]
+    from cli.compose_files import app_here  # takes longer to load than all the rest of `ps`
+
     here, apps = app_here(), [view.app.meta.name for view in list_apps(cluster)]
     if here in apps:
         return [here]

@@ -16,7 +16,9 @@ YOUNG_OBJECTS_MAX = 100_000  # between two collections; with Python's 700 they t
 
 
 def fairway() -> int:
-    return _run("cli.main")
+    code = _run("cli.main")
+    gc.freeze()  # the collections at exit would only delay it
+    return code
 
 
 def fairwayd() -> int:

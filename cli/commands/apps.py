@@ -16,7 +16,6 @@ from cli.progress.stages import ended, restarts_always
 from cli.targets import list_apps
 from proto import control_pb2, objects_pb2
 from proto.rules.metadata import ALL_TENANTS
-from spec.placement import REPLICAS_MAX
 
 
 def ls(options: argparse.Namespace) -> int:
@@ -194,6 +193,8 @@ def _wanted(text: str, number: int, options: argparse.Namespace) -> control_pb2.
         asked = following[0] if following and following[0].isdecimal() else options.replicas or "3"
         message = f"{text!r} is not SERVICE=N; type: fairway scale {service or text}={asked}"
         raise CommandFailed("scale", message, EXIT_USAGE)
+    from spec.placement import REPLICAS_MAX  # `ps` does without it
+
     if int(count) > REPLICAS_MAX:
         raise CommandFailed("scale", f"{count} is more than {REPLICAS_MAX} tasks", EXIT_USAGE)
     return control_pb2.ScaleServiceRequest(service=service, replicas=int(count))

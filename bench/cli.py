@@ -1,0 +1,75 @@
+"""How long `fairway ps` takes, beside importing gRPC and protobuf, and beside `docker ps`."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+
+from bench.deploy import COMMAND, RUNNING_SECONDS_MAX
+from bench.fairway_side import FairwaySide
+from bench.programs import output_of, wait
+from bench.swarm import Swarm
+from bench.table import Report, Row, quotient
+from lab.host import program_folder
+from lab.images import base_root
+
+RUNS = 31
+TASK_COUNT = 10
+RATIO_MAX = 1.5
+IMPORTS = "import grpc, google.protobuf.empty_pb2"  # the smallest generated module loads protobuf
+_IMPORTS, _SOCKET, _CONTEXT, _DOCKER = "imports", "by the socket", "by a context, with TLS", "docker ps"
+
+
+def measure(sides: Sequence[str]) -> Report:
+    """The commands take turns. The first round compiles Python's modules, as an installation does, and is left out."""
+    with contextlib.ExitStack() as stack:
+        side = stack.enter_context(FairwaySide(base_root()))
+        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="fairway-bench-"))
+        environment = os.environ | {"FAIRWAY_CONFIG": folder, "PYTHONDONTWRITEBYTECODE": ""}
+        fairway, client = str(program_folder() / "fairway"), side.lab.client()
+
+        def on_client(*command: str) -> Callable[[], str]:
+            return partial(output_of, side.lab.command_in(client, command), command[0], environment)
+
+        (exported := Path(folder, "exported")).write_text(side.fairway("context", "create", "bench", "--export"))
+        on_client(fairway, "context", "import", str(exported))()
+        _start_tasks(side)
+        commands = {
+            _IMPORTS: on_client(sys.executable, "-c", IMPORTS),
+            _SOCKET: on_client(fairway, "--socket", str(side.lab.socket("host-1")), "ps"),
+            _CONTEXT: on_client(fairway, "--context", "bench", "ps"),
+        }
+        if "swarm" in sides:
+            swarm = stack.enter_context(Swarm(base_root()))
+            _start_tasks(swarm)
+            commands[_DOCKER] = partial(swarm.docker, "ps")
+        rounds = [{name: _milliseconds(command) for name, command in commands.items()} for _ in range(RUNS + 1)][1:]
+
+    def row(own: str, peer: str, bar: str = "") -> Row:
+        ours, theirs = ([each[name] for each in rounds if name in each] for name in (own, peer))
+        ratio = quotient(ours, theirs)
+        met = ratio <= RATIO_MAX if bar and ratio else None
+        return Row(f"fairway ps, {own}", "ms", ours, peer, theirs, "Fairway's time / the peer's", ratio, bar, met)
+
+    bar = f"at most {RATIO_MAX}"
+    rows = [row(_SOCKET, _IMPORTS, bar), row(_CONTEXT, _IMPORTS, bar), row(_SOCKET, _DOCKER)]
+    return Report(
+        "cli", f"Listing {TASK_COUNT} tasks; medians of {RUNS} runs", rows, [f"imports: python -c '{IMPORTS}'"]
+    )
+
+
+def _start_tasks(side: FairwaySide | Swarm) -> None:
+    side.create("app", TASK_COUNT, COMMAND)
+    wait(lambda: side.running_count("app") == TASK_COUNT, "the tasks run", RUNNING_SECONDS_MAX)
+
+
+def _milliseconds(command: Callable[[], str]) -> float:
+    began_s = time.perf_counter()
+    command()
+    return (time.perf_counter() - began_s) * 1000
