@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import pwd
 import shlex
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
@@ -79,7 +78,9 @@ def _existing(what: str, *paths: Path) -> Iterator[tuple[Path, str]]:
 def _context_folders(environment: Mapping[str, str]) -> Iterator[Path]:
     """The one in use, the default one, and with sudo that of the user who called it."""
     yield from (contexts.folder_of(environment), contexts.folder_of({}))
-    with contextlib.suppress(KeyError):
+    with contextlib.suppress(KeyError, ImportError):
+        import pwd  # Windows has none
+
         yield contexts.folder_of({"XDG_CONFIG_HOME": f"{pwd.getpwnam(environment['SUDO_USER']).pw_dir}/.config"})
 
 

@@ -18,7 +18,7 @@ from urllib.parse import quote
 
 import grpc
 
-from cli import contexts
+from cli import contexts, system
 from cli.credentials import ca_rotation, expiry, renewal
 from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.printing.plain_replies import without_colours
@@ -311,6 +311,9 @@ class Cluster:
         for url in urls:
             try:
                 self._tunnel = ssh.Tunnel(url, prompts=self._prompts)
+                if self._tunnel.proxy:
+                    through = {"grpc.enable_http_proxy": 1, "grpc.http_proxy": self._tunnel.proxy}
+                    return url, grpc.insecure_channel("fairway-ssh:1", [*(dict(OPTIONS) | through).items()])
                 return url, _open(self.target, self._tunnel.socket_path)
             except ssh.SshFailed as failure:
                 reasons.append(str(failure))
@@ -396,7 +399,7 @@ def _check_tenants(stub: control_pb2_grpc.ControlStub, tenant: str) -> None:
 def _probe(place: str) -> None:
     """Connects and hangs up: an operating system error says more than gRPC does, and at once."""
     if place.startswith("/"):
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as unix:
+        with system.unix_socket() as unix:
             unix.settimeout(CONNECT_SECONDS_MAX)
             unix.connect(place)
         return

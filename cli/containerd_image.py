@@ -7,7 +7,6 @@ platform is taken.
 from __future__ import annotations
 
 import json
-import os
 import platform
 import tarfile
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ import grpc
 
 from cli.failure import CommandFailed
 from cli.image_names import whole_names
+from cli.system import user_id
 from proto import containerd_pb2 as api
 from proto.formats.shipped_files import tar_header
 
@@ -132,7 +132,7 @@ class ContainerdImage:
         words = error.details() or error.code().name
         if error.code() is grpc.StatusCode.NOT_FOUND:
             words += ": containerd has the image in part only; pull it there for this platform"
-        elif os.geteuid() != 0:
+        elif user_id() != 0:
             words += " (containerd answers root)"
         return CommandFailed(self._asked, f"containerd at {self._socket}: {words}")
 

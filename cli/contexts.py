@@ -7,7 +7,6 @@ Release 0.4 refuses unknown keys in contexts.json, so anything new goes into the
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
 import os
 import re
@@ -19,6 +18,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
+from cli import system
 from cli.failure import CommandFailed
 from proto.process import durable
 
@@ -114,8 +114,7 @@ def locked(folder: Path) -> Iterator[None]:
 
 def _wait_for_lock(descriptor: int, folder: Path) -> None:
     for _ in range(round(LOCK_SECONDS_MAX / LOCK_POLL_SECONDS)):
-        with contextlib.suppress(BlockingIOError):
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if system.try_lock(descriptor):
             return
         time.sleep(LOCK_POLL_SECONDS)
     raise CommandFailed(f"lock {folder}", "another fairway command holds it; is one suspended?")
@@ -339,7 +338,7 @@ def _is_ours(folder: Path) -> bool:
         found = folder.stat()
     except OSError:
         return False
-    return found.st_uid == os.geteuid() and bool(found.st_mode & stat.S_IWUSR) and os.access(folder, os.W_OK)
+    return found.st_uid == system.user_id() and bool(found.st_mode & stat.S_IWUSR) and os.access(folder, os.W_OK)
 
 
 def _make_private_folder(path: Path) -> None:

@@ -18,6 +18,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     given = list(sys.argv[1:] if arguments is None else arguments)
     if given[:1] in (["lab"], ["demo"]):
         return _main(given)
+    if sys.platform == "win32":
+        from cli import windows_console
+
+        with windows_console.prepared(), harmless_streams():
+            return _main(given)
     with harmless_streams():
         return _main(given)
 

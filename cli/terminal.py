@@ -5,15 +5,26 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import termios
-import tty
+import socket
+import sys
 from collections.abc import Iterator, Sequence
 from types import FrameType
+
+READ_BYTES_MAX = 32 << 10
 
 
 @contextlib.contextmanager
 def raw_mode(descriptor: int) -> Iterator[None]:
     """Every key goes through as it is, Ctrl-C included; the terminal is put back however it ends."""
+    if sys.platform == "win32":
+        from cli import windows_console
+
+        with windows_console.raw_mode(descriptor):
+            yield
+        return
+    import termios
+    import tty
+
     before = termios.tcgetattr(descriptor)
     try:
         tty.setraw(descriptor, termios.TCSADRAIN)
@@ -31,24 +42,46 @@ def window_size(descriptor: int) -> tuple[int, int]:
     return size.columns or 80, size.lines or 24
 
 
+class Input:
+    """Standard input, for a select."""
+
+    def __init__(self) -> None:
+        self._socket: socket.socket | None = None
+        if sys.platform == "win32":
+            from cli import windows_console
+
+            self._socket = windows_console.as_socket(sys.stdin.fileno())
+
+    def fileno(self) -> int:
+        return (self._socket or sys.stdin).fileno()
+
+    def read(self) -> bytes:
+        try:
+            return self._socket.recv(READ_BYTES_MAX) if self._socket else os.read(self.fileno(), READ_BYTES_MAX)
+        except OSError:  # the terminal is gone
+            return b""
+
+
 class SignalPipe:
     """While open, each of `numbers` writes its number as one byte to a pipe instead of what it does."""
 
     def __init__(self, numbers: Sequence[signal.Signals]) -> None:
-        self.reader, self._writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+        self.reader, self._writer = socket.socketpair()
+        self.reader.setblocking(False)
+        self._writer.setblocking(False)
         self._before = {number: signal.signal(number, self._caught) for number in numbers}
 
     def _caught(self, number: int, frame: FrameType | None) -> None:
         self.write(number)
 
     def write(self, number: int) -> None:
-        # A full pipe already holds thousands of signals that nobody has taken.
+        # A full pipe already holds hundreds of signals that nobody has taken.
         with contextlib.suppress(BlockingIOError):
-            os.write(self._writer, bytes([number]))
+            self._writer.send(bytes([number]))
 
     def read(self) -> bytes:
         try:
-            return os.read(self.reader, 64)
+            return self.reader.recv(64)
         except BlockingIOError:
             return b""
 
@@ -58,8 +91,8 @@ class SignalPipe:
             signal.signal(number, handler)
 
     def release(self) -> None:
-        os.close(self.reader)
-        os.close(self._writer)
+        self.reader.close()
+        self._writer.close()
 
 
 class KeySequence:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import signal
 from decimal import Decimal, InvalidOperation
 
 _DURATION_PART = re.compile(r"(\d+(?:\.\d+)?)(ns|us|µs|ms|s|m|h|d)")
@@ -95,19 +94,26 @@ def words(text: str) -> list[str]:
         raise ValueError(f"{text!r} cannot be split into words: {str(error).lower()}") from error
 
 
+# Those of Linux, on whichever system the command line runs.
+_SIGNAL_NAMES = (
+    "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN TTOU URG "
+    "XCPU XFSZ VTALRM PROF WINCH IO PWR SYS"
+)
+_SIGNALS = {**dict(enumerate(_SIGNAL_NAMES.split(), 1)), 34: "RTMIN", 64: "RTMAX"}
+
+
 def signal_name(text: str) -> str:
     """ "9", "KILL" or "SIGKILL" -> "SIGKILL"; real-time ones as "SIGRTMIN+3"."""
     name = text.strip().upper()
     if name.isdigit():
-        try:
-            return signal.Signals(int(name)).name
-        except ValueError:
-            raise ValueError(f"{text!r} is not the number of a signal") from None
+        if not name.isascii() or int(name) not in _SIGNALS:
+            raise ValueError(f"{text!r} is not the number of a signal")
+        return f"SIG{_SIGNALS[int(name)]}"
     if not name.startswith("SIG"):
         name = f"SIG{name}"
     if re.fullmatch(r"SIGRT(MIN\+([1-9]|[12]\d|30)|MAX-([1-9]|[12]\d|30))", name):
         return name
-    if name not in signal.Signals.__members__:
+    if name.removeprefix("SIG") not in (*_SIGNALS.values(), "IOT", "CLD", "POLL"):
         raise ValueError(f"{text!r} is not a signal")
     return name
 

@@ -14,6 +14,7 @@ from cli.commands.cluster import labels_of, store_context
 from cli.connection import connect, connect_local
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
+from cli.system import open_flags
 from proto import control_pb2
 from proto.backup_pb2 import BackupSeal
 from proto.formats import backup_envelope, backup_file, passphrase
@@ -21,6 +22,7 @@ from proto.process import durable
 
 CALL_SECONDS_MAX = 3600.0
 CHUNK_BYTES = 512 << 10
+_BINARY = open_flags("O_BINARY")
 PASSPHRASE_FILE_BYTES_MAX = 65_536
 
 
@@ -33,7 +35,7 @@ def create(options: argparse.Namespace) -> int:
         raise CommandFailed(asked, "the file already exists; choose another name or remove it first")
     unfinished = path.with_name(f".{path.name}.unfinished")
     try:
-        with os.fdopen(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as file:
+        with os.fdopen(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | _BINARY, 0o600), "wb") as file:
             replies = connect(options).stream(
                 asked, lambda control: control.CreateBackup(request, timeout=CALL_SECONDS_MAX)
             )

@@ -34,7 +34,7 @@ def metrics(options: argparse.Namespace) -> int:
         if not text:
             raise CommandFailed("read the CA", "the cluster has no leader at the moment; try again")
     elif options.print:
-        text = Path(prometheus.__file__).with_name(_SHIPPED[options.print]).read_text()
+        text = Path(prometheus.__file__).with_name(_SHIPPED[options.print]).read_text("utf-8")
     else:
         text = connect(options).read("read metrics").ReadMetrics(doctor_pb2.ReadMetricsRequest(node=options.node)).text
     print(text, end="")

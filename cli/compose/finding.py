@@ -50,7 +50,7 @@ def find(
         said: dict[str, str] = {}
         for each in files:
             path = joined(here, each)
-            said |= read_variables(findings, path, path.removeprefix(here + os.sep), variables, said)
+            said |= read_variables(findings, path, path.removeprefix(here + "/"), variables, said)
         for name, value in said.items():
             variables.setdefault(name, value)
 
@@ -70,7 +70,7 @@ def find(
             findings.boundary.set_project(folder)
         read(folder)
     for each in () if chosen else paths:
-        findings.may_read(each, Place(each.removeprefix(here + os.sep), 0), ())
+        findings.may_read(each, Place(each.removeprefix(here + "/"), 0), ())
     return Found(paths, folder, variables)
 
 

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import http.client
 import json
-import socket
 import urllib.parse
 from typing import Any
 
 from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from cli.system import unix_socket
 
 ANSWER_SECONDS_MAX = 60.0
 ANSWER_BYTES_MAX = 256 << 20
@@ -67,6 +67,6 @@ class _Connection(http.client.HTTPConnection):
         self._path = path
 
     def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        self.sock = unix_socket()
         self.sock.settimeout(self.timeout)
         self.sock.connect(self._path)

@@ -188,7 +188,7 @@ class _Settling:
         own = self._name(local) in self._known or self._is_file(local)
         if above is not None and not own and choices[id(above)] is not Choice.SHIP:
             self._fill(above, choices[id(above)], mount)
-            mount.subpath, mount.make_subpath = str(local.path.relative_to(above.path)), True
+            mount.subpath, mount.make_subpath = local.path.relative_to(above.path).as_posix(), True
             return f"{mount.subpath} in volume {mount.source}"
         packed = self._fill(local, choice, mount)
         if choice is Choice.SEED and packed is not None:

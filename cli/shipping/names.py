@@ -31,8 +31,9 @@ def volume_name(path: Path, written: str, project: Path, *, file: bool = False) 
 
 def _parts(path: Path, written: str, project: Path) -> list[str]:
     """What stays the same where the project lies elsewhere, on another machine."""
+    written = written.replace(os.sep, "/")
     if written.startswith("~"):
         return [part for part in written.split("/") if part not in ("", ".")]
-    if written.startswith("/"):
+    if written.startswith("/") or path.drive != project.drive or Path(written).is_absolute():
         return list(path.parts)
-    return [part for part in os.path.relpath(path, project).split("/") if part != "."]
+    return [part for part in os.path.relpath(path, project).split(os.sep) if part != "."]  # noqa: PTH206

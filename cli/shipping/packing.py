@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
+from cli import system
 from cli.printing import words
 from proto.formats.shipped_files import (
     MOUNT_BYTES_MAX,
@@ -31,6 +32,7 @@ IN_MEMORY_BYTES_MAX = 8 << 20
 READ_TRIES_MAX = 3  # of a file that somebody writes to meanwhile
 LARGEST_SHOWN = 3
 DEPTH_MAX = 100
+_EFFECTIVE_IDS = os.access in os.supports_effective_ids
 # Histories of version control, and what a file manager notes: no container needs them, and they change all the time.
 LEFT_OUT = frozenset({b".git", b".hg", b".svn", b".DS_Store"})
 
@@ -124,9 +126,9 @@ def pack_empty_folder() -> Packed:
 
 def own_users() -> frozenset[int]:
     """Whoever runs the command; with sudo, who asked for it as well."""
-    users = {os.geteuid()}
+    users = {system.user_id()}
     asked = os.environ.get("SUDO_UID", "")
-    if os.geteuid() == 0 and asked.isdigit():
+    if system.user_id() == 0 and asked.isdigit():
         users.add(int(asked))
     return frozenset(users)
 
@@ -149,7 +151,7 @@ def _survey(root: Path, shown: str) -> tuple[list[Found], list[str]]:
                 continue
             here, there = (path + b"/" if path else b"") + name, folder + b"/" + name
             info = os.lstat(there)
-            if stat.S_ISREG(info.st_mode) and not os.access(there, os.R_OK, effective_ids=True):
+            if stat.S_ISREG(info.st_mode) and not os.access(there, os.R_OK, effective_ids=_EFFECTIVE_IDS):
                 problems.append(os.fsdecode(here))
             elif stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode) or stat.S_ISDIR(info.st_mode):
                 found.append(Found(here, info))
@@ -216,7 +218,8 @@ def _packed(
                 if stat.S_ISDIR(each.info.st_mode):
                     writing.add(path, ShippedEntry.KIND_FOLDER, mode, uid, gid)
                 elif stat.S_ISLNK(each.info.st_mode):
-                    writing.add(path, ShippedEntry.KIND_LINK, 0o777, uid, gid, os.readlink(there))  # noqa: PTH115 - bytes
+                    target = os.readlink(there).replace(os.sep.encode(), b"/")  # noqa: PTH115 - bytes
+                    writing.add(path, ShippedEntry.KIND_LINK, 0o777, uid, gid, target)
                 else:
                     writing.add_file(path, mode, uid, gid, there, name)
             except FileNotFoundError:
@@ -231,7 +234,7 @@ def _packed(
 def _attributes(info: os.stat_result, owners: frozenset[int]) -> tuple[int, int, int]:
     """User, group and mode. Whether its group may write to a file of one's own depends on the umask under which it was
     checked out, so that is left out; what others than the group may do is kept."""
-    mode = stat.S_IMODE(info.st_mode)
+    mode = system.file_mode(info.st_mode)
     if info.st_uid not in owners:
         return info.st_uid, info.st_gid, mode
     if not mode & stat.S_IWOTH:
@@ -287,7 +290,7 @@ class _Writing:
         """A file as it is at one moment: one that changes while it is read is read again."""
         for _ in range(READ_TRIES_MAX):
             with tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES_MAX) as copy:
-                opened = os.open(there, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+                opened = os.open(there, system.open_flags("O_RDONLY", "O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"))
                 with os.fdopen(opened, "rb") as file:
                     before = os.fstat(opened)
                     hashed, size_bytes = hashlib.sha256(), 0

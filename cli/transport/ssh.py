@@ -5,13 +5,13 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import select
 import shutil
 import socket
 import subprocess
-import tempfile
+import sys
 import threading
 import weakref
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import IO
 
@@ -25,6 +25,7 @@ NOISE_BYTES_MAX = 1 << 20
 GREETING_S_MAX = 120.0  # a person may have to type a passphrase
 EXIT_S_MAX = 2.0
 ERROR_BYTES_MAX = 2_000
+ON_WINDOWS = sys.platform == "win32"
 SOCKET_FOLDER_BYTES_MAX = 70  # the path of a Unix socket has about 100
 EXIT_SSH_FAILED, EXIT_NOT_FOUND = 255, 127
 
@@ -84,7 +85,7 @@ def is_url(text: str) -> bool:
 
 
 class Tunnel:
-    """One ssh process. gRPC connects to `socket_path`, which exists only until then."""
+    """One ssh process. gRPC connects once: to `socket_path`, or on Windows through `proxy`."""
 
     def __init__(self, url: str, *, prompts: bool = True) -> None:
         """Returns when the daemon is reached. Raises SshFailed."""
@@ -94,7 +95,7 @@ class Tunnel:
         resources = contextlib.ExitStack()
         self.close = weakref.finalize(self, resources.close)  # also runs when the interpreter exits
         try:
-            self._start(resources, [*_IGNORING_INTERRUPTS, program, *arguments])
+            self._start(resources, [program, *arguments])
         except BaseException as error:
             self.close()
             if isinstance(error, OSError):
@@ -102,45 +103,66 @@ class Tunnel:
             raise
 
     def _start(self, resources: contextlib.ExitStack, command: list[str]) -> None:
+        import tempfile  # slow to load, and most commands use no tunnel
+
+        from cli.transport import windows_tunnel
+
         # A file, not a pipe: a ControlPersist master keeps it open.
         self._errors = resources.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
         remote, for_ssh = socket.socketpair()
         resources.enter_context(remote)
         with for_ssh:
-            end = for_ssh.fileno()
-            self._process = subprocess.Popen(command, stdin=end, stdout=end, stderr=self._errors)
+            if ON_WINDOWS:
+                self._process = windows_tunnel.start(command, for_ssh, self._errors)
+            else:
+                end, command = for_ssh.fileno(), [*_IGNORING_INTERRUPTS, *command]
+                self._process = subprocess.Popen(command, stdin=end, stdout=end, stderr=self._errors)
         resources.callback(_stop, self._process, remote)
         first = self._await_greeting(remote)
-        long = len(os.fsencode(tempfile.gettempdir())) > SOCKET_FOLDER_BYTES_MAX
-        folder = tempfile.mkdtemp(prefix="fairway-", dir="/tmp" if long else None)  # noqa: S108
+        self.socket_path = self.proxy = ""
+        if ON_WINDOWS:
+            gate = windows_tunnel.Gate()
+            resources.enter_context(gate.listener)
+            self.proxy, accept = gate.proxy, gate.accept
+        else:
+            long = len(os.fsencode(tempfile.gettempdir())) > SOCKET_FOLDER_BYTES_MAX
+            accept = self._listen(resources, tempfile.mkdtemp(prefix="fairway-", dir="/tmp" if long else None))  # noqa: S108
+        self._ended = threading.Event()
+        threading.Thread(target=_carry, args=(accept, remote, first, self._ended), daemon=True).start()
+
+    def _listen(self, resources: contextlib.ExitStack, folder: str) -> Callable[[], socket.socket]:
         resources.callback(shutil.rmtree, folder, ignore_errors=True)
         self.socket_path = f"{folder}/ssh"
         listener = resources.enter_context(socket.socket(socket.AF_UNIX))
         listener.bind(self.socket_path)
         listener.listen(1)
         resources.callback(_shut, listener)
-        self._ended = threading.Event()
-        threading.Thread(target=_carry, args=(listener, folder, remote, first, self._ended), daemon=True).start()
+
+        def accept() -> socket.socket:
+            local = listener.accept()[0]
+            shutil.rmtree(folder, ignore_errors=True)  # now, so that not even kill -9 leaves it
+            return local
+
+        return accept
 
     def _await_greeting(self, remote: socket.socket) -> bytes:
         """Returns what followed it."""
         seen = b""
+        remote.settimeout(GREETING_S_MAX)
         while GREETING not in seen:
             if len(seen) > NOISE_BYTES_MAX:
                 raise SshFailed(f"{self._url}: the login scripts print more than {NOISE_BYTES_MAX >> 20} MiB")
-            waiting = select.poll()
-            waiting.register(remote, select.POLLIN)
-            if not waiting.poll(GREETING_S_MAX * 1000):
-                raise SshFailed(
-                    f"{self._url}: no answer in {GREETING_S_MAX:.0f} s; does a login script wait for input?"
-                )
             try:
                 data = remote.recv(CHUNK_BYTES)
+            except TimeoutError:
+                waited = f"no answer in {GREETING_S_MAX:.0f} s; does a login script wait for input?"
+                raise SshFailed(f"{self._url}: {waited}") from None
             except ConnectionError:
                 data = b""
             if not data:
                 raise SshFailed(self._why_not_started(seen))
             seen += data
+        remote.settimeout(None)
         return seen.partition(GREETING)[2]
 
     @property
@@ -168,9 +190,8 @@ class Tunnel:
         return self._process.returncode
 
 
-def _carry(listener: socket.socket, folder: str, remote: socket.socket, first: bytes, ended: threading.Event) -> None:
-    with contextlib.suppress(OSError), listener.accept()[0] as local:
-        shutil.rmtree(folder, ignore_errors=True)  # now, so that not even kill -9 leaves it
+def _carry(accept: Callable[[], socket.socket], remote: socket.socket, first: bytes, ended: threading.Event) -> None:
+    with contextlib.suppress(OSError), accept() as local:
 
         def send() -> None:
             _copy(local, remote)
@@ -211,8 +232,8 @@ def _stop(process: subprocess.Popen[bytes], remote: socket.socket) -> None:
 
 
 def _tail(file: IO[bytes]) -> str:
-    size_bytes = os.fstat(file.fileno()).st_size
-    return _lines(os.pread(file.fileno(), ERROR_BYTES_MAX, max(0, size_bytes - ERROR_BYTES_MAX)))
+    file.seek(max(0, os.fstat(file.fileno()).st_size - ERROR_BYTES_MAX))
+    return _lines(file.read(ERROR_BYTES_MAX))
 
 
 def _lines(text: bytes) -> str:

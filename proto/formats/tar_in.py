@@ -55,12 +55,12 @@ class Unpacking:
         kind = _WholeEntry if self.exact else tarfile.TarInfo
         try:
             with tarfile.open(fileobj=incoming, mode="r|", bufsize=CHUNK_BYTES, tarinfo=kind) as archive:  # type: ignore[call-overload]
-                for entry in _entries(archive):
+                for entry in entries(archive):
                     regions = tar_sparse.regions_of(entry)
-                    parts = _renamed(parts_of(entry.name), first, name)
+                    parts = renamed(parts_of(entry.name), first, name)
                     if parts:
                         self._finish_folders(parts)
-                        with _naming(entry.name if self.exact else "/".join(parts)):
+                        with naming(entry.name if self.exact else "/".join(parts)):
                             self._take(archive, entry, regions, parts, first, name)
                     if entry.sparse is not None:  # after a large one, tarfile looks in the wrong place
                         stored = sum(length for _, length in regions)
@@ -86,7 +86,7 @@ class Unpacking:
         if entry.isdir():
             self._folder(parts, entry)
         elif entry.islnk():
-            self._hard_link(_renamed(parts_of(entry.linkname), first, name), parts)
+            self._hard_link(renamed(parts_of(entry.linkname), first, name), parts)
         elif entry.isreg():
             self._file(archive, entry, regions, parts)
         elif entry.issym() or entry.isfifo() or (self.exact and entry.isdev()):
@@ -113,7 +113,7 @@ class Unpacking:
         """Describes the folders that have been made, once nothing more comes into them."""
         while self._made and next_parts[: len(self._made[-1][0])] != self._made[-1][0]:
             parts, entry = self._made.pop()
-            with suppress(*() if self.exact else (OSError,)), _naming(entry.name), self._open(parts) as folder:
+            with suppress(*() if self.exact else (OSError,)), naming(entry.name), self._open(parts) as folder:
                 self._describe(folder, entry)
 
     def _file(
@@ -258,7 +258,7 @@ def _times(entry: tarfile.TarInfo) -> tuple[int, int]:
 
 
 @contextmanager
-def _naming(name: str) -> Iterator[None]:
+def naming(name: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
@@ -267,13 +267,13 @@ def _naming(name: str) -> Iterator[None]:
         raise CopyRefused(f"{name}: {error}") from error
 
 
-def _entries(archive: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
+def entries(archive: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
     while (entry := archive.next()) is not None:
         archive.members.clear()  # type: ignore[attr-defined]  # it keeps all of them otherwise
         yield entry
 
 
-def _renamed(parts: list[str], first: str | None, name: str) -> list[str]:
+def renamed(parts: list[str], first: str | None, name: str) -> list[str]:
     if first is None:
         return parts
     head = parts_of(first)

@@ -7,6 +7,7 @@ meanwhile gets nothing into the archive that is not in the tree.
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 import stat
 import tarfile
@@ -52,17 +53,7 @@ class Packing:
     def pack(self, descriptor: int, name: str) -> Generator[bytes, None, None]:
         """The archive of what an O_PATH descriptor stands for, as `name`: chunks of CHUNK_BYTES, the last shorter.
         The descriptor is closed at the end. Raises OSError, CopyRefused."""
-        waiting = bytearray()
-        for piece in self._pieces(descriptor, name):
-            waiting += piece
-            while len(waiting) >= CHUNK_BYTES:
-                yield bytes(waiting[:CHUNK_BYTES])
-                del waiting[:CHUNK_BYTES]
-        yield bytes(waiting)
-
-    def _pieces(self, descriptor: int, name: str) -> Iterator[bytes]:
-        yield from self._entry(descriptor, name, 0)
-        yield bytes(2 * tarfile.BLOCKSIZE)
+        return in_chunks(self._entry(descriptor, name, 0))
 
     def _entry(self, descriptor: int, name: str, depth: int, above: int = 0) -> Iterator[bytes]:
         try:
@@ -77,7 +68,7 @@ class Packing:
                 return
             if depth and stat.S_ISDIR(info.st_mode) and info.st_ino == _SUBVOLUME_INODE and info.st_dev != above:
                 self._warn(f"{name} is a btrfs subvolume; the archive has it as a plain folder")
-            yield _packed(header)
+            yield packed_header(header)
             if stat.S_ISDIR(info.st_mode):
                 yield from self._folder(descriptor, name, depth, info.st_dev)
         finally:
@@ -125,7 +116,7 @@ class Packing:
             header.size = os.fstat(opened).st_size
             regions = self._regions(opened, header) if self.exact else [(0, header.size)]
             stored = sum(length for _, length in regions)
-            yield _packed(header) if stored == header.size else tar_sparse.head(header, regions)
+            yield packed_header(header) if stored == header.size else tar_sparse.head(header, regions)
             for offset, length in regions:
                 end = offset + length
                 while offset < end:
@@ -177,6 +168,17 @@ class Packing:
             os.close(opened)
 
 
+def in_chunks(entries: Iterator[bytes]) -> Generator[bytes, None, None]:
+    """Packed entries, and the end of the archive."""
+    waiting = bytearray()
+    for piece in itertools.chain(entries, [bytes(2 * tarfile.BLOCKSIZE)]):
+        waiting += piece
+        while len(waiting) >= CHUNK_BYTES:
+            yield bytes(waiting[:CHUNK_BYTES])
+            del waiting[:CHUNK_BYTES]
+    yield bytes(waiting)
+
+
 def _attributes(descriptor: int) -> dict[str, bytes]:
     path, found = f"/proc/self/fd/{descriptor}", {}
     try:
@@ -194,5 +196,5 @@ def _attributes(descriptor: int) -> dict[str, bytes]:
     return found
 
 
-def _packed(header: tarfile.TarInfo) -> bytes:
+def packed_header(header: tarfile.TarInfo) -> bytes:
     return header.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")

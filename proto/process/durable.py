@@ -6,28 +6,27 @@ New content is synced before it gets its name, and the folder is synced after. A
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import itertools
 import os
-import secrets
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
 SINGLE_SYNCS_MAX = 64  # for a larger tree, one sync of the whole file system is faster
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 @contextlib.contextmanager
 def replacing(path: Path, mode: int = 0o600) -> Iterator[BinaryIO]:
     """A new file that replaces `path` when the block succeeds. It has `mode` from the start, whatever the umask is."""
-    temporary = path.with_name(f".{path.name[:40]}.{secrets.token_hex(8)}")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    temporary = path.with_name(f".{path.name[:40]}.{os.urandom(8).hex()}")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), 0o600)
     try:
         with os.fdopen(descriptor, "wb") as file:
-            with contextlib.suppress(PermissionError):  # FAT and some network shares have no modes
-                os.fchmod(descriptor, mode)
+            if sys.platform != "win32":
+                with contextlib.suppress(PermissionError):  # FAT and some network shares have no modes
+                    os.fchmod(descriptor, mode)
             yield file
         replace(temporary, path)
     except BaseException:
@@ -85,8 +84,11 @@ def sync_tree(top: Path) -> None:
 
 
 def sync_file_system(within: Path) -> None:
+    """Linux only."""
+    import ctypes  # slow to load, for the command line
+
     with _opened(within) as descriptor:
-        if _libc.syncfs(descriptor):
+        if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(within))
         os.fsync(descriptor)  # without a journal, ext4 flushes the disk's cache only for this
 
@@ -102,7 +104,8 @@ def _files_and_folders(path: Path) -> Iterator[Path]:
 
 @contextlib.contextmanager
 def _opened(path: Path) -> Iterator[int]:
-    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+    # Windows syncs only what is open for writing, and opens no folder.
+    descriptor = os.open(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY | os.O_NONBLOCK)
     try:
         yield descriptor
     finally:

@@ -6,6 +6,8 @@ import itertools
 import re
 from typing import Any
 
+from proto.rules.regular_expressions import compile_re2
+
 PATTERN_BYTES_MAX = 4096
 PROGRAM_INSTRUCTIONS_MAX = 10_000  # the worst case costs this much for each byte of text
 PROGRAM_BYTES_MAX = 2 << 20
@@ -61,20 +63,16 @@ class LogPattern:
 
 def compile_regex(source: str, ignore_case: bool) -> Any:
     """For bytes; never matches a line end. Raises ValueError."""
-    import re2  # an idle daemon does not need it
-
-    options = re2.Options()
-    options.case_sensitive = not ignore_case
-    options.never_nl = options.never_capture = True
-    options.log_errors = False
-    options.max_mem = PROGRAM_BYTES_MAX
     try:
-        return re2.compile(source.encode(), options)
-    except re2.error as error:
-        reason = error.args[0].decode(errors="replace")
-        raise ValueError(f"not a regular expression in RE2 syntax: {reason}") from None
-    finally:
-        re2.purge()  # its cache would keep 128 programs for ever
+        return compile_re2(
+            source.encode(),
+            case_sensitive=not ignore_case,
+            never_nl=True,
+            never_capture=True,
+            max_mem=PROGRAM_BYTES_MAX,
+        )
+    except ValueError as error:
+        raise ValueError(f"not a regular expression in RE2 syntax: {error}") from None
 
 
 def visible(text: bytes) -> bytes:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from proto.http_pb2 import Route, UrlPattern
+from proto.rules.regular_expressions import compile_re2
 from spec.http.fields import Checked
 from spec.kinds import Flag, Text
 from spec.problems import At
@@ -24,18 +25,12 @@ _DOMAIN = r"[\w-]+(?:\.[\w-]+)+"
 
 def compiled(pattern: str) -> Any:
     """Raises ValueError."""
-    import re2  # an idle daemon does not need it
-
-    options = re2.Options()
-    options.log_errors = False
     try:
-        return re2.compile(pattern, options)
-    except re2.error as error:
+        return compile_re2(pattern)
+    except ValueError as error:
         if _NOT_IN_RE2.search(pattern):
             raise ValueError("uses lookaround or a backreference, which RE2 does not have") from None
-        raise ValueError(f"is not a regular expression: {error.args[0].decode(errors='replace')}") from None
-    finally:
-        re2.purge()  # its cache would keep 128 programs for ever
+        raise ValueError(f"is not a regular expression: {error}") from None
 
 
 def _pattern(instructions_max: int) -> Text:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
-import pwd
 import shutil
 import socket
 import subprocess
 import threading
 
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_UNREACHABLE, CommandFailed
+from cli.system import unix_socket
 from cli.transport.addresses import SOCKET_DEFAULT, why_unreachable
 from cli.transport.ssh import CHUNK_BYTES, GREETING, REMOTE_COMMAND
 
@@ -19,7 +19,7 @@ from cli.transport.ssh import CHUNK_BYTES, GREETING, REMOTE_COMMAND
 def run(options: argparse.Namespace) -> int:
     """Copies between standard input and output and the daemon's socket until either side ends."""
     path = options.socket or os.environ.get("FAIRWAY_SOCKET") or SOCKET_DEFAULT
-    with socket.socket(socket.AF_UNIX) as daemon:
+    with unix_socket() as daemon:
         try:
             daemon.connect(path)
         except OSError as error:
@@ -47,6 +47,8 @@ def _send_input(daemon: socket.socket) -> None:
 def _with_sudo(path: str) -> int:
     program, sudo = shutil.which(REMOTE_COMMAND[0]) or REMOTE_COMMAND[0], shutil.which("sudo")
     command = [program, *REMOTE_COMMAND[1:], *(("--socket", path) if path != SOCKET_DEFAULT else ())]
+    import pwd  # Windows has none
+
     user = pwd.getpwuid(os.geteuid()).pw_name
     if sudo is None:
         raise CommandFailed("", f"{user} may not use {path}, and sudo is not installed; log in as root")

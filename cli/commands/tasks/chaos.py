@@ -7,6 +7,7 @@ import contextlib
 import os
 import signal
 import subprocess
+import sys
 import time
 
 from cli.connection import connect
@@ -101,13 +102,16 @@ def _check(command: str | None) -> str:
     if not command:
         return ""
     nothing = subprocess.DEVNULL
-    with subprocess.Popen(["sh", "-c", command], stdin=nothing, stdout=nothing, process_group=0) as process:
+    # The command is the operator's own. Windows has no process groups, and ignores that option.
+    with subprocess.Popen(command, shell=True, stdin=nothing, stdout=nothing, process_group=0) as process:  # noqa: S602
         try:
             code = process.wait(CHECK_S_MAX)
         except subprocess.TimeoutExpired:
             return f"the check took more than {CHECK_S_MAX:g} s"
         finally:
-            if process.returncode is None:
+            if sys.platform == "win32":
+                process.kill()
+            elif process.returncode is None:
                 os.killpg(process.pid, signal.SIGKILL)
     return f"the check exited with {code}" if code else ""
 

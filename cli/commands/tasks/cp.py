@@ -12,10 +12,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from cli import system
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto import control_pb2, hands_pb2
+from proto.formats import tar_by_path
 from proto.formats.tar_in import Unpacking
 from proto.formats.tar_out import CHUNK_BYTES, Packing
 from proto.rules.copy_rules import CopyRefused, Goal, Present, goal_of, takes_contents
@@ -34,8 +36,8 @@ class Place:
     def read(cls, text: str) -> Place:
         """Docker's rule: TASK:PATH, unless it begins as a path here does."""
         task, colon, path = text.partition(":")
-        if not colon or text.startswith(("/", ".")):
-            return cls("", text)
+        if not colon or text.startswith(("/", ".")) or Path(text).is_absolute():
+            return cls("", text.replace(os.sep, "/"))
         if not task or not path:
             raise CommandFailed("cp", f"{text!r} is not TASK:PATH; write ./{text} for a file here", EXIT_USAGE)
         return cls(task, path)
@@ -87,13 +89,17 @@ class _Upload:
         return f"Copied {_amount(reply.files, reply.bytes)} to {destination.task}:{destination.path}"
 
     def _packed(self, path: str, target: hands_pb2.CopyTarget) -> Iterator[bytes]:
-        descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC | (0 if self._options.follow_link else os.O_NOFOLLOW))
-        folder = stat.S_ISDIR(os.fstat(descriptor).st_mode)
+        follows = self._options.follow_link
+        folder = stat.S_ISDIR(os.stat(path, follow_symlinks=follows).st_mode)  # noqa: PTH116 - Path drops a final slash
         absolute = Path(path).absolute()
         name = absolute.name if absolute.name != ".." else absolute.resolve().name
         target.source.name, target.source.folder = name or "root", folder
         target.contents = takes_contents(path)
-        return Packing().pack(descriptor, target.source.name)
+        if not hasattr(os, "O_PATH"):
+            return tar_by_path.pack(
+                absolute.resolve() if follows or folder else absolute, target.source.name, system.file_mode
+            )
+        return Packing().pack(os.open(path, os.O_PATH | (0 if follows else os.O_NOFOLLOW)), target.source.name)
 
     def _standard_input(self) -> Iterator[bytes]:
         if sys.stdin.isatty():
@@ -134,7 +140,7 @@ class _Download:
                     output.write_all(sys.stdout.fileno(), reply.data)
                 return ""
             if Path(path).is_symlink():
-                path = os.path.realpath(path)
+                path = Path(path).resolve().as_posix()
             goal = goal_of(path, _present(path), first.source.name, first.source.folder, takes_contents(source.path))
             done = self._unpacking(goal)
             done.unpack(_Received(replies), first.source.name, goal.name)
@@ -142,7 +148,10 @@ class _Download:
             output.warn(f"{name} was skipped: it is a device")
         return f"Copied {_amount(done.file_count, done.byte_count)} to {path}"
 
-    def _unpacking(self, goal: Goal) -> Unpacking:
+    def _unpacking(self, goal: Goal) -> Unpacking | tar_by_path.Unpacking:
+        if not hasattr(os, "O_PATH"):
+            return tar_by_path.Unpacking(Path(goal.folder))
+
         def open_folder(parts: Sequence[str]) -> int:
             folder = os.open(goal.folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             for part in parts:  # a link within is not followed: it could be the container's own

@@ -12,18 +12,20 @@ import sys
 import threading
 from collections.abc import Collection, Iterator, Sequence
 
-from cli import terminal
+from cli import system, terminal
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.progress.stages import ended
 from proto import control_pb2, host_pb2, objects_pb2
 
-READ_BYTES_MAX = 32 << 10
 ENDED_S_MAX = 10.0  # from a signal that is to end this command until it ends, whatever its process does
 INTERRUPTS_TO_DETACH = 3  # Ctrl-C without a terminal: a process that ignores SIGINT holds nobody up
 _STOP = 0  # not a signal: ends the sending side
-_FORWARDED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+_ENDING = system.signals("SIGTERM", "SIGHUP")
+_FORWARDED = (*_ENDING, *system.signals("SIGINT", "SIGQUIT"))
+_RESIZED = system.signals("SIGWINCH")
+RESIZE_POLL_S = 0.25  # where no signal tells of it
 
 
 def run(options: argparse.Namespace) -> int:
@@ -138,14 +140,14 @@ class Session:
         """The exit status of the process."""
         if not self._at_terminal:
             return self._run()
-        self._start.size.columns, self._start.size.rows = terminal.window_size(sys.stdin.fileno())
+        self._start.size.CopyFrom(_size())
         with terminal.raw_mode(sys.stdin.fileno()):
             return self._run()
 
     def _run(self) -> int:
         numbers = [
             *(_FORWARDED if self._pass_signals else ()),
-            *([signal.SIGWINCH] if self._start.tty and sys.stdin.isatty() else ()),
+            *(_RESIZED if self._start.tty and sys.stdin.isatty() else ()),
         ]
         self._signals = terminal.SignalPipe(numbers)
         replies = self._cluster.stream(self._asked, lambda control: control.Exec(self._inputs()))
@@ -181,12 +183,14 @@ class Session:
     def _inputs(self) -> Iterator[host_pb2.ExecInput]:
         try:
             yield host_pb2.ExecInput(start=self._start)
-            sources = [self._signals.reader]
-            standard_input = sys.stdin.fileno() if self._start.stdin else -1
-            if self._start.stdin:
-                sources.append(standard_input)
+            standard_input = terminal.Input() if self._start.stdin else None
+            polls = self._at_terminal and not _RESIZED
             while True:
-                readable, _, _ = select.select(sources, [], [])
+                sources = [self._signals.reader, *([standard_input] if standard_input else ())]
+                readable, _, _ = select.select(sources, [], [], RESIZE_POLL_S if polls else None)
+                if polls and (size := _size()) != self._start.size:
+                    self._start.size.CopyFrom(size)
+                    yield host_pb2.ExecInput(resize=size)
                 if self._signals.reader in readable:
                     for number in self._signals.read():
                         if number == _STOP:
@@ -194,8 +198,8 @@ class Session:
                         yield from self._signalled(number)
                         if self._detach.is_set():
                             return
-                if standard_input in readable:
-                    data = _read(standard_input)
+                if standard_input is not None and standard_input in readable:
+                    data = standard_input.read()
                     if data:
                         passed = self._keys.feed(data)
                         if passed:
@@ -204,20 +208,19 @@ class Session:
                             self.leave(EXIT_OK)
                             return
                     else:
-                        sources.remove(standard_input)
+                        standard_input = None
                         yield host_pb2.ExecInput(close_stdin=True)
         finally:
             self._sender_ended.set()
 
     def _signalled(self, number: int) -> Iterator[host_pb2.ExecInput]:
-        if number == signal.SIGWINCH:
-            columns, rows = terminal.window_size(sys.stdin.fileno())
-            yield host_pb2.ExecInput(resize=host_pb2.TerminalSize(columns=columns, rows=rows))
+        if number in _RESIZED:
+            yield host_pb2.ExecInput(resize=_size())
             return
         if self._ended_by_signals:
             self.leave(128 + number)
             return
-        if number in (signal.SIGTERM, signal.SIGHUP):  # which the first process of a container may well ignore
+        if number in _ENDING:  # which the first process of a container may well ignore
             timer = threading.Timer(ENDED_S_MAX, self.leave, [128 + number])
             timer.daemon = True
             timer.start()
@@ -235,8 +238,7 @@ class Session:
         self._cluster.close()  # ends the call: the thread that reads the output goes on
 
 
-def _read(descriptor: int) -> bytes:
-    try:
-        return os.read(descriptor, READ_BYTES_MAX)
-    except OSError:  # the terminal is gone
-        return b""
+def _size() -> host_pb2.TerminalSize:
+    asked = sys.stdout if sys.platform == "win32" else sys.stdin  # the console's input has no size
+    columns, rows = terminal.window_size(asked.fileno())
+    return host_pb2.TerminalSize(columns=columns, rows=rows)

@@ -14,6 +14,7 @@ from functools import partial
 
 import trio
 
+from cli import system
 from cli.commands.ui.connections import ClusterConnection, with_token
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
@@ -64,7 +65,7 @@ def _listener(port: int | None) -> socket.socket:
 
 
 async def _serve(site: LoopbackSite, listener: socket.socket, caller: str, opens_browser: bool) -> None:
-    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
+    with trio.open_signal_receiver(*system.signals("SIGINT", "SIGTERM", "SIGHUP")) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(server.serve, site, Files(), listener)
             print(
@@ -95,7 +96,8 @@ def _open_browser(site: LoopbackSite) -> None:
 
 def _print_links(site: LoopbackSite, token: trio.lowlevel.TrioToken) -> None:
     # In the background of a shell, reading the terminal then fails instead of stopping the process.
-    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTIN])
+    if sys.platform != "win32":
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTIN])
     with contextlib.suppress(OSError, trio.RunFinishedError):
         while typed := os.read(0, 4096):
             for _ in range(typed.count(b"\n")):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import encodings.idna  # noqa: F401 - this and the next are loaded on first use, when the files may be out of reach
 import logging
 import os
-import resource
 import socket
 import ssl
 import sys
@@ -90,6 +89,8 @@ def _next_order() -> WebPageOrder:
 
 def _give_up_root(user_id: int) -> None:
     """A process that has changed its user also dumps no core, and cannot be traced by that user."""
+    import resource  # only hosts run this, and Windows has none
+
     with open("/proc/self/oom_score_adj", "w") as file:  # noqa: PTH123
         file.write("0")  # the daemon's protection is inherited
     files_max = min(OPEN_FILES_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[1])

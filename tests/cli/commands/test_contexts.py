@@ -237,6 +237,11 @@ def test_ssh_contexts_are_stored_and_copied(
         assert (ended.code, "install OpenSSH" in ended.err) == (3, True)
 
 
+@pytest.fixture(params=["unix", "windows"])
+def either_tunnel(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cli.transport.ssh.ON_WINDOWS", request.param == "windows")
+
+
 def fake_ssh(folder: Path, monkeypatch: pytest.MonkeyPatch, script: str) -> None:
     (folder / "ssh").write_text(f"#!/bin/sh\n{script}\n")
     (folder / "ssh").chmod(0o700)
@@ -252,6 +257,7 @@ def fake_ssh(folder: Path, monkeypatch: pytest.MonkeyPatch, script: str) -> None
         (r"printf '\0fairway dial-stdio 1\0'; head -c 1 >/dev/null; echo Broken pipe >&2", "was closed (Broken pipe)"),
     ],
 )
+@pytest.mark.usefixtures("either_tunnel")
 def test_an_ssh_session_that_goes_wrong_says_why(
     fairway: Callable[..., Ended], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, cause: str
 ) -> None:
@@ -261,6 +267,7 @@ def test_an_ssh_session_that_goes_wrong_says_why(
     assert ended.code == 3 and cause in ended.err, ended.err
 
 
+@pytest.mark.usefixtures("either_tunnel")
 def test_ssh_goes_on_to_the_next_host_and_logs_in_again_after_a_restart(
     server: ControlServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

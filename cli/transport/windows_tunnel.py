@@ -1,0 +1,72 @@
+"""The two ends of an ssh tunnel on Windows, where a program cannot be given a socket and gRPC has no Unix sockets."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import hmac
+import os
+import socket
+import subprocess
+import threading
+from typing import IO
+
+CHUNK_BYTES = 1 << 17
+REQUEST_BYTES_MAX = 4096
+REQUEST_SECONDS_MAX = 5.0
+_OWN_GROUP = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)  # Ctrl-C does not reach it
+
+
+def start(command: list[str], end: socket.socket, errors: IO[bytes]) -> subprocess.Popen[bytes]:
+    """Runs a program whose input and output are copied from and to `end`."""
+    pipe = subprocess.PIPE
+    process = subprocess.Popen(command, bufsize=0, stdin=pipe, stdout=pipe, stderr=errors, creationflags=_OWN_GROUP)
+    inward, outward = end.dup(), end.dup()
+
+    def send() -> None:
+        assert process.stdin is not None
+        with contextlib.suppress(OSError), inward, process.stdin:
+            while view := memoryview(inward.recv(CHUNK_BYTES)):
+                while view:
+                    view = view[process.stdin.write(view) :]
+
+    def receive() -> None:
+        assert process.stdout is not None
+        with outward, process.stdout, contextlib.suppress(OSError):
+            while data := process.stdout.read(CHUNK_BYTES):
+                outward.sendall(data)
+            outward.shutdown(socket.SHUT_WR)
+
+    for copy in (send, receive):
+        threading.Thread(target=copy, daemon=True).start()
+    return process
+
+
+class Gate:
+    """A port on loopback. Other users can connect to it too, so gRPC uses it as an HTTP proxy with a password."""
+
+    def __init__(self) -> None:
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        credentials = f"fairway:{os.urandom(16).hex()}"
+        self._expected = b"Basic " + base64.b64encode(credentials.encode())
+        self.proxy = f"http://{credentials}@127.0.0.1:{self.listener.getsockname()[1]}"
+
+    def accept(self) -> socket.socket:
+        """The first connection that has the password. Raises OSError when the listener is closed."""
+        while True:
+            connection = self.listener.accept()[0]
+            with contextlib.suppress(OSError):
+                if self._has_password(connection):
+                    connection.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+                    connection.settimeout(None)
+                    self.listener.close()
+                    return connection
+            connection.close()
+
+    def _has_password(self, connection: socket.socket) -> bool:
+        connection.settimeout(REQUEST_SECONDS_MAX)
+        request = b""
+        while b"\r\n\r\n" not in request and (data := connection.recv(REQUEST_BYTES_MAX - len(request))):
+            request += data
+        values = (line.partition(b":")[2].strip() for line in request.splitlines())
+        return any(hmac.compare_digest(value, self._expected) for value in values)

@@ -1,0 +1,75 @@
+"""The Windows console, made to behave like a terminal."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import importlib
+import os
+import socket
+import sys
+import threading
+from collections.abc import Iterator
+from io import TextIOWrapper
+from typing import Any, cast
+
+_PROCESSED_INPUT, _LINE_INPUT, _ECHO_INPUT, _TERMINAL_INPUT = 0x1, 0x2, 0x4, 0x200
+_TERMINAL_OUTPUT, _NO_AUTOMATIC_RETURN = 0x4, 0x8
+_UTF_8 = 65001
+_READ_BYTES_MAX = 32 << 10
+
+
+@contextlib.contextmanager
+def prepared() -> Iterator[None]:
+    """Escape sequences work, and all text is UTF-8 with Unix line ends, also in pipes."""
+    kernel = _kernel()
+    for stream in (sys.stdout, sys.stderr):
+        cast("TextIOWrapper", stream).reconfigure(encoding="utf-8", newline="\n")
+    pages = kernel.GetConsoleCP(), kernel.GetConsoleOutputCP()
+    kernel.SetConsoleCP(_UTF_8)
+    kernel.SetConsoleOutputCP(_UTF_8)
+    try:
+        with _mode(1, _TERMINAL_OUTPUT), _mode(2, _TERMINAL_OUTPUT):
+            yield
+    finally:
+        kernel.SetConsoleCP(pages[0])
+        kernel.SetConsoleOutputCP(pages[1])
+
+
+@contextlib.contextmanager
+def raw_mode(descriptor: int) -> Iterator[None]:
+    cooked = _PROCESSED_INPUT | _LINE_INPUT | _ECHO_INPUT
+    with _mode(descriptor, _TERMINAL_INPUT, cooked), _mode(1, _NO_AUTOMATIC_RETURN):
+        yield
+
+
+@contextlib.contextmanager
+def _mode(descriptor: int, added: int, removed: int = 0) -> Iterator[None]:
+    """Does nothing to a file or pipe."""
+    kernel, before = _kernel(), ctypes.c_ulong()
+    handle = ctypes.c_void_p(importlib.import_module("msvcrt").get_osfhandle(descriptor))
+    is_console = kernel.GetConsoleMode(handle, ctypes.byref(before))
+    if is_console:
+        kernel.SetConsoleMode(handle, before.value & ~removed | added)
+    try:
+        yield
+    finally:
+        if is_console:
+            kernel.SetConsoleMode(handle, before.value)
+
+
+def _kernel() -> Any:
+    return vars(ctypes)["windll"].kernel32
+
+
+def as_socket(descriptor: int) -> socket.socket:
+    """What is read from `descriptor`. On Windows, select waits only for sockets."""
+    reader, writer = socket.socketpair()
+
+    def copy() -> None:
+        with writer, contextlib.suppress(OSError):
+            while data := os.read(descriptor, _READ_BYTES_MAX):
+                writer.sendall(data)
+
+    threading.Thread(target=copy, daemon=True).start()
+    return reader

@@ -1,0 +1,120 @@
+"""Packs and unpacks tar streams by path names, for `fairway cp` on macOS and Windows.
+
+tar_out.py and tar_in.py use descriptors as only Linux has them, and are safe in a tree that others change meanwhile.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+import sys
+import tarfile
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from proto.formats.tar_in import CHUNK_BYTES, SKIPPED_MAX, Incoming, entries, naming, renamed
+from proto.formats.tar_out import DEPTH_MAX, in_chunks, packed_header
+from proto.rules.copy_rules import CopyRefused, parts_of, printable
+
+# On Windows these name another folder, a stream or a device.
+_NOT_ON_WINDOWS = re.compile(
+    r'(?is).*[\x00-\x1f<>:"\\|?*].*|.*[ .]|(con|prn|aux|nul|(com|lpt)\d|con(in|out)\$) *(\..*)?'
+)
+
+
+def pack(path: Path, name: str, mode_of: Callable[[int], int]) -> Iterator[bytes]:
+    """The archive of `path` as `name`. No link is followed. Raises OSError, CopyRefused."""
+
+    def pieces(here: Path, name: str, depth: int) -> Iterator[bytes]:
+        info, header = here.lstat(), tarfile.TarInfo(name)
+        header.mode, header.mtime = mode_of(info.st_mode), max(int(info.st_mtime), 0)
+        header.uid, header.gid = info.st_uid, info.st_gid
+        if stat.S_ISLNK(info.st_mode):
+            header.type, header.linkname = tarfile.SYMTYPE, here.readlink().as_posix()
+            yield packed_header(header)
+        elif stat.S_ISDIR(info.st_mode):
+            if depth >= DEPTH_MAX:
+                raise CopyRefused(f"{name} is nested more than {DEPTH_MAX} folders deep")
+            header.type = tarfile.DIRTYPE
+            yield packed_header(header)
+            for below in here.iterdir():
+                yield from pieces(below, f"{name}/{below.name}", depth + 1)
+        elif stat.S_ISREG(info.st_mode):
+            with here.open("rb") as file:
+                header.size = left = info.st_size
+                yield packed_header(header)
+                while count := min(left, CHUNK_BYTES):
+                    yield file.read(count).ljust(count, b"\0")  # it may have shrunk
+                    left -= count
+            yield bytes(-header.size % tarfile.BLOCKSIZE)
+
+    path.lstat()  # fails now, not in the stream
+    return in_chunks(pieces(path, name, 0))
+
+
+@dataclass
+class Unpacking:
+    """As that of tar_in.py. All files belong to the user who unpacks."""
+
+    folder: Path
+    windows_names: bool = sys.platform == "win32"
+    file_count: int = 0
+    byte_count: int = 0
+    skipped: list[str] = field(default_factory=list)
+
+    def unpack(self, incoming: Incoming, first: str | None, name: str) -> None:
+        try:
+            with tarfile.open(fileobj=incoming, mode="r|", bufsize=CHUNK_BYTES) as archive:  # type: ignore[call-overload]
+                for entry in entries(archive):
+                    if not (entry.isdir() or entry.isreg() or entry.issym() or entry.islnk()):
+                        self.skipped = [*self.skipped, printable(entry.name)][:SKIPPED_MAX]
+                    elif parts := renamed(parts_of(entry.name), first, name):
+                        linked = renamed(parts_of(entry.linkname), first, name) if entry.islnk() else []
+                        with naming("/".join(parts)):
+                            self._take(archive, entry, parts, linked)
+                        self.file_count += 1
+        except tarfile.TarError as error:
+            raise CopyRefused(f"this is no whole tar archive: {error}") from error
+
+    def _path(self, parts: list[str]) -> Path:
+        """Makes the folders above it. None may be a link: it could be the container's own."""
+        if self.windows_names and (bad := next(filter(_NOT_ON_WINDOWS.fullmatch, parts), "")):
+            raise CopyRefused(f"Windows does not allow the file name {bad!r}; copy to - to get a tar archive")
+        path = self.folder
+        for part in parts[:-1]:
+            _make_folder(path := path / part, 0o755)
+        return path / parts[-1]
+
+    def _take(self, archive: tarfile.TarFile, entry: tarfile.TarInfo, parts: list[str], linked: list[str]) -> None:
+        path = self._path(parts)
+        if entry.isdir():
+            _make_folder(path, entry.mode & 0o777 | 0o700)
+            return
+        temporary = path.with_name(f".fairway-{os.urandom(8).hex()}")
+        try:
+            if entry.issym():
+                temporary.symlink_to(entry.linkname)
+            elif entry.islnk():
+                if not linked or (source := self._path(linked)).is_symlink():
+                    raise CopyRefused(f"the hard link {entry.name} does not lead to a file in the archive")
+                temporary.hardlink_to(source)
+            else:
+                with archive.extractfile(entry) as content, temporary.open("xb") as file:  # type: ignore[union-attr]
+                    temporary.chmod(0o600)
+                    while data := content.read(CHUNK_BYTES):
+                        self.byte_count += file.write(data)
+                os.utime(temporary, (entry.mtime, entry.mtime))
+                temporary.chmod(entry.mode & 0o777 | (0o200 if self.windows_names else 0))  # or it cannot be replaced
+            temporary.replace(path)
+        finally:
+            temporary.unlink(missing_ok=True)
+
+
+def _make_folder(path: Path, mode: int) -> None:
+    try:
+        path.mkdir(mode)
+    except FileExistsError:
+        if not stat.S_ISDIR(path.lstat().st_mode):
+            raise CopyRefused(f"{path} is not a folder") from None
