@@ -7,12 +7,16 @@ import importlib
 import importlib.metadata
 import importlib.util
 from collections.abc import Sequence
+from types import ModuleType
 
 from cli.failure import EXIT_OK, CommandFailed
 
 
 def version(options: argparse.Namespace) -> int:
-    found = importlib.metadata.version("fairway")
+    try:
+        found = importlib.metadata.version("fairway")
+    except importlib.metadata.PackageNotFoundError:
+        found = importlib.metadata.version("fairway-client")
     if options.output == "json":
         from cli.printing import output
 
@@ -25,7 +29,7 @@ def version(options: argparse.Namespace) -> int:
 def demo(options: argparse.Namespace) -> int:
     if options.down and options.keep:
         raise CommandFailed("demo", "--down and --keep exclude each other")
-    code = importlib.import_module("lab.demo.main").main(options.down, options.keep)
+    code = _of_lab("demo", "lab.demo.main").main(options.down, options.keep)
     assert isinstance(code, int)
     return code
 
@@ -36,7 +40,10 @@ def lab(options: argparse.Namespace) -> int:
 
 
 def lab_main(arguments: Sequence[str]) -> int:
-    if importlib.util.find_spec("lab.main") is None:
-        raise CommandFailed("lab", "this installation has no lab; install the whole fairway package")
-    code = importlib.import_module("lab.main").main(list(arguments))
-    return int(code or 0)
+    return int(_of_lab("lab", "lab.main").main(list(arguments)) or 0)
+
+
+def _of_lab(asked: str, module: str) -> ModuleType:
+    if importlib.util.find_spec("lab") is None:
+        raise CommandFailed(asked, "this is only the client; install the whole fairway package, on Linux")
+    return importlib.import_module(module)

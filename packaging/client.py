@@ -1,0 +1,75 @@
+"""`./run package --client`: builds the wheel `fairway_client`, the command line without the daemon."""
+
+from __future__ import annotations
+
+import argparse
+import configparser
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+SOURCE = Path(__file__).resolve().parent.parent
+PACKAGE = "fairway_client"
+FOLDERS = ("cli", "spec", "proto", "web", "docs")
+LEFT_OUT = ("__pycache__", "node_modules", "src", "tools", "package*.json", "tsconfig*.json", "*.pyi", "development")
+LIBRARIES = ("grpcio", "protobuf", "cryptography", "ruamel.yaml", "trio", "hypercorn")  # as setup.cfg has them
+# RE2 has no build for musl, and a requirement cannot tell that from other Linux: there it is an extra.
+RE2 = "google-re2"
+BUILD_SECONDS_MAX = 300
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="./run package --client", description="Build the client's wheel.")
+    parser.add_argument("--output", type=Path, default=SOURCE / "dist", metavar="FOLDER", help="default: dist")
+    output = parser.parse_args().output
+    try:
+        with tempfile.TemporaryDirectory(prefix="fairway-client-") as work:
+            wheel = _build(Path(work))
+            output.mkdir(parents=True, exist_ok=True)
+            sys.stdout.write(f"{shutil.copy(wheel, output)}\n")
+    except (OSError, subprocess.SubprocessError) as error:
+        sys.exit(f"./run package --client: {error}")
+
+
+def _build(work: Path) -> Path:
+    """The launcher holds the other folders, as in the whole package."""
+    left_out = shutil.ignore_patterns(*LEFT_OUT)
+    shutil.copytree(SOURCE / "fairway", work / PACKAGE, ignore=left_out)
+    for folder in FOLDERS:
+        shutil.copytree(SOURCE / folder, work / PACKAGE / folder, ignore=left_out)
+    for name in ("README.md", "LICENSE", "pyproject.toml"):
+        shutil.copy(SOURCE / name, work)
+    with (work / "setup.cfg").open("w") as file:
+        _settings().write(file)
+    command = [sys.executable, "-m", "pip", "-qq", "wheel", "--no-deps", "--no-build-isolation", "-w", work, work]
+    subprocess.run([*map(str, command)], timeout=BUILD_SECONDS_MAX, check=True)
+    return next(work.glob("*.whl"))
+
+
+def _settings() -> configparser.ConfigParser:
+    whole, own = configparser.ConfigParser(), configparser.ConfigParser()
+    whole.read(SOURCE / "setup.cfg")
+    required = {re.split(r"[\s<>=]", line)[0]: line for line in whole["options"]["install_requires"].splitlines()}
+    own["metadata"] = {
+        **whole["metadata"],
+        "name": PACKAGE.replace("_", "-"),
+        "description": "The command line of Fairway, a container orchestrator",
+        "classifiers": whole["metadata"]["classifiers"].replace("POSIX :: Linux", "OS Independent"),
+    }
+    by_system = [f'{required[RE2]}; sys_platform != "linux"', 'tzdata; sys_platform != "darwin"']
+    own["options"] = {
+        "python_requires": whole["options"]["python_requires"],
+        "packages": PACKAGE,
+        "install_requires": "\n".join(["", *(required[name] for name in LIBRARIES), *by_system]),
+    }
+    own["options.extras_require"] = {"re2": required[RE2]}
+    own["options.package_data"] = {PACKAGE: "**"}
+    own["options.entry_points"] = {"console_scripts": f"\nfairway = {PACKAGE}.launch:fairway"}
+    return own
+
+
+if __name__ == "__main__":
+    main()
