@@ -90,6 +90,9 @@ class Probes(_message.Message):
     START_FIELD_NUMBER: _builtins.int
     LIVE_FIELD_NUMBER: _builtins.int
     READY_FIELD_NUMBER: _builtins.int
+    KEEP_UNHEALTHY_FIELD_NUMBER: _builtins.int
+    keep_unhealthy: _builtins.bool
+    """a failing health check ends neither the task nor its traffic; needs feature level 8"""
     @_builtins.property
     def start(self) -> Global___Probe:
         """until it has passed no other is made; failing: the task is replaced"""
@@ -108,10 +111,11 @@ class Probes(_message.Message):
         start: Global___Probe | None = ...,
         live: Global___Probe | None = ...,
         ready: Global___Probe | None = ...,
+        keep_unhealthy: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["live", b"live", "ready", b"ready", "start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["live", b"live", "ready", b"ready", "start", b"start"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keep_unhealthy", b"keep_unhealthy", "live", b"live", "ready", b"ready", "start", b"start"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -196,6 +196,12 @@ PROBES = Table(
     Field("start", "start", _Probe(_PROBE), "Other probes begin once it has passed. If it fails, the task is replaced"),
     Field("live", "live", _Probe(_PROBE), "If it fails, the task is replaced", rule=_live_passes),
     Field("ready", "ready", _Probe(_PROBE), "If it fails, the task gets no traffic until it passes again"),
+    Field(
+        "on_unhealthy",
+        "keep_unhealthy",
+        Choice({"replace": False, "keep": True}),
+        "`keep`: a task whose `healthcheck` fails is only marked unhealthy, as in Docker Compose. Default `replace`",
+    ),
     hints={"liveness": "use live", "readiness": "use ready"},
 )
 
@@ -204,11 +210,12 @@ class _Probes(Part):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         none = objects.Probes()
         was, now = old or none, new or none
-        return [f"{kind} probe changed" for kind in PROBE_KINDS if getattr(was, kind) != getattr(now, kind)]
+        found = [f"{kind} probe changed" for kind in PROBE_KINDS if getattr(was, kind) != getattr(now, kind)]
+        return found + (["on_unhealthy changed"] if was.keep_unhealthy != now.keep_unhealthy else [])
 
     def check(self, value: Any, at: At) -> None:
         if not value.ListFields():
-            at.refuse(f"needs one of {', '.join(PROBE_KINDS)}")
+            at.refuse(f"needs one of {', '.join(PROBE_KINDS)}, or on_unhealthy: keep")
         super().check(value, at)
 
 
@@ -217,7 +224,7 @@ HEALTH: tuple[Field, ...] = (
         "healthcheck",
         "container.healthcheck",
         Healthcheck(HEALTHCHECK),
-        "As in Docker. Unhealthy tasks get no traffic and are replaced",
+        "As in Docker. Unhealthy tasks get no traffic and are replaced, unless [kept](probes-and-scaling.md#probes)",
         label="health check",
     ),
     Field(

@@ -30,6 +30,7 @@ class TaskProbes:
         self._report = report
         self._was_ready = known.ready or known.health in SEEN_READY
         self._dead = ""  # why it is to be replaced
+        self._tolerated = ""  # what is wrong with a task that is kept
         self._failed = trio.Event()
         self._waits: dict[str, str] = {}  # what keeps it from being ready, with words about it
         if probes.HasField("start") and not self._was_ready:
@@ -95,7 +96,11 @@ class TaskProbes:
         self._set("reach", now.message.removeprefix("running; "))
 
     def _note_check(self, now: HealthReport) -> None:
-        if now.health == objects.HEALTH_UNHEALTHY:
+        self._tolerated = ""
+        if now.health == objects.HEALTH_UNHEALTHY and self._probes.keep_unhealthy:
+            self._tolerated = f"unhealthy: {now.message}"
+            self._set("check", f"its health check fails ({now.message})" if "check" in self._waits else None)
+        elif now.health == objects.HEALTH_UNHEALTHY:
             self._end(now.message)
         else:
             self._set("check", None if now.health == objects.HEALTH_HEALTHY else "its health check has not passed yet")
@@ -117,7 +122,11 @@ class TaskProbes:
             self._report(Readiness(False, objects.HEALTH_UNHEALTHY, f"unhealthy: {self._dead}"))
         elif not self._waits:
             self._was_ready = True
-            self._report(Readiness(True, objects.HEALTH_HEALTHY))
+            self._report(
+                Readiness(
+                    True, objects.HEALTH_UNHEALTHY if self._tolerated else objects.HEALTH_HEALTHY, self._tolerated
+                )
+            )
         else:
             health = objects.HEALTH_NOT_READY if self._was_ready else objects.HEALTH_STARTING
             words = "; ".join(filter(None, self._waits.values()))

@@ -48,7 +48,7 @@ from daemon.state.services import external_ids, follows_hosts, is_job, slots_of
 from daemon.state.storage_changes import change_storage
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import COMPOSE_LEVEL, DATA_LEVEL, MONITORING_LEVEL, STORAGE_LEVEL, WORKLOADS_LEVEL
+from raft.features import COMPOSE_LEVEL, DATA_LEVEL, MONITORING_LEVEL, SITES_LEVEL, STORAGE_LEVEL, WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
@@ -304,6 +304,8 @@ class _Deploy:
             self.builder.needs(STORAGE_LEVEL)
         if any(spec.HasField("alerts") for spec in self.app.services.values()):
             self.builder.needs(MONITORING_LEVEL)
+        if any(spec.container.probes.keep_unhealthy for spec in self.app.services.values()):
+            self.builder.needs(SITES_LEVEL)
         if any(map(has_hostname_template, self.app.services.values())):
             self.builder.needs(DATA_LEVEL)
         if any(spec.HasField("metrics") or has_new_keys(spec.http) for spec in self.app.services.values()):

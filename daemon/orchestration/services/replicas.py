@@ -514,4 +514,4 @@ def _failed(task: objects.Task) -> bool:
     """It did not run as it was to, by itself: not with its host."""
     if ended(task):
         return task.status.state != objects.TASK_STATE_LOST and not task.status.end_unseen and not done_well(task)
-    return task.status.health == objects.HEALTH_UNHEALTHY
+    return task.status.health == objects.HEALTH_UNHEALTHY and not task.status.ready  # else it is kept

@@ -123,6 +123,24 @@ def test_nobody_is_sent_to_a_task_that_cannot_be_reached() -> None:
     play(Task("ready"), story)
 
 
+def test_an_unhealthy_task_that_is_kept_keeps_the_traffic_that_it_has() -> None:
+    async def story(task: Task) -> None:
+        task.reachable.set()
+        for passes, ready, health in [
+            (False, False, objects.HEALTH_STARTING),
+            (True, True, HEALTHY),
+            (False, True, UNHEALTHY),
+            (True, True, HEALTHY),
+        ]:
+            task.passes["check"] = passes
+            await trio.sleep(30)
+            assert (task.over, task.now().ready, task.now().health) == (False, ready, health)
+
+    task = Task(check=Check(("check",), 1_000, 500, retries=2, start_period_ms=0, start_interval_ms=1_000))
+    task.probes.keep_unhealthy = True
+    play(task, story)
+
+
 def test_the_health_check_counts_beside_the_probes() -> None:
     check = Check(("check",), 1_000, 500, retries=2, start_period_ms=0, start_interval_ms=1_000)
 
