@@ -27,7 +27,7 @@ def pull(cluster: Cluster, image: str, refresh: bool, stream: TextIO) -> control
     for reply in cluster.stream(asked, lambda control: control.PullImage(request, timeout=PULL_SECONDS_MAX)):
         last = reply
         if reply.layers and not reply.present:
-            live.show(Progress(tuple(_line(layer, stream.isatty()) for layer in reply.layers)))
+            live.show(Progress(tuple(map(_line, reply.layers)) if stream.isatty() else _whole(image, reply)))
     if not last.image_id:
         raise CommandFailed(asked, "the pull ended without an answer; see `fairway image ls`")
     return last
@@ -85,9 +85,15 @@ def _unknown(failure: CommandFailed) -> bool:
     return hasattr(cause, "code") and cause.code() == grpc.StatusCode.UNIMPLEMENTED
 
 
-def _line(layer: control_pb2.LayerProgress, exact: bool) -> Line:
+def _whole(image: str, reply: control_pb2.PullImageReply) -> tuple[Line]:
+    done_bytes = sum(layer.size_bytes if layer.here else layer.done_bytes for layer in reply.layers)
+    size_bytes = sum(layer.size_bytes for layer in reply.layers)
+    return (Line(image, "going", f"pulled {words.size(done_bytes)} of {words.size(size_bytes)}"),)
+
+
+def _line(layer: control_pb2.LayerProgress) -> Line:
     name = layer.digest.removeprefix("sha256:")[:DIGEST_LENGTH]
     size = words.size(layer.size_bytes)
     if layer.here:
         return Line(name, "done", size)
-    return Line(name, "going", f"{words.size(layer.done_bytes)} of {size}" if exact else f"pulling {size}")
+    return Line(name, "going", f"{words.size(layer.done_bytes)} of {size}")

@@ -25,7 +25,7 @@ from cli.feature_level import ATTACHING_LEVEL
 from cli.moments import option_duration_ms
 from cli.printing import output, words
 from cli.printing.hints import with_tenant
-from cli.progress.live import Live
+from cli.progress.live import LOOK_AGAIN_S, Live
 from cli.progress.stages import Progress, job_line
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.pulling import pull_for
@@ -52,7 +52,7 @@ def trigger(options: argparse.Namespace) -> int:
     live = Live(sys.stderr if as_json else sys.stdout)
     watched = control_pb2.ListTasksRequest(app=reply.service.app, service=reply.service.meta.name, all=True)
     try:
-        for listing in watch_tasks(cluster, asked, watched, time.monotonic() + timeout_ms / 1000):
+        for listing in watch_tasks(cluster, asked, watched, time.monotonic() + timeout_ms / 1000, LOOK_AGAIN_S):
             if listing.revision < reply.revision:
                 continue
             if not listing.services or listing.services[0].removing:
@@ -64,7 +64,7 @@ def trigger(options: argparse.Namespace) -> int:
             if line.mark == "failed":
                 raise CommandFailed(asked, f"{line.text}; see: fairway logs {name}", EXIT_TASKS_FAILED)
     except WaitedTooLong:
-        message = f"not done after {words.duration(timeout_ms)}; it continues in the cluster: fairway show {name}"
+        message = f"not done after {words.exact_duration(timeout_ms)}; it continues in the cluster: fairway show {name}"
         raise CommandFailed(asked, message, EXIT_TIMED_OUT) from None
     except KeyboardInterrupt:
         print(with_tenant(f"\nDetached. The run continues; see: fairway show {name}"), file=sys.stderr)

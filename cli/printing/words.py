@@ -26,6 +26,15 @@ def duration(milliseconds: int) -> str:
     return "0s"
 
 
+def exact_duration(milliseconds: int) -> str:
+    """A limit that the user has set: "1m40s", "500ms"."""
+    parts = []
+    for unit, length_ms in (*((unit, length * 1000) for unit, length in _UNITS_S), ("ms", 1)):
+        count, milliseconds = divmod(milliseconds, length_ms)
+        parts.append(f"{count}{unit}" if count else "")
+    return "".join(parts) or "0s"
+
+
 def age(unix_ms: int, now_unix_ms: int) -> str:
     return duration(now_unix_ms - unix_ms) if unix_ms else "-"
 

@@ -1,13 +1,17 @@
-"""Shows progress while a command waits: redrawn on a terminal, a line a change in a pipe."""
+"""Shows progress while a command waits: redrawn on a terminal, a line for each result or long wait in a pipe."""
 
 from __future__ import annotations
 
 import shutil
+import time
 from collections.abc import Iterable
 from typing import TextIO
 
 from cli.printing import output
-from cli.progress.stages import Progress, news, render
+from cli.progress.news import News
+from cli.progress.stages import Progress, render
+
+LOOK_AGAIN_S = 5.0  # while nothing changes, so that a long wait is reported
 
 
 class Live:
@@ -17,17 +21,21 @@ class Live:
         self.stream = stream
         self._redraws = stream.isatty()
         self._colour = output.colours(stream)
-        self._before: Progress | None = None
+        self._news, self._began_s = News(), time.monotonic()
         self._drawn: list[str] = []
 
     def show(self, progress: Progress) -> None:
         if self._redraws:
             self._redraw(progress)
         else:
-            for line in news(self._before, progress):
-                print(line, file=self.stream)
+            for line in self._news.of(progress, time.monotonic() - self._began_s):
+                self.note(line)
         self.stream.flush()
-        self._before = progress
+
+    def note(self, line: str, details: Iterable[str] = ()) -> None:
+        """A line that stays, with the time since the start, and lines below it."""
+        stamp = f"{time.monotonic() - self._began_s:6.1f}s"
+        self.print_above([f"{stamp}  {line}", *(f"{'':{len(stamp)}}    {each}" for each in details)])
 
     def _redraw(self, progress: Progress) -> None:
         size = shutil.get_terminal_size()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import sys
 import time
 from collections.abc import Collection, Iterable
@@ -23,9 +22,9 @@ from cli.failure import (
 from cli.printing import words
 from cli.printing.hints import with_tenant
 from cli.printing.plain_text import harmless
-from cli.progress.live import Live
+from cli.progress.live import LOOK_AGAIN_S, Live
 from cli.progress.settling import Settling
-from cli.progress.stages import Line, Progress, deploy_progress, ended
+from cli.progress.stages import Line, Progress, deploy_progress, ended, reason
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from proto import control_pb2, host_pb2, objects_pb2
 from spec.words import names_text
@@ -57,7 +56,7 @@ class Following:
         try:
             self._wait(cluster, started + timeout_ms / 1000, live)
         except WaitedTooLong:
-            waited = words.duration(timeout_ms)
+            waited = words.exact_duration(timeout_ms)
             message = f"not done after {waited}; it continues in the cluster: fairway ps {app}"
             raise CommandFailed(self.asked, message, EXIT_TIMED_OUT) from None
         except KeyboardInterrupt:
@@ -72,18 +71,20 @@ class Following:
     def _wait(self, cluster: Cluster, deadline_s: float, live: Live) -> None:
         """Returns when all is done and has settled. Raises WaitedTooLong, CommandFailed."""
         settling = Settling(self.changed, self.settle_s)
+        failures = _Failures(cluster, live, self.changed)
         settles_s: float | None = None  # all is ready, and nobody needs to look again before then
         while True:
             until_s = deadline_s if settles_s is None else min(settles_s, deadline_s)
             try:
-                for reply in watch_tasks(cluster, f"watch {self.request.app}", self.request, until_s):
+                for reply in watch_tasks(cluster, f"watch {self.request.app}", self.request, until_s, LOOK_AGAIN_S):
                     if reply.revision < self.revision:  # a follower that has not heard of it yet
                         continue
                     self._check_ours(reply)
                     progress = deploy_progress(reply, self.changed)
+                    failures.report(reply)
                     live.show(progress)
                     if progress.failed or self._is_hopeless(progress, reply):
-                        raise self._failure(cluster, progress, reply)
+                        raise self._failure(failures, progress, reply)
                     now_s, before_s = time.monotonic(), settles_s
                     settled_s = settling.settled_at_s(reply, now_s)
                     settles_s = settled_s if progress.done else None
@@ -126,13 +127,13 @@ class Following:
             what = f"app {self.request.app}" if len(removed) == len(self.services) else ", ".join(removed)
             raise CommandFailed(self.asked, f"{what} was removed meanwhile", EXIT_REMOVED)
 
-    def _failure(self, cluster: Cluster, progress: Progress, reply: control_pb2.ListTasksReply) -> CommandFailed:
+    def _failure(self, failures: _Failures, progress: Progress, reply: control_pb2.ListTasksReply) -> CommandFailed:
         """Of several services, the worst."""
         app = self.request.app
         found = {line.mark: line for line in reversed(progress.lines)}
         line = found.get("failed") or found.get("back") or found["paused"]
         if line.mark != "paused" and (task := failed_task(reply.tasks, line.name)) is not None:
-            print_last_words(cluster, task)
+            failures.close_with(task)
         if line.mark == "failed":
             why = "; ".join(line.reasons) or "tasks ended and are not to be restarted"
             message = f"{line.name}: {why}{_waiting(line, reply)}; see: fairway logs {app}/{line.name}"
@@ -141,6 +142,34 @@ class Following:
             message = f"{line.name} was rolled back: {'; '.join(line.reasons) or 'by an operator'}"
             return CommandFailed(self.asked, message, EXIT_ROLLED_BACK)
         return CommandFailed(self.asked, f"{line.name}: {'; '.join(line.reasons) or 'paused'}", EXIT_PAUSED)
+
+
+class _Failures:
+    """Reports the first failure of each kind of a service's new tasks, with the end of the task's log."""
+
+    def __init__(self, cluster: Cluster, live: Live, services: Collection[str]) -> None:
+        self._cluster, self._live, self._services = cluster, live, services
+        self._seen: set[str] | None = None  # ids of tasks that have ended
+        self._kinds: set[tuple[str, int]] = set()  # services and exit codes
+
+    def report(self, reply: control_pb2.ListTasksReply) -> None:
+        new = [
+            task for task in reply.tasks if ended(task) and self._seen is not None and task.meta.id not in self._seen
+        ]
+        self._seen = {task.meta.id for task in reply.tasks if ended(task)}
+        generations = {service.meta.id: service.generation for service in reply.services}
+        for task in new:
+            kind = task.service, task.status.exit_code
+            is_ours = task.service in self._services and task.generation == generations.get(task.service_id)
+            if is_ours and kind not in self._kinds and task.status.state == objects_pb2.TASK_STATE_FAILED:
+                self._kinds.add(kind)
+                self._live.note(f"{task.meta.name} {reason(task)}", _last_lines(self._cluster, task))
+
+    def close_with(self, task: objects_pb2.Task) -> None:
+        """Prints the end of its log to standard error, unless a terminal still shows the same failure."""
+        is_shown = (task.service, task.status.exit_code) in self._kinds and self._live.stream.isatty()
+        if not is_shown and (lines := _last_lines(self._cluster, task)):
+            print("\n  ".join([f"{task.meta.name} wrote last:", *lines]), file=sys.stderr)
 
 
 def _waiting(failed: Line, reply: control_pb2.ListTasksReply) -> str:
@@ -180,14 +209,14 @@ def failed_task(tasks: Iterable[objects_pb2.Task], service: str) -> objects_pb2.
     return max(failed, key=lambda task: (task.generation, task.status.finished_unix_ms), default=None)
 
 
-def print_last_words(cluster: Cluster, task: objects_pb2.Task) -> None:
-    """Prints them to standard error; nothing where they cannot be read."""
+def _last_lines(cluster: Cluster, task: objects_pb2.Task) -> list[str]:
+    """Of its log; none where it cannot be read."""
     request = control_pb2.LogsRequest(target=task.meta.id, tail_lines=LINES_MAX)
-    with contextlib.suppress(CommandFailed):
+    try:
         chunks = cluster.stream("read its log", lambda control: control.Logs(request, timeout=READ_SECONDS_MAX))
-        lines = [line for chunk in chunks for line in chunk.lines if line.unix_ns]
-        if lines:
-            print("\n  ".join([f"{task.meta.name} wrote last:", *map(_shown, lines)]), file=sys.stderr)
+        return [_shown(line) for chunk in chunks for line in chunk.lines if line.unix_ns]
+    except CommandFailed:
+        return []
 
 
 def _shown(line: host_pb2.LogLine) -> str:

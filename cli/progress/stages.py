@@ -210,9 +210,9 @@ def reason(task: objects_pb2.Task) -> str:
     if status.out_of_memory:
         text += ", out of memory"
     if status.message:
-        text += f": {status.message}"
+        text = status.message if status.message.startswith(f"{text}; ") else f"{text}: {status.message}"
     if task.attempt:
-        text += f" (attempt {task.attempt + 1})"
+        text += f" (after {task.attempt} failures in a row)" if task.attempt > 1 else " (restarted)"
     return text
 
 
@@ -238,7 +238,6 @@ _MARKS = {
     "back": ("↶", "red"),
     "paused": ("‖", "yellow"),
 }
-_AFTERWORDS = {"failed": " (failed)", "back": " (rolled back)", "paused": " (paused)"}
 
 
 def render(progress: Progress, width_columns: int, colour: bool) -> list[str]:
@@ -256,17 +255,3 @@ def render(progress: Progress, width_columns: int, colour: bool) -> list[str]:
 def _cut(text: str, width_columns: int) -> str:
     text = " ".join(text.split("\n"))
     return text if len(text) <= max(1, width_columns) else text[: max(1, width_columns) - 1] + "…"
-
-
-def news(before: Progress | None, after: Progress) -> list[str]:
-    """Plain lines for a pipe: only what changed since `before`."""
-    known = {line.name: line for line in before.lines} if before else {}
-    found = []
-    for line in after.lines:
-        old = known.pop(line.name, None)
-        if old is None or (old.text, old.mark) != (line.text, line.mark):
-            found.append(f"{line.name}: {line.text}{_AFTERWORDS.get(line.mark, '')}")
-        said = old.reasons if old else ()
-        found.extend(f"{line.name}: {each}" for each in line.reasons if each not in said)
-    found.extend(f"{name}: gone" for name in known)
-    return found

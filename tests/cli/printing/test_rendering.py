@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import io
+import re
 
 import pytest
 
 from cli.printing import output, words
 from cli.progress.live import Live
-from cli.progress.stages import Progress, deploy_progress, drain_progress, news, render
+from cli.progress.news import News
+from cli.progress.stages import Progress, deploy_progress, drain_progress, render
 from proto import objects_pb2
 from tests.cli.listings import EXITED, FAILED, LOST, PENDING, listing, never_restarted, service, task
 
@@ -65,15 +67,19 @@ def progressing() -> tuple[Progress, Progress]:
     return before, after
 
 
-def test_a_pipe_gets_plain_whole_lines_for_changes_only() -> None:
+def test_a_pipe_gets_results_and_long_waits() -> None:
     before, after = progressing()
-    stream = io.StringIO()
-    live = Live(stream)
-    for progress in (before, before, after):
-        live.show(progress)
-    lines = stream.getvalue().splitlines()
-    assert lines == ["web: 0/2 ready", f"web: web.1 pending: {'no room' * 30}", "web: 2/2 ready"]
-    assert news(after, Progress(())) == ["web: gone"]
+    news, waiting = News(), f"web: waiting, 0/2 ready; web.1 pending: {'no room' * 30}"
+    course = [(0, before), (9, before), (10, before), (69, before), (70, before), (71, after), (200, after)]
+    assert [(at_s, line) for at_s, progress in course for line in news.of(progress, at_s)] == [
+        (10, waiting),
+        (70, waiting),
+        (71, "web: 2/2 ready"),
+    ]
+    assert [news.of(before, at_s) for at_s in (201, 211)] == [[], [waiting]]
+    assert news.of(Progress(()), 212) == ["web: gone"]
+    Live(stream := io.StringIO()).show(after)
+    assert re.fullmatch(r" +\d+\.\ds  web: 2/2 ready\n", stream.getvalue())
 
 
 class _Terminal(io.StringIO):
