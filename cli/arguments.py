@@ -230,8 +230,11 @@ def _overview() -> str:
         first, _, below = command.path.partition(" ")
         text = _sentence(catalogue.FAMILIES[first]) if below else command.help.partition(". ")[0]
         title = (of_family if below else of_command).get(first, catalogue.OTHERS)
-        groups[title].setdefault(first, f"  {first:<{_COLUMN}}  {text.rstrip('.')}")
-    parts = [line for title, lines in groups.items() for line in (f"{title}:", *lines.values(), "")]
+        groups[title][first] = f"  {first:<{_COLUMN}}  {text.rstrip('.')}"
+    parts = []
+    for title, lines in groups.items():
+        order = dict.fromkeys([*" ".join(catalogue.GROUPS[title]).split(), *lines])
+        parts += [f"{title}:", *(lines[word] for word in order if word in lines), ""]
     return "\n".join([*parts, _CONNECTION_HELP, "", EXIT_CODES_HELP]).replace("%", "%%")
 
 

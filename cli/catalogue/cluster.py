@@ -370,6 +370,7 @@ CLUSTER: tuple[Command, ...] = (
         (
             flag("--down", help="remove everything at the end"),
             flag("--keep", help="leave it running; the default on a terminal"),
+            option("--name", metavar="LAB", default="demo", help="name of its lab (default demo)"),
         ),
     ),
     Command(

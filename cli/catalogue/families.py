@@ -30,17 +30,12 @@ from cli.catalogue.ui import UI
 # The headings of `fairway --help`: the commands under each, and the families. What none has is under OTHERS.
 OTHERS = "services, images, secrets and other objects"
 GROUPS = {
-    "applications": (
-        "deploy plan config down scale rm exec run trigger build restart stop signal attach debug cp port-forward",
-        "",
-    ),
-    "monitoring and debugging": (
-        "ls ps why show logs events audit stats top inspect doctor check metrics status ui",
-        "alert chaos",
-    ),
+    "daily commands": ("deploy ls ps logs exec show why scale restart down status doctor", ""),
+    "applications": ("plan config rm run trigger build stop signal attach debug cp port-forward", ""),
+    "monitoring and debugging": ("events stats top inspect check metrics ui", "alert chaos ui"),
     OTHERS: ("", ""),
     "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance"),
-    "people and access": ("audit", "auth tenant"),
+    "people and access": ("audit", "audit auth tenant"),
     "consensus and backups": ("restore recover", "raft backup"),
     "client": ("completion version demo lab", "context schema"),
 }
@@ -55,7 +50,7 @@ FAMILIES = {
     "route": "inspect HTTP routes",
     "ui": "open the web page, or serve it to your team",
     "node": "manage nodes",
-    "maintenance": "patch and reboot hosts without downtime",
+    "maintenance": "patch and reboot hosts one after the other",
     "maintenance schedule": "manage maintenance windows",
     "image": "manage images",
     "registry": "manage registries and their credentials",

@@ -29,7 +29,7 @@ def version(options: argparse.Namespace) -> int:
 def demo(options: argparse.Namespace) -> int:
     if options.down and options.keep:
         raise CommandFailed("demo", "--down and --keep exclude each other")
-    code = _of_lab("demo", "lab.demo.main").main(options.down, options.keep)
+    code = _of_lab("demo", "lab.demo.main").main(options.down, options.keep, options.name)
     assert isinstance(code, int)
     return code
 

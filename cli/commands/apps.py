@@ -157,6 +157,8 @@ def state_words(task: objects_pb2.Task) -> str:
     state = words.enum(objects_pb2.TaskState.DESCRIPTOR, status.state) or "new"
     if status.out_of_memory:
         return f"{state} (out of memory)"
+    if ended(task) and status.health == objects_pb2.HEALTH_UNHEALTHY:
+        return f"{state} (unhealthy)"
     if ended(task) and status.state != objects_pb2.TASK_STATE_LOST and status.finished_unix_ms:
         return f"{state} ({status.exit_code})"
     if status.state == objects_pb2.TASK_STATE_RUNNING and status.health == objects_pb2.HEALTH_UNHEALTHY:

@@ -202,7 +202,7 @@ def _print_contents(options: argparse.Namespace, path: Path, contents: backup_fi
         )
         return
     print(f"{begin} {path} ({words.size(size_bytes)}).")
-    held = ", ".join(f"{count} {table.replace('_', ' ')}" for table, count in sorted(contents.counts.items()))
+    held = ", ".join(f"{table.replace('_', ' ')}: {count}" for table, count in sorted(contents.counts.items()))
     rows = (
         ("Cluster", f"{header.cluster_name} ({header.cluster_id})"),
         ("Made", f"{words.timestamp(header.created_unix_ms)} by Fairway {header.fairway_version}"),

@@ -122,8 +122,8 @@ def _print_findings(reply: doctor_pb2.DoctorReply, everything: bool, notes: bool
         print(f"Looked at: {', '.join(reply.checks)}.")
     silent = sorted(set(reply.hosts_asked) - set(reply.hosts_answered))
     asked = f"{words.plural(len(reply.hosts_answered), 'host')} answered"
-    broken = sum(finding.level == doctor_pb2.FINDING_LEVEL_ERROR for finding in reply.findings)
-    warnings = sum(finding.level == doctor_pb2.FINDING_LEVEL_WARNING for finding in reply.findings)
+    levels = Counter(level for level, _ in alike.elements())  # as listed: once for all hosts that say the same
+    broken, warnings = levels[doctor_pb2.FINDING_LEVEL_ERROR], levels[doctor_pb2.FINDING_LEVEL_WARNING]
     summary = "All is well" if not broken and not warnings else f"{broken} broken, {words.plural(warnings, 'warning')}"
     names = ", ".join(silent) if len(silent) <= ALIKE_MAX else f"{len(silent)} hosts"
     print(f"{summary}: {asked}{', silent: ' + names if silent else ''}.")

@@ -77,7 +77,7 @@ def _wait(
             said = reply.summary
             print(_sentence(said), file=sys.stderr, flush=True)
         if time.monotonic() > deadline:
-            waited = words.duration(timeout_ms)
+            waited = words.exact_duration(timeout_ms)
             raise CommandFailed(asked, f"not done after {waited}; it continues: {reply.summary}", EXIT_TIMED_OUT)
         time.sleep(POLL_SECONDS)
         reply = _get(cluster, asked)

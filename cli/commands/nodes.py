@@ -194,7 +194,7 @@ def drain(options: argparse.Namespace) -> int:
     try:
         _wait_until_empty(cluster, node, timeout_ms, live)
     except WaitedTooLong:
-        waited = words.duration(timeout_ms)
+        waited = words.exact_duration(timeout_ms)
         message = f"tasks are left after {waited}; it continues: fairway ps --node {node.meta.name}"
         raise CommandFailed(f"drain {node.meta.name}", message, EXIT_TIMED_OUT) from None
     except KeyboardInterrupt:

@@ -51,7 +51,7 @@ def _follow(cluster: Cluster, timeout_ms: int, planned: int, *, quiet: bool) -> 
                 break
             if time.monotonic() - started > timeout_ms / 1000:
                 message = "it is not finished and continues; to stop it, run 'fairway rebalance --stop'"
-                raise CommandFailed("rebalance", f"after {words.duration(timeout_ms)} {message}", EXIT_TIMED_OUT)
+                raise CommandFailed("rebalance", f"after {words.exact_duration(timeout_ms)} {message}", EXIT_TIMED_OUT)
             time.sleep(POLL_SECONDS)
     except KeyboardInterrupt:
         print("\nDetached. It goes on; 'fairway rebalance --stop' stops it.", file=sys.stderr)

@@ -139,7 +139,7 @@ def down(options: argparse.Namespace) -> int:
                 raise WaitedTooLong
             time.sleep(VOLUMES_LOOK_S)
     except WaitedTooLong:
-        message = f"not done after {words.duration(timeout_ms)}; it continues: fairway ps {spec.name}"
+        message = f"not done after {words.exact_duration(timeout_ms)}; it continues: fairway ps {spec.name}"
         raise CommandFailed(asked, message, EXIT_TIMED_OUT) from None
     except KeyboardInterrupt:
         print(

@@ -67,7 +67,7 @@ def history_rows(service: objects_pb2.Service, now_unix_ms: int) -> list[tuple[s
     """Oldest first; the last is what the service is now."""
     rows: list[tuple[str, ...]] = []
     for revision in service.revisions:
-        state = "unfinished" if revision.failed else "replaced"
+        state = "failed" if revision.failed else "replaced"
         age = words.age(revision.started_unix_ms, now_unix_ms)
         image, actor = revision.spec.container.image, revision.actor or "-"
         rows.append((str(revision.generation), age, state, image, actor, revision.reason or "first"))

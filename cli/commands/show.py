@@ -108,7 +108,7 @@ def budget_words(budget: objects_pb2.DisruptionBudget) -> str:
 def revision_words(service: objects_pb2.Service) -> str:
     """ "3", "3, paused: paused by an operator" """
     state = rollout_words(service)
-    said = "" if state == "present" else f", {state}"
+    said = "" if state == "current" else f", {state}"
     messages = [service.rollout.message, service.rollout.check_message] if said else []
     return f"{service.generation}{said}" + "".join(f": {message}" for message in filter(None, messages))
 

@@ -25,10 +25,10 @@ def port_words(port: objects_pb2.PortSpec) -> str:
 
 
 def rollout_words(service: objects_pb2.Service) -> str:
-    """What the service's last rollout is at: "present" when it is over."""
+    """What the service's last rollout is at: "current" when it is over."""
     rollout = service.rollout
     if rollout.generation != service.generation or rollout.state in (_Rollout.STATE_UNSPECIFIED, _Rollout.STATE_DONE):
-        return "present"
+        return "current"
     if rollout.state == _Rollout.STATE_GOING and rollout.back_to:
         return "rolling back"
     return words.enum(_Rollout.State.DESCRIPTOR, rollout.state)

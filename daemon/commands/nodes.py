@@ -138,9 +138,9 @@ def _taken_over(group: Group, volume: objects.Volume) -> bool:
 def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: list[objects.Volume]) -> None:
     name = node.meta.name
     if node.state != objects.NODE_STATE_DOWN and node.availability != objects.AVAILABILITY_DRAINING:
+        why = "is in use; move its tasks away" if tasks else "has no tasks, but can still be given some; prevent that"
         raise Refused(
-            f"{name} is in use; move its tasks away first with `fairway node drain {name}`, or remove it at once "
-            "with --force",
+            f"{name} {why} first with `fairway node drain {name}`, or remove it at once with --force",
             Kind.NOT_POSSIBLE,
         )
     if tasks and node.state != objects.NODE_STATE_DOWN:

@@ -11,7 +11,7 @@ from daemon.doctor.neighbour_findings_plan import neighbour_findings
 from daemon.host.facts import Disk
 from daemon.host.neighbours import Neighbours
 from daemon.usage.samples import VolumeSample
-from net.differences import DEVICE, Difference
+from net.differences import DEVICE, DNS, Difference
 from proto.doctor_pb2 import Finding
 from proto.nodes_pb2 import Overload
 from spec.overload import overload_texts
@@ -263,7 +263,13 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
         )
     if facts.network_error:
         yield error("network", facts.network_error, "fix the reported problem; fairwayd retries automatically")
-    if facts.drift:
+    if facts.drift and all(isinstance(words, Difference) and words.kind == DNS for _, words in facts.drift):
+        yield warning(
+            "data plane",
+            f"this host's name server did not answer in time, last {facts.drift[-1][0]:.0f} s ago",
+            "check whether the host is short of CPU or memory: fairway node ls -o wide",
+        )
+    elif facts.drift:
         count = f"{'at least ' if len(facts.drift) >= DRIFT_KEPT else ''}{len(facts.drift)}"
         yield warning(
             "data plane",

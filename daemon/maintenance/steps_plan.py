@@ -262,7 +262,7 @@ class Visit:
             if status.state == ProgramStatus.STATE_NOT_STARTED or status.exit_code > 0:  # a shutdown sends signals
                 return self.program()
             return Outcome("it has not gone down yet")
-        return Outcome(str(status))
+        return Outcome(str(status) if self.node.state == objects.NODE_STATE_READY else "waiting for it to come back")
 
     def verify(self) -> Outcome | None:
         node, consensus = self.node, self.consensus

@@ -16,7 +16,7 @@ from lab.layout import LabError
 from lab.machine import DEMO_PROGRAMS, check_machine
 
 
-def main(down: bool, keep: bool) -> int:
+def main(down: bool, keep: bool, name: str = NAME) -> int:
     """Returns the exit status. What is to become of the lab at the end may be left open: a person gets to keep it."""
     keep = keep or (sys.stdout.isatty() and not down and "CI" not in os.environ)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that what was made is taken down
@@ -26,10 +26,13 @@ def main(down: bool, keep: bool) -> int:
         print(f"fairway demo: {error}", file=sys.stderr)
         return 1
     screen = Screen()
-    if NAME in records.names():
-        screen.note(f"an earlier demonstration is still up: taking it down first (lab {NAME!r})")
-        Lab.open(NAME).down()
-    story = Story(screen)
+    if name in records.names():
+        if not _may_replace(name):
+            print(f"fairway demo: the lab {name} exists; remove it, or choose another --name", file=sys.stderr)
+            return 1
+        screen.note(f"an earlier demonstration is still up: taking it down first (lab {name!r})")
+        Lab.open(name).down()
+    story = Story(screen, name)
     finished = False
     try:
         story.tell()
@@ -45,11 +48,21 @@ def main(down: bool, keep: bool) -> int:
             story.lab.down()
             screen.done("the lab is down; nothing of it is left")
     if keep and finished:
-        _look_around(screen)
+        _look_around(screen, name)
     screen.finish()
     if keep and finished and story.lab is not None and not _show_page(story.lab, screen):
         return 1
     return 0 if finished and not story.shortcomings else 1
+
+
+def _may_replace(name: str) -> bool:
+    """Without a terminal, only the demo's own name: any other may be a lab with somebody's work."""
+    if not (sys.stdin.isatty() and sys.stdout.isatty()):
+        return name == NAME
+    try:
+        return input(f"The lab {name} is still up. Remove it with all its data? [y/N] ").strip().lower() in ("y", "yes")
+    except EOFError:
+        return False
 
 
 def _show_page(lab: Lab, screen: Screen) -> bool:
@@ -68,18 +81,18 @@ def _show_logs(lab: Lab) -> None:
             print(f"\n--- {host}: the last of fairwayd's log\n{text}", file=sys.stderr)
 
 
-def _look_around(screen: Screen) -> None:
+def _look_around(screen: Screen, name: str) -> None:
     screen.section("Your turn", "All of it is still running.")
     fairway = str(hosts_on.program_folder() / "fairway")
     for words in (
-        f'eval "$({fairway} lab env --name {NAME})"',
+        f'eval "$({fairway} lab env --name {name})"',
         f"{fairway} ui",
         f"{fairway} node ls",
         f"{fairway} ps shop",
         f"{fairway} logs shop/web",
         f"{fairway} exec -it shop/api.1 -- sh",
-        f"{fairway} lab exec --name {NAME} host-1 -- nft list ruleset",
-        f"{fairway} lab kill --name {NAME} host-2      # and: start, partition, heal",
-        f"{fairway} lab down --name {NAME}             # take it all down",
+        f"{fairway} lab exec --name {name} host-1 -- nft list ruleset",
+        f"{fairway} lab kill --name {name} host-2      # and: start, partition, heal",
+        f"{fairway} lab down --name {name}             # take it all down",
     ):
         screen.command([words])

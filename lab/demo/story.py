@@ -35,7 +35,8 @@ _IMAGES = ("shop-web", "shop-api", "redis")
 class Story:
     """Makes `lab` and tells of it; `shortcomings` has what did not go as it should."""
 
-    def __init__(self, screen: Screen) -> None:
+    def __init__(self, screen: Screen, name: str = NAME) -> None:
+        self._name = name
         self.lab: Lab | None = None
         self.shortcomings: list[str] = []
         self._screen = screen
@@ -48,7 +49,7 @@ class Story:
         self._screen.section("Three hosts become one cluster", "Each host is a set of namespaces with its own daemons.")
         began = time.monotonic()
         self.lab = lab = Lab.make(
-            NAME, HOST_COUNT, progress=lambda text: self._screen.done(text, time.monotonic() - began)
+            self._name, HOST_COUNT, progress=lambda text: self._screen.done(text, time.monotonic() - began)
         )
         self._screen.section("Deploy a Compose file", f"{_HERE / 'compose.yaml'}: web asks api, api counts in redis.")
         self._deploy(lab)
@@ -127,7 +128,7 @@ class Story:
         load = self._start_load(lab, vip)
         try:
             time.sleep(STEADY_SECONDS)
-            self._screen.command(["fairway", "lab", "kill", "--name", NAME, victim])
+            self._screen.command(["fairway", "lab", "kill", "--name", self._name, victim])
             began = time.monotonic()
             lab.kill(victim)
             self._screen.done(

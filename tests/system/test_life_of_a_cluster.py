@@ -117,7 +117,7 @@ def test_a_cluster_that_was_off_for_months_comes_back_by_itself(life: Cluster) -
 
 def test_hosts_leave_one_after_the_other_and_the_last_one_too(life: Cluster) -> None:
     worker, last = "host-3", "host-2"
-    life.wait(lambda: "in use" in life.refused("leave", host=worker), "a host in use does not leave")
+    life.wait(lambda: "node drain" in life.refused("leave", host=worker), "only a drained host leaves")
     life.fairway("leave", "--force", host=worker)
     assert life.json("status", host=worker)["host"]["phase"] == "removed"
     untouched = life.lab.add_host()

@@ -97,7 +97,7 @@ def _wait(cluster: Cluster, asked: str, number: int, timeout_ms: int) -> None:
         if time.monotonic() > deadline_s:
             hint = f" {waiting} To go on without a host, repeat the command with --skip NODE." if waiting else ""
             raise CommandFailed(
-                asked, f"not done after {words.duration(timeout_ms)}; it continues.{hint}", EXIT_TIMED_OUT
+                asked, f"not done after {words.exact_duration(timeout_ms)}; it continues.{hint}", EXIT_TIMED_OUT
             )
 
 

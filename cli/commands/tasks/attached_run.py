@@ -35,7 +35,7 @@ def attach(options: argparse.Namespace, cluster: Cluster, asked: str, app: str, 
     """Waits for the task, which waits for this; its exit status. Once this has ended, so does the task."""
     timeout_ms = option_duration_ms("--timeout", options.timeout) if options.timeout else 0
     deadline_s = time.monotonic() + (timeout_ms / 1000 or _EVER_S)
-    late = CommandFailed(asked, f"not done after {words.duration(timeout_ms)}; it is stopped", EXIT_TIMED_OUT)
+    late = CommandFailed(asked, f"not done after {words.exact_duration(timeout_ms)}; it is stopped", EXIT_TIMED_OUT)
     try:
         task = _placed_task(cluster, asked, app, service, revision, deadline_s)
     except WaitedTooLong:

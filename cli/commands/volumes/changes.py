@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 import time
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -90,7 +91,10 @@ def snapshot(options: argparse.Namespace) -> int:
             raise CommandFailed("remove a snapshot", "name the snapshot", EXIT_USAGE)
         return _tell(options, _remove_snapshot(options, options.name), options.name)
     name = options.name or time.strftime("%Y%m%d-%H%M%S", time.gmtime())
-    return _tell(options, _take_snapshot(options, name), name)
+    volume = _take_snapshot(options, name)
+    if options.output != "json":  # scripts read the name from standard output
+        print(f"Took a snapshot. To go back to it: fairway volume restore {options.volume} {name}", file=sys.stderr)
+    return _tell(options, volume, name)
 
 
 def restore(options: argparse.Namespace) -> int:
