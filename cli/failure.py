@@ -23,7 +23,7 @@ EXIT_CODES_HELP = """exit status:
   2    invalid usage
   3    the cluster is unreachable or has lost its majority
   4    timeout
-  5    doctor, check: warnings
+  5    doctor, check: warnings; image outdated --exit-code: an image is outdated
   6    doctor, check: errors; net trace: a hop failed; net policy test: denied;
        route test: no route matches; chaos: not passed
   7    deploy, service: new tasks failed and the rollout stopped; deploy, trigger: the job failed

@@ -349,8 +349,28 @@ class AlertSettings(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    class _Outdated:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _OutdatedEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[AlertSettings._Outdated.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        OUTDATED_UNSPECIFIED: AlertSettings._Outdated.ValueType  # 0
+        OUTDATED_DIGEST: AlertSettings._Outdated.ValueType  # 1
+        OUTDATED_MINOR: AlertSettings._Outdated.ValueType  # 2
+        OUTDATED_MAJOR: AlertSettings._Outdated.ValueType  # 3
+
+    class Outdated(_Outdated, metaclass=_OutdatedEnumTypeWrapper): ...
+    OUTDATED_UNSPECIFIED: AlertSettings.Outdated.ValueType  # 0
+    OUTDATED_DIGEST: AlertSettings.Outdated.ValueType  # 1
+    OUTDATED_MINOR: AlertSettings.Outdated.ValueType  # 2
+    OUTDATED_MAJOR: AlertSettings.Outdated.ValueType  # 3
+
     RULES_FIELD_NUMBER: _builtins.int
     IGNORED_FIELD_NUMBER: _builtins.int
+    OUTDATED_IMAGE_FIELD_NUMBER: _builtins.int
+    outdated_image: Global___AlertSettings.Outdated.ValueType
+    """each includes those before it; needs feature level 8"""
     @_builtins.property
     def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___AlertRule]: ...
     @_builtins.property
@@ -362,10 +382,11 @@ class AlertSettings(_message.Message):
         *,
         rules: _abc.Iterable[Global___AlertRule] | None = ...,
         ignored: _abc.Iterable[_builtins.str] | None = ...,
+        outdated_image: Global___AlertSettings.Outdated.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ignored", b"ignored", "rules", b"rules"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ignored", b"ignored", "outdated_image", b"outdated_image", "rules", b"rules"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

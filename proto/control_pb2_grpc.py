@@ -20,6 +20,7 @@ from proto import hands_pb2 as proto_dot_hands__pb2
 from proto import history_pb2 as proto_dot_history__pb2
 from proto import host_pb2 as proto_dot_host__pb2
 from proto import http_pb2 as proto_dot_http__pb2
+from proto import image_updates_pb2 as proto_dot_image__updates__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
 from proto import maintenance_pb2 as proto_dot_maintenance__pb2
 from proto import membership_api_pb2 as proto_dot_membership__api__pb2
@@ -904,6 +905,11 @@ class ControlStub:
                 request_serializer=proto_dot_registries__pb2.PullImageRequest.SerializeToString,
                 response_deserializer=proto_dot_registries__pb2.PullImageReply.FromString,
                 _registered_method=True)
+        self.CheckImages = channel.unary_stream(
+                '/fairway.v1.Control/CheckImages',
+                request_serializer=proto_dot_image__updates__pb2.CheckImagesRequest.SerializeToString,
+                response_deserializer=proto_dot_image__updates__pb2.ImageUpdate.FromString,
+                _registered_method=True)
         self.InspectImage = channel.unary_unary(
                 '/fairway.v1.Control/InspectImage',
                 request_serializer=proto_dot_registries__pb2.InspectImageRequest.SerializeToString,
@@ -1577,6 +1583,12 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def PullImage(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckImages(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2271,6 +2283,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.PullImage,
                     request_deserializer=proto_dot_registries__pb2.PullImageRequest.FromString,
                     response_serializer=proto_dot_registries__pb2.PullImageReply.SerializeToString,
+            ),
+            'CheckImages': grpc.unary_stream_rpc_method_handler(
+                    servicer.CheckImages,
+                    request_deserializer=proto_dot_image__updates__pb2.CheckImagesRequest.FromString,
+                    response_serializer=proto_dot_image__updates__pb2.ImageUpdate.SerializeToString,
             ),
             'InspectImage': grpc.unary_unary_rpc_method_handler(
                     servicer.InspectImage,
@@ -4105,6 +4122,33 @@ class Control:
             '/fairway.v1.Control/PullImage',
             proto_dot_registries__pb2.PullImageRequest.SerializeToString,
             proto_dot_registries__pb2.PullImageReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckImages(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/fairway.v1.Control/CheckImages',
+            proto_dot_image__updates__pb2.CheckImagesRequest.SerializeToString,
+            proto_dot_image__updates__pb2.ImageUpdate.FromString,
             options,
             channel_credentials,
             insecure,

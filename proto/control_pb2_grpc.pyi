@@ -25,6 +25,7 @@ from proto import hands_pb2 as _hands_pb2
 from proto import history_pb2 as _history_pb2
 from proto import host_pb2 as _host_pb2
 from proto import http_pb2 as _http_pb2
+from proto import image_updates_pb2 as _image_updates_pb2
 from proto import leaving_pb2 as _leaving_pb2
 from proto import maintenance_pb2 as _maintenance_pb2
 from proto import membership_api_pb2 as _membership_api_pb2
@@ -437,6 +438,7 @@ class ControlStub:
     ListImages: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListImagesRequest, _control_pb2.ListImagesReply]
     RemoveImage: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveImageRequest, _control_pb2.RemoveImageReply]
     PullImage: _grpc.UnaryStreamMultiCallable[_registries_pb2.PullImageRequest, _registries_pb2.PullImageReply]
+    CheckImages: _grpc.UnaryStreamMultiCallable[_image_updates_pb2.CheckImagesRequest, _image_updates_pb2.ImageUpdate]
     InspectImage: _grpc.UnaryUnaryMultiCallable[_registries_pb2.InspectImageRequest, _control_pb2.InspectImageReply]
     TagImage: _grpc.UnaryUnaryMultiCallable[_registries_pb2.TagImageRequest, _control_pb2.TagImageReply]
     PruneImages: _grpc.UnaryUnaryMultiCallable[_registries_pb2.PruneImagesRequest, _registries_pb2.PruneImagesReply]
@@ -602,6 +604,7 @@ class ControlAsyncStub(ControlStub):
     ListImages: _aio.UnaryUnaryMultiCallable[_control_pb2.ListImagesRequest, _control_pb2.ListImagesReply]  # type: ignore[assignment]
     RemoveImage: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveImageRequest, _control_pb2.RemoveImageReply]  # type: ignore[assignment]
     PullImage: _aio.UnaryStreamMultiCallable[_registries_pb2.PullImageRequest, _registries_pb2.PullImageReply]  # type: ignore[assignment]
+    CheckImages: _aio.UnaryStreamMultiCallable[_image_updates_pb2.CheckImagesRequest, _image_updates_pb2.ImageUpdate]  # type: ignore[assignment]
     InspectImage: _aio.UnaryUnaryMultiCallable[_registries_pb2.InspectImageRequest, _control_pb2.InspectImageReply]  # type: ignore[assignment]
     TagImage: _aio.UnaryUnaryMultiCallable[_registries_pb2.TagImageRequest, _control_pb2.TagImageReply]  # type: ignore[assignment]
     PruneImages: _aio.UnaryUnaryMultiCallable[_registries_pb2.PruneImagesRequest, _registries_pb2.PruneImagesReply]  # type: ignore[assignment]
@@ -1100,6 +1103,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _registries_pb2.PullImageRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_registries_pb2.PullImageReply], _abc.AsyncIterator[_registries_pb2.PullImageReply]]: ...
+
+    @_abc_1.abstractmethod
+    def CheckImages(
+        self,
+        request: _image_updates_pb2.CheckImagesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_image_updates_pb2.ImageUpdate], _abc.AsyncIterator[_image_updates_pb2.ImageUpdate]]: ...
 
     @_abc_1.abstractmethod
     def InspectImage(

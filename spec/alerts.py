@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, AlertRule
+from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, AlertRule, AlertSettings
 from proto.rules.log_pattern import LogPattern
 from spec import values, words
 from spec.kinds import Choice, Duration, Integer, Own, Scaled, Text, Texts, one_of, read_by, text_of
@@ -27,6 +27,7 @@ ROUTE_FAILING, CERTIFICATE_EXPIRING = "route-failing", "certificate-expiring"
 DISK_FILLING, VOLUME_FILLING, VOLUME_FAILING = "disk-filling", "volume-filling", "volume-failing"
 COPY_LAGGING, BACKUP_OVERDUE = "copy-lagging", "backup-overdue"
 ROLLOUT_STUCK, MAINTENANCE_STUCK = "rollout-stuck", "maintenance-stuck"
+IMAGE_OUTDATED = "image-outdated"
 
 OF_SERVICES = {
     BELOW_REPLICAS: Timing(120, 30),
@@ -49,6 +50,8 @@ DEFAULT_ALERTS = {
     COPY_LAGGING: Timing(300),
     **OF_SERVICES,
 }
+_RESERVED = frozenset(DEFAULT_ALERTS)  # users' rules may have the names of later ones
+DEFAULT_ALERTS |= {IMAGE_OUTDATED: Timing(0, 0)}
 REPORTED = frozenset(
     {DISK_FILLING, BACKUP_OVERDUE, CERTIFICATE_EXPIRING, VOLUME_FILLING, ROUTE_FAILING, OOM_KILL}
 )  # by hosts
@@ -61,6 +64,7 @@ THRESHOLD_MS_DEFAULT = WITHIN_MS_DEFAULT = 300_000
 HOUR_MS = 3_600_000
 CPU_PERCENT_MAX = 100_000
 COUNT_MAX = 10_000
+_OUTDATED = ("digest", "minor", "major")
 
 
 def timing_of(rule: AlertRule) -> Timing:
@@ -126,12 +130,12 @@ _RULE = Table(
 
 
 def _check_rules(whole: Any, at: At) -> None:
-    resources, names = whole.spec.resources, set()
+    resources, names = whole.spec.resources, {IMAGE_OUTDATED} if whole.spec.alerts.outdated_image else set()
     for index, rule in enumerate(whole.spec.alerts.rules):
         place = at["rules"][index]
         if not rule.name:
             place.refuse("needs a name")
-        elif rule.name in names or rule.name in DEFAULT_ALERTS:
+        elif rule.name in names or rule.name in _RESERVED:
             place["name"].refuse(f"{rule.name!r} is the name of another alert")
         names.add(rule.name)
         if sum(map(bool, (rule.cpu_percent, rule.memory_percent, rule.memory_bytes, rule.log_pattern))) != 1:
@@ -161,6 +165,12 @@ ALERTS = Field(
                 "Thresholds and log patterns",
             ),
             Field("ignore", "ignored", Texts(), "Default alerts that this service does not get"),
+            Field(
+                "outdated_image",
+                "outdated_image",
+                Choice({word: AlertSettings.Outdated.Value(f"OUTDATED_{word.upper()}") for word in _OUTDATED}),
+                "Alert if the tag has a new `digest`; also if there is a newer `minor` version, or a newer `major` one",
+            ),
         )
     ),
     "[Alerts](alerts.md#your-own-rules) of the service",

@@ -50,6 +50,18 @@ IMAGES: tuple[Command, ...] = (
         (option("images", metavar="IMAGE", nargs="+"), OUTPUT),
     ),
     Command(
+        "image outdated",
+        "cli.commands.outdated_images:outdated",
+        "Ask registries which running images have a new digest or a newer version. Nothing is pulled or updated.",
+        ("fairway image outdated", "fairway image outdated shop --all"),
+        (
+            option("app", metavar="APP", nargs="?", default="", help="only the images of this app"),
+            flag("-a", "--all", help="also list images that are up to date, local or pinned"),
+            flag("--exit-code", help="exit with 5 if an image is outdated"),
+            OUTPUT,
+        ),
+    ),
+    Command(
         "image load",
         "cli.commands.images:load",
         "Load an image archive into the cluster, from 'docker save' or in OCI layout.",

@@ -141,8 +141,8 @@ def _require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec)
         require_level(cluster, asked, STORAGE_LEVEL, "drivers and pools of volumes")
     if any(spec.HasField("alerts") for spec in app.services.values()):
         require_level(cluster, asked, MONITORING_LEVEL, "alerts")
-    if any(spec.container.probes.keep_unhealthy for spec in app.services.values()):
-        require_level(cluster, asked, SITES_LEVEL, "services with on_unhealthy")
+    if any(spec.container.probes.keep_unhealthy or spec.alerts.outdated_image for spec in app.services.values()):
+        require_level(cluster, asked, SITES_LEVEL, "on_unhealthy and outdated_image")
     if any(spec.stateful.unordered_restarts for spec in app.services.values()):
         require_level(cluster, asked, DATA_LEVEL, "unordered restarts")
     if any(spec.HasField("metrics") for spec in app.services.values()):

@@ -42,7 +42,7 @@ BYTES_PER_CALL = 10 << 10
 RAW_BYTES_PER_CALL = 1 << 20  # of files and terminals, which are passed on unread
 
 LIMITED = "rate limit"  # code of a refusal for too many streams
-_OF_IMAGES = ("LoadImage", "PullImage")
+_OF_IMAGES = ("LoadImage", "PullImage", "CheckImages")
 
 
 @dataclass

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import grpc
@@ -30,6 +30,7 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, Silence, Symptom
 from proto.host_pb2 import LogChunk, ReadLogRequest
 from proto.http_pb2 import Certificate
+from proto.image_updates_pb2 import ImageUpdate
 from proto.maintenance_pb2 import Maintenance
 from proto.process import beat, clock
 from raft.cluster_level import level_of
@@ -47,6 +48,8 @@ LOGS_S_MAX = 2.0
 LOGS_AT_ONCE_MAX = 20
 CHANGES_MAX = 20_000  # between two rounds; after more, everything is examined
 
+Images = Callable[[], Mapping[str, ImageUpdate]]  # see Surroundings
+
 _SUBJECTS: Mapping[str, Any] = {
     "nodes": objects.Node,
     "services": objects.Service,
@@ -60,8 +63,8 @@ _SUBJECTS: Mapping[str, Any] = {
 class AlertKeeper:
     """Of a voter."""
 
-    def __init__(self, voter: VoterContext) -> None:
-        self._voter = voter
+    def __init__(self, voter: VoterContext, images: Images = dict) -> None:
+        self._voter, self._images = voter, images
         self._office: _Office | None = None
 
     def loop(self) -> Loop:
@@ -89,14 +92,15 @@ class AlertKeeper:
         if self._office is None or self._office.leading is not leading:
             if self._office is not None:
                 self._office.changes.close()
-            self._office = _Office(self._voter, leading)
+            self._office = _Office(self._voter, leading, self._images)
         return await self._office.work()
 
 
 class _Office:
     """One time as the leader."""
 
-    def __init__(self, voter: VoterContext, leading: Leading) -> None:
+    def __init__(self, voter: VoterContext, leading: Leading, images: Images) -> None:
+        self._images = images
         self.leading, self.changes = leading, voter.store.watch(CHANGES_MAX)
         self._voter, self._store = voter, voter.store
         self._began_s = clock.monotonic_s()
@@ -131,9 +135,9 @@ class _Office:
     async def _examine(self, complete: bool) -> tuple[dict[Key, Problem], frozenset[str]]:
         """All problems, and the ids of subjects with alerts that are gone."""
         alerts = [each for each in self._store.table(Alert) if is_open(each)]
-        symptoms = self._symptoms()
-        due = self._due(complete) | symptoms.keys() | {each.subject_id for each in alerts}
-        around = Surroundings(self._store, clock.unix_ms(), symptoms, self._voters(), self._authorities)
+        symptoms, images = self._symptoms(), self._images()
+        due = self._due(complete) | symptoms.keys() | images.keys() | {each.subject_id for each in alerts}
+        around = Surroundings(self._store, clock.unix_ms(), symptoms, self._voters(), self._authorities, images)
         problems: dict[Key, Problem] = {}
         subjects: dict[str, Any] = {}
         self._again = set()

@@ -6,7 +6,7 @@ This module adds what `doctor` does not care about: whether a problem is planned
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
@@ -21,9 +21,10 @@ from daemon.state.cordons import OPERATORS, cordons_of
 from daemon.state.services import volume_of
 from daemon.state.tasks import age_key, alive, assigned, ended, named_volumes, wanted
 from proto import objects_pb2 as objects
-from proto.alerts_pb2 import Symptom
+from proto.alerts_pb2 import AlertSettings, Symptom
 from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
 from proto.http_pb2 import Certificate
+from proto.image_updates_pb2 import ImageUpdate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
 from raft.store import Store
 from spec import alerts as names
@@ -45,13 +46,15 @@ _OF_HOSTS = (names.DISK_FILLING, names.CERTIFICATE_EXPIRING, names.BACKUP_OVERDU
 @dataclass
 class Surroundings:
     """The cluster at one moment. `symptoms`: by the subject's id, each with its host's. `voters`: by id, whether the
-    leader hears it. `authorities`: until when the CAs of hosts and of routes are valid; 0: there is none."""
+    leader hears it. `authorities`: until when the CAs of hosts and of routes are valid; 0: there is none. `images`:
+    by the service's id, what its registry said last."""
 
     store: Store
     now_unix_ms: int
     symptoms: Mapping[str, Sequence[tuple[str, Symptom]]]
     voters: Mapping[str, bool]
     authorities: tuple[int, int] = (0, 0)
+    images: Mapping[str, ImageUpdate] = field(default_factory=dict)
 
     def node(self, node_id: str) -> objects.Node | None:
         return self.store.get(objects.Node, node_id)
@@ -217,6 +220,22 @@ def _of_service(service: objects.Service, around: Surroundings) -> Iterator[Prob
     found = list(_of_tasks(health, around))
     found += list(_reported_of_service(health, found, around))
     yield from (each for each in found if each.name not in service.spec.alerts.ignored)
+    if service.spec.alerts.outdated_image:
+        yield from _of_image(service, around.images.get(service.meta.id))
+
+
+def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[Problem]:
+    image, level = service.spec.container.image, service.spec.alerts.outdated_image
+    if update is None or (update.image, update.running_digest) != (image, service.image_digest):
+        update = ImageUpdate(problem="it is not checked yet")
+    tags = [update.newer_tag * (level >= AlertSettings.OUTDATED_MINOR)]
+    tags += [update.newer_major_tag * (level >= AlertSettings.OUTDATED_MAJOR)]
+    if newer := " and ".join(filter(None, tags)):
+        yield Problem(names.IMAGE_OUTDATED, service, f"{image} is followed by {newer}", "change the tag, and deploy")
+    elif update.new_digest:
+        yield Problem(names.IMAGE_OUTDATED, service, f"{image} has a new digest", "fairway deploy --pull always")
+    elif update.problem:
+        yield Problem(names.IMAGE_OUTDATED, service, excused=True)
 
 
 def _of_tasks(health: ServiceHealth, around: Surroundings) -> Iterator[Problem]:

@@ -34,7 +34,7 @@ from daemon.api.control.doctor import ControlDoctor
 from daemon.api.control.encryption import ControlEncryption
 from daemon.api.control.garbage import ControlGarbage
 from daemon.api.control.history import ControlHistory
-from daemon.api.control.images import ControlImages
+from daemon.api.control.images import ControlImages, ControlImageUpdates
 from daemon.api.control.jobs import ControlJobs
 from daemon.api.control.maintenance import ControlMaintenance
 from daemon.api.control.objects import ControlObjects
@@ -90,6 +90,7 @@ from daemon.maintenance.leading import Maintainer
 from daemon.maintenance.on_host import HostMaintenance
 from daemon.oidc.exchange import OidcExchange
 from daemon.pulling.blob_sending import BlobSending
+from daemon.pulling.updates import ImageUpdates
 from daemon.pulling.wanted_pulls import WantedPulls
 from daemon.rotation.catching_up import CatchingUp
 from daemon.rotation.following import Follower
@@ -402,9 +403,11 @@ def alerts(parts: Parts) -> Iterator[Feature]:
     logs = LogWatch(parts.view, parts.runtime)
     parts.usage.subscribe(HostSymptoms(parts.subject, parts.reports, logs, lambda: parts.proxy.traffic.failing).sampled)
     yield Feature(side_loops={"log patterns": logs.run}, followers=[logs.changed])
-    if (voter := parts.voter) is not None:
-        keeper = AlertKeeper(voter)
+    if (voter := parts.voter) is not None and parts.pulls is not None:
+        updates = ImageUpdates(voter, parts.pulls)
+        keeper = AlertKeeper(voter, lambda: updates.of_services)
         yield Feature(leader_loops=[keeper.loop()], control_handlers=[ControlAlerts()], metrics=[keeper.metrics])
+        yield Feature(leader_loops=[updates.loop()], control_handlers=[ControlImageUpdates(updates)])
 
 
 def backups(parts: Parts) -> Iterator[Feature]:

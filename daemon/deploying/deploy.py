@@ -304,7 +304,9 @@ class _Deploy:
             self.builder.needs(STORAGE_LEVEL)
         if any(spec.HasField("alerts") for spec in self.app.services.values()):
             self.builder.needs(MONITORING_LEVEL)
-        if any(spec.container.probes.keep_unhealthy for spec in self.app.services.values()):
+        if any(
+            spec.container.probes.keep_unhealthy or spec.alerts.outdated_image for spec in self.app.services.values()
+        ):
             self.builder.needs(SITES_LEVEL)
         if any(map(has_hostname_template, self.app.services.values())):
             self.builder.needs(DATA_LEVEL)

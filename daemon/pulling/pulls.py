@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Protocol, TypeVar
@@ -124,7 +124,7 @@ class ImagePulls:
 
     async def check(self, importer: Importer, registry: objects.Registry) -> None:
         """That a registry accepts this login. Raises Refused."""
-        from runtime.registry.client import RegistryClient  # see _pull
+        from runtime.registry.client import RegistryClient  # see puller
 
         settings = registry_plan.with_cluster_settings(self._context.store, registry)
         endpoint = registry_plan.endpoint(settings, self._password_of)
@@ -136,16 +136,19 @@ class ImagePulls:
         except RuntimeFailure as error:
             raise refused(error) from error
 
-    async def _pull(self, pull: _Pull, known: objects.Image | None) -> tuple[objects.Image, bool]:
-        # Some MiB of memory that only a host which pulls pays for.
-        from runtime.registry.pull import Puller
+    def puller(self, importer: Importer) -> Puller:
+        from runtime.registry.pull import Puller  # some MiB of memory that only a host which pulls pays for
 
+        return Puller(partial(self._endpoint_of, importer), self._may_connect(importer))
+
+    def sources(self, importer: Importer, parts: ImageName) -> Sequence[Source]:
+        """Mirrors, and then the registry itself."""
+        return registry_plan.sources(self._context.store, importer.tenant, parts, self._password_of)
+
+    async def _pull(self, pull: _Pull, known: objects.Image | None) -> tuple[objects.Image, bool]:
         store, importer, parts = self._context.store, pull.importer, pull.parts
-        sources = registry_plan.sources(store, importer.tenant, parts, self._password_of)
-        async with (
-            self.intake.turn(PULLS, importer) as reservation,
-            Puller(partial(self._endpoint_of, importer), self._may_connect(importer)) as puller,
-        ):
+        sources = self.sources(importer, parts)
+        async with self.intake.turn(PULLS, importer) as reservation, self.puller(importer) as puller:
             if known is not None and known.node_ids and allows(store, importer.tenant, origin_of(known)):
                 digest = parts.reference if parts.by_digest else await self._digest_now(puller, sources[-1], parts)
                 if digest in (known.index_digest or known.manifest_digest, known.manifest_digest):

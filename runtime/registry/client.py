@@ -10,6 +10,7 @@ import itertools
 import json
 import logging
 import random
+import re
 import ssl
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
@@ -43,6 +44,8 @@ RESUMES_MAX = 50  # of one blob, each of which brought bytes
 CONNECTIONS_MAX = 8
 HOSTS_MAX = 1_000  # that one registry redirects to during one pull
 ASKED_MAX = 2  # for permission, for one request: a token may have run out
+TAGS_PER_PAGE, TAG_PAGES_MAX, TAGS_BYTES_MAX = 1_000, 1_000, 16 << 20
+_TAG = re.compile(r"\w[\w.-]{0,127}", re.ASCII)
 _chance = random.SystemRandom().random
 MANIFEST_ACCEPT = ", ".join((*image_model.MANIFEST_TYPES, *image_model.INDEX_TYPES))
 # Each read passes through trio, h11, httpcore and httpx. There is no option for its size, which is 64 KiB.
@@ -114,20 +117,41 @@ class RegistryClient:
         headers = {"Accept": MANIFEST_ACCEPT}
         separator = "@" if reference.startswith("sha256:") else ":"
         what = f"{repository}{separator}{reference}"
-        data = b""
         async with self._answer("GET", path, _scope(repository), headers, what) as response:
             kind = response.headers.get("Content-Type", "").partition(";")[0].strip()
-            try:
-                async for chunk in response.aiter_bytes(CHUNK_BYTES):
-                    data += chunk
-                    if len(data) > image_model.DOCUMENT_BYTES_MAX:
-                        raise InvalidImage(f"the manifest of {what} is larger than a document may be")
-            except httpx.HTTPError as error:
-                raise self._unreachable(error) from error
+            data = await self._body(response, image_model.DOCUMENT_BYTES_MAX, f"the manifest of {what}")
         document = Document(data, kind)
         if separator == "@" and document.digest != reference:
             raise InvalidImage(f"registry {self.endpoint.name} sent something else for {what}")
         return document
+
+    async def tags(self, repository: str) -> list[str]:
+        """All of them. Only the query of a link to the next page is used, so that it leads to no other host."""
+        found: list[str] = []
+        query, left_bytes, what = f"n={TAGS_PER_PAGE}", TAGS_BYTES_MAX, f"the tags of {repository}"
+        for _ in range(TAG_PAGES_MAX):
+            path = f"/v2/{repository}/tags/list?{query}"
+            async with self._answer("GET", path, _scope(repository), {}, what) as response:
+                data = await self._body(response, left_bytes, f"the list of {what}")
+            left_bytes -= len(data)
+            try:
+                found += filter(_TAG.fullmatch, json.loads(data)["tags"] or ())
+            except (ValueError, KeyError, TypeError, RecursionError):
+                raise InvalidImage(f"registry {self.endpoint.name} sent something else for {what}") from None
+            if not (query := response.links.get("next", {}).get("url", "").partition("?")[2]):
+                return found
+        raise Unavailable(f"registry {self.endpoint.name} has more than {TAG_PAGES_MAX} pages of {what}")
+
+    async def _body(self, response: httpx.Response, bytes_max: int, what: str) -> bytes:
+        data = bytearray()
+        try:
+            async for chunk in response.aiter_bytes(CHUNK_BYTES):
+                data += chunk
+                if len(data) > bytes_max:
+                    raise InvalidImage(f"{what} is larger than a document may be")
+        except httpx.HTTPError as error:
+            raise self._unreachable(error) from error
+        return bytes(data)
 
     async def blob(self, repository: str, blob: Blob, start_bytes: int = 0) -> AsyncGenerator[bytes, None]:
         """A blob's bytes from `start_bytes` on; a download that breaks off is gone on with where it broke off

@@ -64,6 +64,14 @@ class Puller:
         client = await self._client(source)
         return await client.digest_of(source.repository, reference)
 
+    async def platform_digest(self, source: Source, reference: str, architecture: str) -> str:
+        """Of the manifest that a pull would take. Of an index, only that is read."""
+        document = await (await self._client(source)).manifest(source.repository, reference)
+        return _entry_for(document, source.words, architecture).digest if _is_index(document) else document.digest
+
+    async def tags(self, source: Source) -> list[str]:
+        return await (await self._client(source)).tags(source.repository)
+
     async def resolve(self, name: str, reference: str, sources: Sequence[Source], architecture: str) -> Resolved:
         """Asks one source after the other. Raises RuntimeFailure: the last one's, which names the others'."""
         failures: list[RuntimeFailure] = []
@@ -120,10 +128,7 @@ class Puller:
             if not _is_index(document):
                 manifest = image_model.parse_manifest(document.data, document.media_type)
                 return first.digest, manifest, {manifest.digest: document.data}
-            entries = image_model.parse_document(document.data, f"the index of {name}").get("manifests")
-            offered = [entry for entry in entries if isinstance(entry, dict)] if isinstance(entries, list) else []
-            entry = image_model.choose_platform(offered, architecture)
-            blob = image_model.parse_blob(entry, f"an entry of the index of {name}")
+            blob = _entry_for(document, name, architecture)
             document = await client.manifest(source.repository, blob.digest)
         raise InvalidImage(f"the indexes of {name} are nested deeper than {INDEX_DEPTH_MAX}")
 
@@ -153,6 +158,14 @@ class Puller:
             known = await self._stack.enter_async_context(opening)
             self._clients[source.endpoint.name] = known
         return known
+
+
+def _entry_for(index: Document, name: str, architecture: str) -> Blob:
+    entries = image_model.parse_document(index.data, f"the index of {name}").get("manifests")
+    offered = [entry for entry in entries if isinstance(entry, dict)] if isinstance(entries, list) else []
+    return image_model.parse_blob(
+        image_model.choose_platform(offered, architecture), f"an entry of the index of {name}"
+    )
 
 
 def _is_index(document: Document) -> bool:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TypeVar
 
 import pytest
+import trio
 
 from runtime.errors import AccessDenied, InvalidImage, NotFound, RuntimeFailure, Unavailable
 from runtime.images.manifests import Blob, host_architecture
@@ -104,6 +105,26 @@ def alone(call: Callable[[], T]) -> T:
         return call()
     except ExceptionGroup as group:
         raise leaf(group) from None
+
+
+def test_tags_and_digests_are_read_without_a_pull(
+    plain: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("runtime.registry.client.TAGS_PER_PAGE", 2)
+    image, tags = archive(tmp_path, layers=[image_builder.layer({"a": (b"a", 0o644)}, {}, {})]), ["1.0", "1.1", "2.0"]
+    for tag in tags:
+        push(image, f"{plain.address}/tagged:{tag}")
+
+    async def ask() -> None:
+        async with Puller() as puller:
+            there = source(plain.address, "tagged")
+            assert sorted(await puller.tags(there)) == tags
+            assert await puller.platform_digest(there, "1.0", host_architecture()) == await puller.digest_now(
+                there, "2.0"
+            )
+
+    trio.run(ask)
+    assert not plain.requests("GET /v2/tagged/blobs")
 
 
 def source(address: str, repository: str, **more: object) -> Source:

@@ -41,6 +41,7 @@ _COMMANDS_OF = {
     "SignalTasks": "signal",
     "LoadImage": "build, image load, image push",
     "PullImage": "image pull",
+    "CheckImages": "image outdated",
     "TagImage": "image tag",
     "Exec": "exec, attach, debug",
     "RunOnce": "run",

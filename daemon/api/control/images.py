@@ -26,18 +26,35 @@ from daemon.pulling.image_plan import (
 )
 from daemon.pulling.intake import UPLOADS, Reservation
 from daemon.pulling.pulls import ImagePulls, Progress
+from daemon.pulling.updates import ImageUpdates
 from daemon.rpc.service import Receive, Send
 from daemon.runtime_failures import refused
 from daemon.state.images import SHARED
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
+from proto.image_updates_pb2 import CheckImagesRequest
 from runtime.errors import RuntimeFailure
 from runtime.images.store import Gate, ImageStore
 from runtime.model import LoadedImage
 
 ARCHIVE_BYTES_MAX = 64 << 30
 PROGRESS_INTERVAL_S = 0.2
+
+
+class ControlImageUpdates:
+    def __init__(self, updates: ImageUpdates) -> None:
+        self._updates = updates
+
+    async def check_images(self, request: CheckImagesRequest, send: Send, call: Call) -> None:
+        store = await call.current_store()
+        services = [
+            each for each in store.table(objects.Service) if request.app in ("", each.app) and not each.removing
+        ]
+        if request.app and not services:
+            raise Refused(f"there is no app {request.app!r}; `fairway ls` lists them", Kind.NOT_FOUND)
+        for update in await self._updates.check(services, not call.access.rights.is_admin):
+            await send(update)
 
 
 class ControlImages:

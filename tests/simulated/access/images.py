@@ -61,6 +61,7 @@ class Registry:
 
     def __init__(self, archive: Path) -> None:
         self.password = ""  # of the user ana; empty: anybody may pull
+        self.tags: list[str] = []  # it lists two on a page
         self.stalls = False  # when it is asked for a blob
         self.address = "192.0.2.80"  # that its name resolves to
         self.requests: list[httpx.Request] = []
@@ -76,6 +77,10 @@ class Registry:
         login = f"Basic {base64.b64encode(f'ana:{self.password}'.encode()).decode()}"
         if self.password and request.headers.get("Authorization") != login:
             return httpx.Response(401, headers={"WWW-Authenticate": 'Basic realm="test"'})
+        if request.url.path.endswith("/tags/list"):
+            rest = [tag for tag in self.tags if tag > request.url.params.get("last", "")]
+            link = {"Link": f'<{request.url.path}?last={rest[1]}>; rel="next"'} if rest[2:] else {}
+            return httpx.Response(200, headers=link, json={"tags": rest[:2] or None})
         if "/blobs/" not in request.url.path:
             return httpx.Response(200, headers={"Docker-Content-Digest": self.digest}, content=self.document)
         if self.stalls:

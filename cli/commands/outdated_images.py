@@ -1,0 +1,40 @@
+"""`image outdated`."""
+
+from __future__ import annotations
+
+import argparse
+
+from cli.connection import connect
+from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
+from cli.printing import output, words
+from proto.image_updates_pb2 import CheckImagesRequest, ImageUpdate
+from spec.words import in_tenant, names_text
+
+CALL_SECONDS_MAX = 1800.0
+HEADINGS = ("IMAGE", "TAG", "NEWER", "NEWER MAJOR", "SERVICES")
+
+
+def outdated(options: argparse.Namespace) -> int:
+    request = CheckImagesRequest(app=options.app)
+    cluster = connect(options)
+    found = list(cluster.stream("check images", lambda control: control.CheckImages(request, timeout=CALL_SECONDS_MAX)))
+    behind = [each for each in found if each.new_digest or each.newer_tag or each.newer_major_tag]
+    failed = [each for each in found if each.problem]
+    shown = found if options.all else [each for each in found if each in behind or each.problem]
+    if options.output == "json":
+        output.print_items(shown)
+    elif shown:
+        output.print_table(HEADINGS, [*map(_row, shown)])
+    else:
+        checked = sum(each.state == ImageUpdate.STATE_CURRENT for each in found)
+        rest = f"; {len(found) - checked} local or pinned, and not checked" if checked < len(found) else ""
+        print(f"{words.plural(checked, 'image')} up to date{rest}.")
+    for each in failed:
+        output.warn(f"{each.image}: {each.problem}")
+    return EXIT_FAILED if failed else EXIT_WARNINGS if behind and options.exit_code else EXIT_OK
+
+
+def _row(update: ImageUpdate) -> tuple[str, ...]:
+    state = words.enum(ImageUpdate.State.DESCRIPTOR, update.state).replace("_", " ").replace("-", " ")
+    services = in_tenant(names_text(update.services, "services"), update.tenant)
+    return update.image, state, update.newer_tag or "-", update.newer_major_tag or "-", services

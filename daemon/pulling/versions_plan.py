@@ -1,0 +1,36 @@
+"""Which of a repository's tags are later versions of a tag. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+_TAG = re.compile(r"([A-Za-z_-]*)(\d+(?:\.\d+)*)(-.*)?", re.ASCII)
+_BUILD = re.compile(r"-(?:(ls|r)\d+|(?=\d*[a-f])[0-9a-f]{7,40})$")  # differs with each version: -ls42, -r3, a commit
+DIGITS_MORE_MAX = 1  # of the major version; with more, it is a date or a build number
+
+
+def newer_tags(tag: str, among: Iterable[str]) -> tuple[str, str]:
+    """The highest tag with the same major version, and the highest with a higher one; empty where there is none.
+
+    Only tags of the same shape count: 16.2-alpine is followed by 16.3-alpine, and not by 17, 16.3.1 or 17.0-rc1.
+    """
+    if (own := _parsed(tag)) is None:
+        return "", ""
+    shape, version = own
+    digits_max = len(str(version[0])) + DIGITS_MORE_MAX
+    later = sorted(
+        (found[1], each)
+        for each in among
+        if (found := _parsed(each)) and found[0] == shape and found[1] > version and len(str(found[1][0])) <= digits_max
+    )
+    same = [each for numbers, each in later if numbers[0] == version[0]]
+    return same[-1] if same else "", later[-1][1] if len(later) > len(same) else ""
+
+
+def _parsed(tag: str) -> tuple[tuple[str, int, str], tuple[int, ...]] | None:
+    """Its shape, and its numbers."""
+    if (match := _TAG.fullmatch(tag)) is None:
+        return None
+    numbers = tuple(map(int, match[2].split(".")))
+    return (match[1], len(numbers), _BUILD.sub(r"-\1#", match[3] or "")), numbers
