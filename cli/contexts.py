@@ -235,7 +235,7 @@ def read_pem(contexts: Contexts, context: Context) -> dict[str, bytes]:
         for kind in _PEM_FILES:
             path = contexts.folder / getattr(context, kind)
             try:
-                if kind == "key" and stat.S_IMODE(path.stat().st_mode) & 0o077:
+                if kind == "key" and system.HAS_MODES and stat.S_IMODE(path.stat().st_mode) & 0o077:
                     raise CommandFailed(f"context {context.name}", f"others can read {path}; run: chmod 600 {path}")
                 found[kind] = path.read_bytes()
             except OSError as error:

@@ -7,6 +7,8 @@ import signal
 import socket
 import sys
 
+HAS_MODES = sys.platform != "win32"  # of files; Windows reports that everybody may read each
+
 
 def user_id() -> int:
     """The effective one. On Windows, all files have the owner 0."""
@@ -25,7 +27,7 @@ def signals(*names: str) -> list[signal.Signals]:
 
 def file_mode(mode: int) -> int:
     """The permissions of a local file in a container. Windows has none, and scripts must run: as Docker, use 755."""
-    return 0o755 if sys.platform == "win32" else mode & 0o7777
+    return mode & 0o7777 if HAS_MODES else 0o755
 
 
 def try_lock(descriptor: int) -> bool:

@@ -14,7 +14,7 @@ from daemon.pulling.allowed_registries import check_origin, repository_of
 from daemon.pulling.pulls import ImagePulls
 from daemon.pulling.versions_plan import newer_tags
 from daemon.state.images import Importer, image_of_digest, scopes_for, tenant_scope
-from daemon.state.tenants import isolated_tenant, tenant_of
+from daemon.state.tenants import Strictness, tenant_of
 from proto import objects_pb2 as objects
 from proto.image_updates_pb2 import ImageUpdate
 from raft.store import Store
@@ -97,7 +97,7 @@ class ImageUpdates:
             update.state = ImageUpdate.STATE_PINNED if running.pulled else ImageUpdate.STATE_LOCAL
             return
         store, tenant = self._voter.store, running.tenant
-        importer = Importer(tenant, (tenant_scope(store, tenant),), limited or bool(isolated_tenant(store, tenant)))
+        importer = Importer(tenant, (tenant_scope(store, tenant),), limited or tenant in Strictness(store))
         update.state = ImageUpdate.STATE_UNKNOWN
         async with self._rooms.setdefault(tenant, trio.CapacityLimiter(CHECKS_AT_ONCE_MAX)):
             with trio.move_on_after(CHECK_S_MAX) as waiting:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Callable
+from pathlib import PurePath
 from typing import Any
 
 from proto import objects_pb2 as objects
@@ -31,6 +32,11 @@ _OTHER_KINDS = {
 }
 FILE_KINDS = {"secrets": objects.FILE_KIND_SECRET, "configs": objects.FILE_KIND_CONFIG}
 FILE_WORDS = {objects.FILE_KIND_SECRET: "secret", objects.FILE_KIND_CONFIG: "config"}
+
+
+def _is_absolute(source: str) -> bool:
+    """A client on Windows has paths with a drive, until it has packed their files."""
+    return source.startswith("/") or PurePath(source).is_absolute()
 
 
 def target_path(text: str) -> str:
@@ -229,7 +235,7 @@ def _check_mounts(value: Any, at: At) -> None:
             place.refuse(f"{mount.subpath!r} is not a path within the volume")
         elif mount.kind == objects.Mount.KIND_VOLUME and "/" in mount.source:
             place.refuse(f"{mount.source!r} is not the name of a volume")
-        elif mount.kind == objects.Mount.KIND_BIND and not mount.source.startswith("/"):
+        elif mount.kind == objects.Mount.KIND_BIND and not _is_absolute(mount.source):
             place.refuse(f"{mount.source!r} is not an absolute path on the host")
         elif 0 < mount.tmpfs_size_bytes < TMPFS_BYTES_MIN:
             place.refuse(f"must have a size of at least {words.bytes_text(TMPFS_BYTES_MIN)}")

@@ -45,6 +45,11 @@ def _settled_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
+def every_wait_is_long(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cli.progress.news.LONG_WAIT_S", 0.0)
+
+
+@pytest.fixture
 def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ControlServer]:
     scripted = ControlServer(tmp_path / "fairwayd.sock")
     monkeypatch.setenv("FAIRWAY_SOCKET", str(scripted.socket))

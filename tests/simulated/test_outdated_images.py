@@ -7,6 +7,7 @@ import json
 import pytest
 
 from daemon.pulling import updates
+from proto.alerts_pb2 import Alert
 from runtime.images.manifests import INDEX_TYPES, digest_of, host_architecture
 from tests.simulated.access.images import Registries, Registry, compose
 from tests.simulated.world.cluster import Cluster
@@ -51,18 +52,19 @@ def test_the_alert_outlasts_a_failing_registry_and_ends_with_a_deploy(
         monkeypatch.setattr(updates, name, 1.0)
 
     def firing() -> list[str]:
-        return [each["name"] for each in single.json("alert", "ls") if each["state"] == "firing"]
+        return [each.meta.name for each in single.store.table(Alert) if each.state == Alert.STATE_FIRING]
 
     registries.add("registry.test")
     app = compose(image=IMAGE, more="pull_policy: always, x-fairway: {alerts: {outdated_image: digest}}")
     single.deploy(app)
+    single.sleep(10)
     newer = registries.add("registry.test", "2")
     single.fairway("scale", "shop/web=2")
-    single.wait(lambda: firing() == ["image-outdated"], "it fires")
+    single.wait_stored(lambda: firing() == ["image-outdated"], "it fires")
     newer.password = "secret"
     single.fairway("scale", "shop/web=1")
-    single.run_for(60)
+    single.sleep(30)
     assert firing() == ["image-outdated"]
     newer.password = ""
     single.deploy(app)
-    single.wait(lambda: not firing(), "it is resolved")
+    single.wait_stored(lambda: not firing(), "it is resolved")

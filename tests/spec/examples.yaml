@@ -164,6 +164,7 @@ services:
         start: {grpc: {port: 6379, service: cache, scheme: http}}
         live: {http: {port: 1, path: /, headers: [A=b], expect: "204", scheme: http}}
         ready: {exec: redis-cli ping}
+        on_unhealthy: keep
 
   metrics:
     image: redis-exporter
@@ -264,6 +265,7 @@ services:
           - {name: large, memory: 400m}
           - {name: panic, log: "(?i)panic", count: 3, within: 1m, severity: critical}
         ignore: [restart-loop]
+        outdated_image: minor
       http:
         port: 8000
         protocol: grpc

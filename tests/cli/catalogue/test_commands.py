@@ -43,6 +43,7 @@ def script_deploy(server: ControlServer) -> None:
     server.on("DeployApp", control_pb2.DeployAppReply(plan=plan, revision=9))
 
 
+@pytest.mark.usefixtures("every_wait_is_long")
 def test_deploy_waits_until_everything_is_ready(server: ControlServer, fairway: Fairway, compose: str) -> None:
     script_deploy(server)
     stale = control_pb2.ListTasksReply(revision=8)
@@ -51,7 +52,7 @@ def test_deploy_waits_until_everything_is_ready(server: ControlServer, fairway: 
     server.on("WatchTasks", stream_of(stale, waiting, ready()))
     ended = fairway("deploy", compose)
     assert ended.code == 0
-    assert "web: web.1 pending: no host has 64G" in ended.out
+    assert "web: waiting, 0/2 ready; web.1 pending: no host has 64G" in ended.out
     assert "web: 2/2 ready" in ended.out
     assert "Deployed shop in" in ended.out
     assert "warning: careful" in ended.err
@@ -107,8 +108,8 @@ def test_ctrl_c_detaches_from_a_deploy(server: ControlServer, compose: str) -> N
     killer.start()
     try:
         assert child.stdout is not None
-        while child.stdout.readline() not in (b"web: 0/2 ready\n", b""):
-            pass
+        while not server.asked("WatchTasks") and child.poll() is None:
+            time.sleep(0.01)
         child.send_signal(signal.SIGINT)
         _, errors = child.communicate()
         assert (child.returncode, b"The deploy continues" in errors) == (130, True)
@@ -215,13 +216,14 @@ def test_scale_and_rm(server: ControlServer, fairway: Fairway) -> None:
     assert fairway("rm", "shop/web").code == 0
 
 
+@pytest.mark.usefixtures("every_wait_is_long")
 def test_drain_waits_until_the_node_is_empty(server: ControlServer, fairway: Fairway) -> None:
     node = objects_pb2.Node(meta=objects_pb2.Meta(id="n1", name="host-1"))
     server.on("UpdateNode", control_pb2.UpdateNodeReply(node=node))
     server.on("WatchTasks", stream_of(ready(), control_pb2.ListTasksReply()))
     ended = fairway("node", "drain", "host-1")
     assert ended.code == 0
-    assert "shop/web: 2 tasks left on host-1" in ended.out
+    assert "shop/web: waiting, 2 tasks left on host-1" in ended.out
     assert "Drained host-1" in ended.out
     assert server.asked("UpdateNode")[0].availability == objects_pb2.AVAILABILITY_DRAINING
 

@@ -30,7 +30,7 @@ def done(present: bool = False) -> control_pb2.PullImageReply:
     return control_pb2.PullImageReply(layers=layers, image_id="i1", manifest_digest=DIGEST, present=present, name=REDIS)
 
 
-def test_pull_tells_each_layer_once_in_a_pipe(server: ControlServer, fairway: Run) -> None:
+def test_a_quick_pull_takes_one_line_in_a_pipe(server: ControlServer, fairway: Run) -> None:
     server.on(
         "PullImage",
         stream_of(
@@ -43,10 +43,6 @@ def test_pull_tells_each_layer_once_in_a_pipe(server: ControlServer, fairway: Ru
     ended = fairway("image", "pull", "redis:7")
     assert ended.code == EXIT_OK
     assert ended.out.splitlines() == [
-        "bbbbbbbbbbbb: pulling 4K",
-        "cccccccccccc: pulling 4K",
-        "bbbbbbbbbbbb: 4K",
-        "cccccccccccc: 4K",
         f"Pulled {REDIS} (8K, {DIGEST})",
     ]
     assert server.asked("PullImage") == [control_pb2.PullImageRequest(image="redis:7", refresh=True)]

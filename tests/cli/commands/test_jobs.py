@@ -129,6 +129,7 @@ def test_a_job_with_a_schedule_is_deployed_at_once() -> None:
     assert line.text.startswith("0 3 * * * (UTC)")
 
 
+@pytest.mark.usefixtures("every_wait_is_long")
 def test_trigger_follows_the_run_that_it_began(server: ControlServer, fairway: Fairway) -> None:
     before = run(1, JobRun.OUTCOME_SUCCEEDED, succeeded=3)
     server.on("TriggerJob", control_pb2.TriggerJobReply(service=job(before, run(2)), run=2, revision=5))
