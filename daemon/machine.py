@@ -8,6 +8,7 @@ from pathlib import Path
 
 import grpc
 import trio
+from proto.data_backups_pb2 import BackupAccess
 
 from daemon.agent.reports import Reports
 from daemon.config.sections import Config
@@ -38,6 +39,7 @@ from raft.settings import Peer, RaftSettings
 from runtime.runtime import Runtime
 from storage.holds import Holds
 from storage.memory_files import MemoryFiles, mount_memory
+from storage.restic.repository import Repository
 from storage.volumes import LocalVolumes
 
 
@@ -100,6 +102,9 @@ class Machine:
 
     def disks(self, holds: Holds, reports: Reports) -> Disks:
         return Disks(self._config, holds, reports)
+
+    def repository(self, access: BackupAccess) -> Repository:
+        return Repository(access, self._config.host.state_folder / "restic")
 
     def renewal_thread(self) -> RenewalThread:
         return RenewalThread()

@@ -25,7 +25,15 @@ WHEELS = "/opt/lab/wheels"
 _MAKE_TIMEOUT_SECONDS = 1800
 _PACKAGES = (
     *("ca-certificates", "containerd", "crun", "iproute2", "nftables", "python3", "python3-venv", "runc", "sqlite3"),
-    *("tini", "util-linux", "wireguard-go", "btrfs-progs", "e2fsprogs", "xfsprogs"),  # so far what install.sh asks for
+    *(
+        "tini",
+        "util-linux",
+        "wireguard-go",
+        "btrfs-progs",
+        "e2fsprogs",
+        "xfsprogs",
+        "restic",
+    ),  # so far what install.sh asks for
     *("busybox-static", "curl", "iptables", "procps"),
     *("dbus", "docker-cli", "docker.io", "firewalld", "openssh-client", "openssh-server", "ufw", "unbound"),
     "systemd",

@@ -21,7 +21,7 @@ declare -A completions=(
     [zsh]=/usr/local/share/zsh/site-functions/_fairway
     [fish]=/etc/fish/completions/fairway.fish
 )
-packages=(containerd runc nftables iproute2 python3 python3-venv tini util-linux sqlite3 ca-certificates btrfs-progs e2fsprogs xfsprogs)
+packages=(containerd runc nftables iproute2 python3 python3-venv tini util-linux sqlite3 ca-certificates btrfs-progs e2fsprogs xfsprogs restic)
 
 say() { printf '%s\n' "$*"; }
 fail() { printf 'install.sh: %s\n' "$*" >&2; exit 1; }

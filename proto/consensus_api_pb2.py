@@ -23,9 +23,10 @@ _sym_db = _symbol_database.Default()
 
 
 from proto import backup_pb2 as proto_dot_backup__pb2
+from proto import data_backups_pb2 as proto_dot_data__backups__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19proto/consensus_api.proto\x12\nfairway.v1\x1a\x12proto/backup.proto\")\n\x19TransferLeadershipRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\"C\n\x17TransferLeadershipReply\x12\x13\n\x0bleader_name\x18\x01 \x01(\t\x12\x13\n\x0b\x66ormer_name\x18\x02 \x01(\t\"\x13\n\x11RaftStatusRequest\"\xba\x01\n\x0fRaftStatusReply\x12+\n\x07members\x18\x01 \x03(\x0b\x32\x1a.fairway.v1.RaftMemberView\x12\x11\n\tleader_id\x18\x02 \x01(\t\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x13\n\x0bvoter_count\x18\x04 \x01(\r\x12\x11\n\tvoters_up\x18\x05 \x01(\r\x12\x0e\n\x06quorum\x18\x06 \x01(\x08\x12\x0f\n\x07summary\x18\x07 \x01(\t\x12\x10\n\x08\x61sked_id\x18\x08 \x01(\t\"\xf4\x01\n\x0eRaftMemberView\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04zone\x18\x03 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x0c\n\x04role\x18\x05 \x01(\t\x12\r\n\x05voter\x18\x06 \x01(\x08\x12\x0c\n\x04term\x18\x07 \x01(\x04\x12\x15\n\rlast_heard_ms\x18\x08 \x01(\x03\x12\x13\n\x0blag_entries\x18\t \x01(\x03\x12\x18\n\x10\x61pplied_revision\x18\n \x01(\x04\x12\x0f\n\x07if_lost\x18\x0b \x01(\t\x12\x0f\n\x07problem\x18\x0c \x01(\t\x12\x11\n\tdisk_full\x18\r \x01(\x08\"P\n\x13\x43reateBackupRequest\x12$\n\x04seal\x18\x01 \x01(\x0b\x32\x16.fairway.v1.BackupSeal\x12\x13\n\x0bsealing_key\x18\x02 \x01(\x0c\"\x1b\n\x0b\x42\x61\x63kupChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"\xd1\x01\n\x0eRestoreRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x13\n\x0bsealing_key\x18\x02 \x01(\x0c\x12\x11\n\tnode_name\x18\x03 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x36\n\x06labels\x18\x05 \x03(\x0b\x32&.fairway.v1.RestoreRequest.LabelsEntry\x12\x11\n\tplan_only\x18\x06 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xe2\x01\n\x0cRestoreReply\x12&\n\x04plan\x18\x01 \x01(\x0b\x32\x18.fairway.v1.DisasterPlan\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12 \n\x18operator_certificate_pem\x18\x03 \x01(\x0c\x12 \n\x18operator_private_key_pem\x18\x04 \x01(\x0c\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x05 \x01(\x0c\x12\x0f\n\x07\x61\x64\x64ress\x18\x06 \x01(\t\x12\x14\n\x0c\x63luster_name\x18\x07 \x01(\t\x12\x12\n\ncluster_id\x18\x08 \x01(\t\"7\n\x0eRecoverRequest\x12\x11\n\tplan_only\x18\x01 \x01(\x08\x12\x12\n\nlast_index\x18\x02 \x01(\x04\"G\n\x0cRecoverReply\x12&\n\x04plan\x18\x01 \x01(\x0b\x32\x18.fairway.v1.DisasterPlan\x12\x0f\n\x07message\x18\x02 \x01(\t\"\x92\x01\n\x0c\x44isasterPlan\x12\x10\n\x08revision\x18\x01 \x01(\x04\x12\x12\n\nlast_index\x18\x02 \x01(\x04\x12\x1b\n\x13unconfirmed_entries\x18\x03 \x01(\x04\x12\x0c\n\x04kept\x18\x04 \x03(\t\x12\x0c\n\x04lost\x18\x05 \x03(\t\x12\x0c\n\x04next\x18\x06 \x03(\t\x12\x15\n\rdropped_nodes\x18\x07 \x03(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19proto/consensus_api.proto\x12\nfairway.v1\x1a\x12proto/backup.proto\x1a\x18proto/data_backups.proto\")\n\x19TransferLeadershipRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\"C\n\x17TransferLeadershipReply\x12\x13\n\x0bleader_name\x18\x01 \x01(\t\x12\x13\n\x0b\x66ormer_name\x18\x02 \x01(\t\"\x13\n\x11RaftStatusRequest\"\xba\x01\n\x0fRaftStatusReply\x12+\n\x07members\x18\x01 \x03(\x0b\x32\x1a.fairway.v1.RaftMemberView\x12\x11\n\tleader_id\x18\x02 \x01(\t\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x13\n\x0bvoter_count\x18\x04 \x01(\r\x12\x11\n\tvoters_up\x18\x05 \x01(\r\x12\x0e\n\x06quorum\x18\x06 \x01(\x08\x12\x0f\n\x07summary\x18\x07 \x01(\t\x12\x10\n\x08\x61sked_id\x18\x08 \x01(\t\"\xf4\x01\n\x0eRaftMemberView\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04zone\x18\x03 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x0c\n\x04role\x18\x05 \x01(\t\x12\r\n\x05voter\x18\x06 \x01(\x08\x12\x0c\n\x04term\x18\x07 \x01(\x04\x12\x15\n\rlast_heard_ms\x18\x08 \x01(\x03\x12\x13\n\x0blag_entries\x18\t \x01(\x03\x12\x18\n\x10\x61pplied_revision\x18\n \x01(\x04\x12\x0f\n\x07if_lost\x18\x0b \x01(\t\x12\x0f\n\x07problem\x18\x0c \x01(\t\x12\x11\n\tdisk_full\x18\r \x01(\x08\"P\n\x13\x43reateBackupRequest\x12$\n\x04seal\x18\x01 \x01(\x0b\x32\x16.fairway.v1.BackupSeal\x12\x13\n\x0bsealing_key\x18\x02 \x01(\x0c\"\x1b\n\x0b\x42\x61\x63kupChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"\xa3\x02\n\x0eRestoreRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x13\n\x0bsealing_key\x18\x02 \x01(\x0c\x12\x11\n\tnode_name\x18\x03 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x36\n\x06labels\x18\x05 \x03(\x0b\x32&.fairway.v1.RestoreRequest.LabelsEntry\x12\x11\n\tplan_only\x18\x06 \x01(\x08\x12)\n\x06source\x18\xdc\x01 \x01(\x0b\x32\x18.fairway.v1.BackupAccess\x12\x13\n\nat_unix_ms\x18\xdd\x01 \x01(\x03\x12\x10\n\x07\x63luster\x18\xde\x01 \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xe2\x01\n\x0cRestoreReply\x12&\n\x04plan\x18\x01 \x01(\x0b\x32\x18.fairway.v1.DisasterPlan\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12 \n\x18operator_certificate_pem\x18\x03 \x01(\x0c\x12 \n\x18operator_private_key_pem\x18\x04 \x01(\x0c\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x05 \x01(\x0c\x12\x0f\n\x07\x61\x64\x64ress\x18\x06 \x01(\t\x12\x14\n\x0c\x63luster_name\x18\x07 \x01(\t\x12\x12\n\ncluster_id\x18\x08 \x01(\t\"7\n\x0eRecoverRequest\x12\x11\n\tplan_only\x18\x01 \x01(\x08\x12\x12\n\nlast_index\x18\x02 \x01(\x04\"G\n\x0cRecoverReply\x12&\n\x04plan\x18\x01 \x01(\x0b\x32\x18.fairway.v1.DisasterPlan\x12\x0f\n\x07message\x18\x02 \x01(\t\"\x92\x01\n\x0c\x44isasterPlan\x12\x10\n\x08revision\x18\x01 \x01(\x04\x12\x12\n\nlast_index\x18\x02 \x01(\x04\x12\x1b\n\x13unconfirmed_entries\x18\x03 \x01(\x04\x12\x0c\n\x04kept\x18\x04 \x03(\t\x12\x0c\n\x04lost\x18\x05 \x03(\t\x12\x0c\n\x04next\x18\x06 \x03(\t\x12\x15\n\rdropped_nodes\x18\x07 \x03(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,30 +35,30 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_RESTOREREQUEST_LABELSENTRY']._loaded_options = None
   _globals['_RESTOREREQUEST_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_start=61
-  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_end=102
-  _globals['_TRANSFERLEADERSHIPREPLY']._serialized_start=104
-  _globals['_TRANSFERLEADERSHIPREPLY']._serialized_end=171
-  _globals['_RAFTSTATUSREQUEST']._serialized_start=173
-  _globals['_RAFTSTATUSREQUEST']._serialized_end=192
-  _globals['_RAFTSTATUSREPLY']._serialized_start=195
-  _globals['_RAFTSTATUSREPLY']._serialized_end=381
-  _globals['_RAFTMEMBERVIEW']._serialized_start=384
-  _globals['_RAFTMEMBERVIEW']._serialized_end=628
-  _globals['_CREATEBACKUPREQUEST']._serialized_start=630
-  _globals['_CREATEBACKUPREQUEST']._serialized_end=710
-  _globals['_BACKUPCHUNK']._serialized_start=712
-  _globals['_BACKUPCHUNK']._serialized_end=739
-  _globals['_RESTOREREQUEST']._serialized_start=742
-  _globals['_RESTOREREQUEST']._serialized_end=951
-  _globals['_RESTOREREQUEST_LABELSENTRY']._serialized_start=906
-  _globals['_RESTOREREQUEST_LABELSENTRY']._serialized_end=951
-  _globals['_RESTOREREPLY']._serialized_start=954
-  _globals['_RESTOREREPLY']._serialized_end=1180
-  _globals['_RECOVERREQUEST']._serialized_start=1182
-  _globals['_RECOVERREQUEST']._serialized_end=1237
-  _globals['_RECOVERREPLY']._serialized_start=1239
-  _globals['_RECOVERREPLY']._serialized_end=1310
-  _globals['_DISASTERPLAN']._serialized_start=1313
-  _globals['_DISASTERPLAN']._serialized_end=1459
+  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_start=87
+  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_end=128
+  _globals['_TRANSFERLEADERSHIPREPLY']._serialized_start=130
+  _globals['_TRANSFERLEADERSHIPREPLY']._serialized_end=197
+  _globals['_RAFTSTATUSREQUEST']._serialized_start=199
+  _globals['_RAFTSTATUSREQUEST']._serialized_end=218
+  _globals['_RAFTSTATUSREPLY']._serialized_start=221
+  _globals['_RAFTSTATUSREPLY']._serialized_end=407
+  _globals['_RAFTMEMBERVIEW']._serialized_start=410
+  _globals['_RAFTMEMBERVIEW']._serialized_end=654
+  _globals['_CREATEBACKUPREQUEST']._serialized_start=656
+  _globals['_CREATEBACKUPREQUEST']._serialized_end=736
+  _globals['_BACKUPCHUNK']._serialized_start=738
+  _globals['_BACKUPCHUNK']._serialized_end=765
+  _globals['_RESTOREREQUEST']._serialized_start=768
+  _globals['_RESTOREREQUEST']._serialized_end=1059
+  _globals['_RESTOREREQUEST_LABELSENTRY']._serialized_start=1014
+  _globals['_RESTOREREQUEST_LABELSENTRY']._serialized_end=1059
+  _globals['_RESTOREREPLY']._serialized_start=1062
+  _globals['_RESTOREREPLY']._serialized_end=1288
+  _globals['_RECOVERREQUEST']._serialized_start=1290
+  _globals['_RECOVERREQUEST']._serialized_end=1345
+  _globals['_RECOVERREPLY']._serialized_start=1347
+  _globals['_RECOVERREPLY']._serialized_end=1418
+  _globals['_DISASTERPLAN']._serialized_start=1421
+  _globals['_DISASTERPLAN']._serialized_end=1567
 # @@protoc_insertion_point(module_scope)

@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from proto import backup_pb2 as _backup_pb2
+from proto import data_backups_pb2 as _data_backups_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -262,14 +263,25 @@ class RestoreRequest(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     PLAN_ONLY_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    AT_UNIX_MS_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     sealing_key: _builtins.bytes
     node_name: _builtins.str
     address: _builtins.str
     plan_only: _builtins.bool
     """checks everything, changes nothing"""
+    at_unix_ms: _builtins.int
+    """the last state up to then; 0: the newest"""
+    cluster: _builtins.str
+    """name or id, where it has the state of several"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def source(self) -> _data_backups_pb2.BackupAccess:
+        """in place of data and key: a repository with the state"""
+
     def __init__(
         self,
         *,
@@ -279,10 +291,13 @@ class RestoreRequest(_message.Message):
         address: _builtins.str = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         plan_only: _builtins.bool = ...,
+        source: _data_backups_pb2.BackupAccess | None = ...,
+        at_unix_ms: _builtins.int = ...,
+        cluster: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["source", b"source"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "data", b"data", "labels", b"labels", "node_name", b"node_name", "plan_only", b"plan_only", "sealing_key", b"sealing_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "at_unix_ms", b"at_unix_ms", "cluster", b"cluster", "data", b"data", "labels", b"labels", "node_name", b"node_name", "plan_only", b"plan_only", "sealing_key", b"sealing_key", "source", b"source"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -10,6 +10,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from proto import backup_policy_pb2 as _backup_policy_pb2
 from proto import storage_pb2 as _storage_pb2
 import builtins as _builtins
 import sys
@@ -545,6 +546,7 @@ class VolumeSpec(_message.Message):
     EXTERNAL_FIELD_NUMBER: _builtins.int
     SEEDED_FIELD_NUMBER: _builtins.int
     STORAGE_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
     shared_name: _builtins.str
     """as of a network"""
     external: _builtins.bool
@@ -558,6 +560,8 @@ class VolumeSpec(_message.Message):
     def storage(self) -> _storage_pb2.Storage:
         """absent: a folder in the default pool"""
 
+    @_builtins.property
+    def backup(self) -> _backup_policy_pb2.BackupPolicy: ...
     def __init__(
         self,
         *,
@@ -567,10 +571,11 @@ class VolumeSpec(_message.Message):
         external: _builtins.bool = ...,
         seeded: _builtins.bool = ...,
         storage: _storage_pb2.Storage | None = ...,
+        backup: _backup_policy_pb2.BackupPolicy | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["storage", b"storage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "storage", b"storage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["driver_options", b"driver_options", "external", b"external", "labels", b"labels", "seeded", b"seeded", "shared_name", b"shared_name", "storage", b"storage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "driver_options", b"driver_options", "external", b"external", "labels", b"labels", "seeded", b"seeded", "shared_name", b"shared_name", "storage", b"storage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,6 +12,7 @@ from proto import chaos_pb2 as proto_dot_chaos__pb2
 from proto import consensus_api_pb2 as proto_dot_consensus__api__pb2
 from proto import contexts_pb2 as proto_dot_contexts__pb2
 from proto import control_pb2 as proto_dot_control__pb2
+from proto import data_backups_pb2 as proto_dot_data__backups__pb2
 from proto import doctor_pb2 as proto_dot_doctor__pb2
 from proto import encryption_pb2 as proto_dot_encryption__pb2
 from proto import files_pb2 as proto_dot_files__pb2
@@ -994,6 +995,51 @@ class ControlStub:
                 request_serializer=proto_dot_consensus__api__pb2.CreateBackupRequest.SerializeToString,
                 response_deserializer=proto_dot_consensus__api__pb2.BackupChunk.FromString,
                 _registered_method=True)
+        self.SetBackupTarget = channel.unary_unary(
+                '/fairway.v1.Control/SetBackupTarget',
+                request_serializer=proto_dot_data__backups__pb2.SetBackupTargetRequest.SerializeToString,
+                response_deserializer=proto_dot_data__backups__pb2.SetBackupTargetReply.FromString,
+                _registered_method=True)
+        self.ListBackupTargets = channel.unary_unary(
+                '/fairway.v1.Control/ListBackupTargets',
+                request_serializer=proto_dot_data__backups__pb2.ListBackupTargetsRequest.SerializeToString,
+                response_deserializer=proto_dot_data__backups__pb2.ListBackupTargetsReply.FromString,
+                _registered_method=True)
+        self.RemoveBackupTarget = channel.unary_unary(
+                '/fairway.v1.Control/RemoveBackupTarget',
+                request_serializer=proto_dot_data__backups__pb2.RemoveBackupTargetRequest.SerializeToString,
+                response_deserializer=proto_dot_data__backups__pb2.RemoveBackupTargetReply.FromString,
+                _registered_method=True)
+        self.BackUpCluster = channel.unary_unary(
+                '/fairway.v1.Control/BackUpCluster',
+                request_serializer=proto_dot_data__backups__pb2.BackUpClusterRequest.SerializeToString,
+                response_deserializer=proto_dot_data__backups__pb2.StartedBackups.FromString,
+                _registered_method=True)
+        self.BackUpVolume = channel.unary_unary(
+                '/fairway.v1.Control/BackUpVolume',
+                request_serializer=proto_dot_data__backups__pb2.BackUpVolumeRequest.SerializeToString,
+                response_deserializer=proto_dot_data__backups__pb2.StartedBackups.FromString,
+                _registered_method=True)
+        self.RestoreVolume = channel.unary_unary(
+                '/fairway.v1.Control/RestoreVolume',
+                request_serializer=proto_dot_data__backups__pb2.RestoreVolumeRequest.SerializeToString,
+                response_deserializer=proto_dot_data__backups__pb2.StartedBackups.FromString,
+                _registered_method=True)
+        self.WaitBackup = channel.unary_unary(
+                '/fairway.v1.Control/WaitBackup',
+                request_serializer=proto_dot_data__backups__pb2.WaitBackupRequest.SerializeToString,
+                response_deserializer=proto_dot_data__backups__pb2.BackupJobState.FromString,
+                _registered_method=True)
+        self.ListBackups = channel.unary_unary(
+                '/fairway.v1.Control/ListBackups',
+                request_serializer=proto_dot_data__backups__pb2.ListBackupsRequest.SerializeToString,
+                response_deserializer=proto_dot_data__backups__pb2.ListBackupsReply.FromString,
+                _registered_method=True)
+        self.VerifyBackups = channel.unary_stream(
+                '/fairway.v1.Control/VerifyBackups',
+                request_serializer=proto_dot_data__backups__pb2.VerifyBackupsRequest.SerializeToString,
+                response_deserializer=proto_dot_data__backups__pb2.VerifyBackupsReply.FromString,
+                _registered_method=True)
         self.Doctor = channel.unary_unary(
                 '/fairway.v1.Control/Doctor',
                 request_serializer=proto_dot_doctor__pb2.DoctorRequest.SerializeToString,
@@ -1696,6 +1742,60 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetBackupTarget(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListBackupTargets(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveBackupTarget(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BackUpCluster(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BackUpVolume(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreVolume(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WaitBackup(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListBackups(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def VerifyBackups(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Doctor(self, request, context):
         """Answered by whichever voter is asked, also without a majority.
         """
@@ -2361,6 +2461,51 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.CreateBackup,
                     request_deserializer=proto_dot_consensus__api__pb2.CreateBackupRequest.FromString,
                     response_serializer=proto_dot_consensus__api__pb2.BackupChunk.SerializeToString,
+            ),
+            'SetBackupTarget': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetBackupTarget,
+                    request_deserializer=proto_dot_data__backups__pb2.SetBackupTargetRequest.FromString,
+                    response_serializer=proto_dot_data__backups__pb2.SetBackupTargetReply.SerializeToString,
+            ),
+            'ListBackupTargets': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListBackupTargets,
+                    request_deserializer=proto_dot_data__backups__pb2.ListBackupTargetsRequest.FromString,
+                    response_serializer=proto_dot_data__backups__pb2.ListBackupTargetsReply.SerializeToString,
+            ),
+            'RemoveBackupTarget': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveBackupTarget,
+                    request_deserializer=proto_dot_data__backups__pb2.RemoveBackupTargetRequest.FromString,
+                    response_serializer=proto_dot_data__backups__pb2.RemoveBackupTargetReply.SerializeToString,
+            ),
+            'BackUpCluster': grpc.unary_unary_rpc_method_handler(
+                    servicer.BackUpCluster,
+                    request_deserializer=proto_dot_data__backups__pb2.BackUpClusterRequest.FromString,
+                    response_serializer=proto_dot_data__backups__pb2.StartedBackups.SerializeToString,
+            ),
+            'BackUpVolume': grpc.unary_unary_rpc_method_handler(
+                    servicer.BackUpVolume,
+                    request_deserializer=proto_dot_data__backups__pb2.BackUpVolumeRequest.FromString,
+                    response_serializer=proto_dot_data__backups__pb2.StartedBackups.SerializeToString,
+            ),
+            'RestoreVolume': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreVolume,
+                    request_deserializer=proto_dot_data__backups__pb2.RestoreVolumeRequest.FromString,
+                    response_serializer=proto_dot_data__backups__pb2.StartedBackups.SerializeToString,
+            ),
+            'WaitBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.WaitBackup,
+                    request_deserializer=proto_dot_data__backups__pb2.WaitBackupRequest.FromString,
+                    response_serializer=proto_dot_data__backups__pb2.BackupJobState.SerializeToString,
+            ),
+            'ListBackups': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListBackups,
+                    request_deserializer=proto_dot_data__backups__pb2.ListBackupsRequest.FromString,
+                    response_serializer=proto_dot_data__backups__pb2.ListBackupsReply.SerializeToString,
+            ),
+            'VerifyBackups': grpc.unary_stream_rpc_method_handler(
+                    servicer.VerifyBackups,
+                    request_deserializer=proto_dot_data__backups__pb2.VerifyBackupsRequest.FromString,
+                    response_serializer=proto_dot_data__backups__pb2.VerifyBackupsReply.SerializeToString,
             ),
             'Doctor': grpc.unary_unary_rpc_method_handler(
                     servicer.Doctor,
@@ -4591,6 +4736,249 @@ class Control:
             '/fairway.v1.Control/CreateBackup',
             proto_dot_consensus__api__pb2.CreateBackupRequest.SerializeToString,
             proto_dot_consensus__api__pb2.BackupChunk.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetBackupTarget(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/SetBackupTarget',
+            proto_dot_data__backups__pb2.SetBackupTargetRequest.SerializeToString,
+            proto_dot_data__backups__pb2.SetBackupTargetReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListBackupTargets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ListBackupTargets',
+            proto_dot_data__backups__pb2.ListBackupTargetsRequest.SerializeToString,
+            proto_dot_data__backups__pb2.ListBackupTargetsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveBackupTarget(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RemoveBackupTarget',
+            proto_dot_data__backups__pb2.RemoveBackupTargetRequest.SerializeToString,
+            proto_dot_data__backups__pb2.RemoveBackupTargetReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BackUpCluster(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/BackUpCluster',
+            proto_dot_data__backups__pb2.BackUpClusterRequest.SerializeToString,
+            proto_dot_data__backups__pb2.StartedBackups.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BackUpVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/BackUpVolume',
+            proto_dot_data__backups__pb2.BackUpVolumeRequest.SerializeToString,
+            proto_dot_data__backups__pb2.StartedBackups.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestoreVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RestoreVolume',
+            proto_dot_data__backups__pb2.RestoreVolumeRequest.SerializeToString,
+            proto_dot_data__backups__pb2.StartedBackups.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WaitBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/WaitBackup',
+            proto_dot_data__backups__pb2.WaitBackupRequest.SerializeToString,
+            proto_dot_data__backups__pb2.BackupJobState.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListBackups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ListBackups',
+            proto_dot_data__backups__pb2.ListBackupsRequest.SerializeToString,
+            proto_dot_data__backups__pb2.ListBackupsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def VerifyBackups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/fairway.v1.Control/VerifyBackups',
+            proto_dot_data__backups__pb2.VerifyBackupsRequest.SerializeToString,
+            proto_dot_data__backups__pb2.VerifyBackupsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -17,6 +17,7 @@ from proto import chaos_pb2 as _chaos_pb2
 from proto import consensus_api_pb2 as _consensus_api_pb2
 from proto import contexts_pb2 as _contexts_pb2
 from proto import control_pb2 as _control_pb2
+from proto import data_backups_pb2 as _data_backups_pb2
 from proto import doctor_pb2 as _doctor_pb2
 from proto import encryption_pb2 as _encryption_pb2
 from proto import files_pb2 as _files_pb2
@@ -461,6 +462,15 @@ class ControlStub:
     """Another voter leads; nothing is lost, and nobody waits for an election."""
     CreateBackup: _grpc.UnaryStreamMultiCallable[_consensus_api_pb2.CreateBackupRequest, _consensus_api_pb2.BackupChunk]
     """The bytes of a backup file, of one revision; writes go on meanwhile."""
+    SetBackupTarget: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.SetBackupTargetRequest, _data_backups_pb2.SetBackupTargetReply]
+    ListBackupTargets: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.ListBackupTargetsRequest, _data_backups_pb2.ListBackupTargetsReply]
+    RemoveBackupTarget: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.RemoveBackupTargetRequest, _data_backups_pb2.RemoveBackupTargetReply]
+    BackUpCluster: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.BackUpClusterRequest, _data_backups_pb2.StartedBackups]
+    BackUpVolume: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.BackUpVolumeRequest, _data_backups_pb2.StartedBackups]
+    RestoreVolume: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.RestoreVolumeRequest, _data_backups_pb2.StartedBackups]
+    WaitBackup: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.WaitBackupRequest, _data_backups_pb2.BackupJobState]
+    ListBackups: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.ListBackupsRequest, _data_backups_pb2.ListBackupsReply]
+    VerifyBackups: _grpc.UnaryStreamMultiCallable[_data_backups_pb2.VerifyBackupsRequest, _data_backups_pb2.VerifyBackupsReply]
     Doctor: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.DoctorRequest, _doctor_pb2.DoctorReply]
     """Answered by whichever voter is asked, also without a majority."""
     TracePath: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.TracePathRequest, _doctor_pb2.TracePathReply]
@@ -626,6 +636,15 @@ class ControlAsyncStub(ControlStub):
     """Another voter leads; nothing is lost, and nobody waits for an election."""
     CreateBackup: _aio.UnaryStreamMultiCallable[_consensus_api_pb2.CreateBackupRequest, _consensus_api_pb2.BackupChunk]  # type: ignore[assignment]
     """The bytes of a backup file, of one revision; writes go on meanwhile."""
+    SetBackupTarget: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.SetBackupTargetRequest, _data_backups_pb2.SetBackupTargetReply]  # type: ignore[assignment]
+    ListBackupTargets: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.ListBackupTargetsRequest, _data_backups_pb2.ListBackupTargetsReply]  # type: ignore[assignment]
+    RemoveBackupTarget: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.RemoveBackupTargetRequest, _data_backups_pb2.RemoveBackupTargetReply]  # type: ignore[assignment]
+    BackUpCluster: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.BackUpClusterRequest, _data_backups_pb2.StartedBackups]  # type: ignore[assignment]
+    BackUpVolume: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.BackUpVolumeRequest, _data_backups_pb2.StartedBackups]  # type: ignore[assignment]
+    RestoreVolume: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.RestoreVolumeRequest, _data_backups_pb2.StartedBackups]  # type: ignore[assignment]
+    WaitBackup: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.WaitBackupRequest, _data_backups_pb2.BackupJobState]  # type: ignore[assignment]
+    ListBackups: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.ListBackupsRequest, _data_backups_pb2.ListBackupsReply]  # type: ignore[assignment]
+    VerifyBackups: _aio.UnaryStreamMultiCallable[_data_backups_pb2.VerifyBackupsRequest, _data_backups_pb2.VerifyBackupsReply]  # type: ignore[assignment]
     Doctor: _aio.UnaryUnaryMultiCallable[_doctor_pb2.DoctorRequest, _doctor_pb2.DoctorReply]  # type: ignore[assignment]
     """Answered by whichever voter is asked, also without a majority."""
     TracePath: _aio.UnaryUnaryMultiCallable[_doctor_pb2.TracePathRequest, _doctor_pb2.TracePathReply]  # type: ignore[assignment]
@@ -1232,6 +1251,69 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_consensus_api_pb2.BackupChunk], _abc.AsyncIterator[_consensus_api_pb2.BackupChunk]]:
         """The bytes of a backup file, of one revision; writes go on meanwhile."""
+
+    @_abc_1.abstractmethod
+    def SetBackupTarget(
+        self,
+        request: _data_backups_pb2.SetBackupTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.SetBackupTargetReply, _abc.Awaitable[_data_backups_pb2.SetBackupTargetReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListBackupTargets(
+        self,
+        request: _data_backups_pb2.ListBackupTargetsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.ListBackupTargetsReply, _abc.Awaitable[_data_backups_pb2.ListBackupTargetsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveBackupTarget(
+        self,
+        request: _data_backups_pb2.RemoveBackupTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.RemoveBackupTargetReply, _abc.Awaitable[_data_backups_pb2.RemoveBackupTargetReply]]: ...
+
+    @_abc_1.abstractmethod
+    def BackUpCluster(
+        self,
+        request: _data_backups_pb2.BackUpClusterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.StartedBackups, _abc.Awaitable[_data_backups_pb2.StartedBackups]]: ...
+
+    @_abc_1.abstractmethod
+    def BackUpVolume(
+        self,
+        request: _data_backups_pb2.BackUpVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.StartedBackups, _abc.Awaitable[_data_backups_pb2.StartedBackups]]: ...
+
+    @_abc_1.abstractmethod
+    def RestoreVolume(
+        self,
+        request: _data_backups_pb2.RestoreVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.StartedBackups, _abc.Awaitable[_data_backups_pb2.StartedBackups]]: ...
+
+    @_abc_1.abstractmethod
+    def WaitBackup(
+        self,
+        request: _data_backups_pb2.WaitBackupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.BackupJobState, _abc.Awaitable[_data_backups_pb2.BackupJobState]]: ...
+
+    @_abc_1.abstractmethod
+    def ListBackups(
+        self,
+        request: _data_backups_pb2.ListBackupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.ListBackupsReply, _abc.Awaitable[_data_backups_pb2.ListBackupsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def VerifyBackups(
+        self,
+        request: _data_backups_pb2.VerifyBackupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_data_backups_pb2.VerifyBackupsReply], _abc.AsyncIterator[_data_backups_pb2.VerifyBackupsReply]]: ...
 
     @_abc_1.abstractmethod
     def Doctor(

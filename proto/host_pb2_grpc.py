@@ -7,6 +7,7 @@ from proto import accounts_api_pb2 as proto_dot_accounts__api__pb2
 from proto import address_pools_pb2 as proto_dot_address__pools__pb2
 from proto import audit_pb2 as proto_dot_audit__pb2
 from proto import chaos_pb2 as proto_dot_chaos__pb2
+from proto import data_backups_pb2 as proto_dot_data__backups__pb2
 from proto import doctor_pb2 as proto_dot_doctor__pb2
 from proto import events_pb2 as proto_dot_events__pb2
 from proto import garbage_pb2 as proto_dot_garbage__pb2
@@ -180,6 +181,16 @@ class HostStub:
                 '/fairway.v1.Host/ExportVolume',
                 request_serializer=proto_dot_storage__pb2.ExportVolumeRequest.SerializeToString,
                 response_deserializer=proto_dot_storage__pb2.ExportVolumeReply.FromString,
+                _registered_method=True)
+        self.RunBackupJob = channel.unary_unary(
+                '/fairway.v1.Host/RunBackupJob',
+                request_serializer=proto_dot_data__backups__pb2.BackupJob.SerializeToString,
+                response_deserializer=proto_dot_data__backups__pb2.BackupJobState.FromString,
+                _registered_method=True)
+        self.CheckBackupTarget = channel.unary_unary(
+                '/fairway.v1.Host/CheckBackupTarget',
+                request_serializer=proto_dot_data__backups__pb2.CheckBackupTargetRequest.SerializeToString,
+                response_deserializer=proto_dot_data__backups__pb2.CheckBackupTargetReply.FromString,
                 _registered_method=True)
         self.RenewClaims = channel.unary_unary(
                 '/fairway.v1.Host/RenewClaims',
@@ -461,6 +472,19 @@ class HostServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RunBackupJob(self, request, context):
+        """Backs up or restores a volume on the callee, or tells how far that is.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckBackupTarget(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RenewClaims(self, request, context):
         """To the leader: renews the leases of the caller's volumes.
         """
@@ -728,6 +752,16 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.ExportVolume,
                     request_deserializer=proto_dot_storage__pb2.ExportVolumeRequest.FromString,
                     response_serializer=proto_dot_storage__pb2.ExportVolumeReply.SerializeToString,
+            ),
+            'RunBackupJob': grpc.unary_unary_rpc_method_handler(
+                    servicer.RunBackupJob,
+                    request_deserializer=proto_dot_data__backups__pb2.BackupJob.FromString,
+                    response_serializer=proto_dot_data__backups__pb2.BackupJobState.SerializeToString,
+            ),
+            'CheckBackupTarget': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckBackupTarget,
+                    request_deserializer=proto_dot_data__backups__pb2.CheckBackupTargetRequest.FromString,
+                    response_serializer=proto_dot_data__backups__pb2.CheckBackupTargetReply.SerializeToString,
             ),
             'RenewClaims': grpc.unary_unary_rpc_method_handler(
                     servicer.RenewClaims,
@@ -1532,6 +1566,60 @@ class Host:
             '/fairway.v1.Host/ExportVolume',
             proto_dot_storage__pb2.ExportVolumeRequest.SerializeToString,
             proto_dot_storage__pb2.ExportVolumeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RunBackupJob(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/RunBackupJob',
+            proto_dot_data__backups__pb2.BackupJob.SerializeToString,
+            proto_dot_data__backups__pb2.BackupJobState.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckBackupTarget(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/CheckBackupTarget',
+            proto_dot_data__backups__pb2.CheckBackupTargetRequest.SerializeToString,
+            proto_dot_data__backups__pb2.CheckBackupTargetReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -11,6 +11,7 @@ from proto import accounts_api_pb2 as _accounts_api_pb2
 from proto import address_pools_pb2 as _address_pools_pb2
 from proto import audit_pb2 as _audit_pb2
 from proto import chaos_pb2 as _chaos_pb2
+from proto import data_backups_pb2 as _data_backups_pb2
 from proto import doctor_pb2 as _doctor_pb2
 from proto import events_pb2 as _events_pb2
 from proto import garbage_pb2 as _garbage_pb2
@@ -136,6 +137,9 @@ class HostStub:
     ImportVolume: _grpc.StreamUnaryMultiCallable[_volume_data_pb2.ImportVolumeRequest, _volume_data_pb2.ImportVolumeReply]
     """Fills a volume that is on the callee, all or nothing."""
     ExportVolume: _grpc.UnaryStreamMultiCallable[_storage_pb2.ExportVolumeRequest, _storage_pb2.ExportVolumeReply]
+    RunBackupJob: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.BackupJob, _data_backups_pb2.BackupJobState]
+    """Backs up or restores a volume on the callee, or tells how far that is."""
+    CheckBackupTarget: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.CheckBackupTargetRequest, _data_backups_pb2.CheckBackupTargetReply]
     RenewClaims: _grpc.UnaryUnaryMultiCallable[_storage_pb2.RenewClaimsRequest, _storage_pb2.RenewClaimsReply]
     """To the leader: renews the leases of the caller's volumes."""
     Promise: _grpc.UnaryUnaryMultiCallable[_storage_pb2.PromiseRequest, _storage_pb2.PromiseReply]
@@ -222,6 +226,9 @@ class HostAsyncStub(HostStub):
     ImportVolume: _aio.StreamUnaryMultiCallable[_volume_data_pb2.ImportVolumeRequest, _volume_data_pb2.ImportVolumeReply]  # type: ignore[assignment]
     """Fills a volume that is on the callee, all or nothing."""
     ExportVolume: _aio.UnaryStreamMultiCallable[_storage_pb2.ExportVolumeRequest, _storage_pb2.ExportVolumeReply]  # type: ignore[assignment]
+    RunBackupJob: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.BackupJob, _data_backups_pb2.BackupJobState]  # type: ignore[assignment]
+    """Backs up or restores a volume on the callee, or tells how far that is."""
+    CheckBackupTarget: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.CheckBackupTargetRequest, _data_backups_pb2.CheckBackupTargetReply]  # type: ignore[assignment]
     RenewClaims: _aio.UnaryUnaryMultiCallable[_storage_pb2.RenewClaimsRequest, _storage_pb2.RenewClaimsReply]  # type: ignore[assignment]
     """To the leader: renews the leases of the caller's volumes."""
     Promise: _aio.UnaryUnaryMultiCallable[_storage_pb2.PromiseRequest, _storage_pb2.PromiseReply]  # type: ignore[assignment]
@@ -461,6 +468,21 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         request: _storage_pb2.ExportVolumeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_storage_pb2.ExportVolumeReply], _abc.AsyncIterator[_storage_pb2.ExportVolumeReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RunBackupJob(
+        self,
+        request: _data_backups_pb2.BackupJob,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.BackupJobState, _abc.Awaitable[_data_backups_pb2.BackupJobState]]:
+        """Backs up or restores a volume on the callee, or tells how far that is."""
+
+    @_abc_1.abstractmethod
+    def CheckBackupTarget(
+        self,
+        request: _data_backups_pb2.CheckBackupTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_backups_pb2.CheckBackupTargetReply, _abc.Awaitable[_data_backups_pb2.CheckBackupTargetReply]]: ...
 
     @_abc_1.abstractmethod
     def RenewClaims(

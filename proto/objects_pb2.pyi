@@ -15,8 +15,10 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from proto import alerts_pb2 as _alerts_pb2
 from proto import autoscale_pb2 as _autoscale_pb2
+from proto import backup_policy_pb2 as _backup_policy_pb2
 from proto import budgets_pb2 as _budgets_pb2
 from proto import containers_pb2 as _containers_pb2
+from proto import data_backups_pb2 as _data_backups_pb2
 from proto import devices_pb2 as _devices_pb2
 from proto import files_pb2 as _files_pb2
 from proto import health_pb2 as _health_pb2
@@ -1518,6 +1520,7 @@ class ServiceSpec(_message.Message):
     FIXED_ADDRESSES_FIELD_NUMBER: _builtins.int
     HTTP_FIELD_NUMBER: _builtins.int
     ALERTS_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
     replicas: _builtins.int
     endpoint_mode: Global___EndpointMode.ValueType
     kind: Global___ServiceKind.ValueType
@@ -1616,6 +1619,10 @@ class ServiceSpec(_message.Message):
     def alerts(self) -> _alerts_pb2.AlertSettings:
         """needs feature level 7"""
 
+    @_builtins.property
+    def backup(self) -> _data_backups_pb2.BackupHooks:
+        """needs feature level 8"""
+
     def __init__(
         self,
         *,
@@ -1652,10 +1659,11 @@ class ServiceSpec(_message.Message):
         fixed_addresses: _abc.Mapping[_builtins.str, _containers_pb2.StringList] | None = ...,
         http: _http_pb2.Http | None = ...,
         alerts: _alerts_pb2.AlertSettings | None = ...,
+        backup: _data_backups_pb2.BackupHooks | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "container", b"container", "disruption_budget", b"disruption_budget", "http", b"http", "job", b"job", "metrics", b"metrics", "placement", b"placement", "policy", b"policy", "precedence", b"precedence", "resources", b"resources", "restart", b"restart", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "backup", b"backup", "balance", b"balance", "container", b"container", "disruption_budget", b"disruption_budget", "http", b"http", "job", b"job", "metrics", b"metrics", "placement", b"placement", "policy", b"policy", "precedence", b"precedence", "resources", b"resources", "restart", b"restart", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "constraints", b"constraints", "container", b"container", "container_name", b"container_name", "depends_on", b"depends_on", "disruption_budget", b"disruption_budget", "endpoint_mode", b"endpoint_mode", "external_networks", b"external_networks", "external_volumes", b"external_volumes", "fixed_addresses", b"fixed_addresses", "floating_addresses", b"floating_addresses", "http", b"http", "job", b"job", "kind", b"kind", "links", b"links", "metrics", b"metrics", "network_aliases", b"network_aliases", "networks", b"networks", "placement", b"placement", "policy", b"policy", "ports", b"ports", "precedence", b"precedence", "replicas", b"replicas", "resources", b"resources", "restart", b"restart", "restarted", b"restarted", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "backup", b"backup", "balance", b"balance", "constraints", b"constraints", "container", b"container", "container_name", b"container_name", "depends_on", b"depends_on", "disruption_budget", b"disruption_budget", "endpoint_mode", b"endpoint_mode", "external_networks", b"external_networks", "external_volumes", b"external_volumes", "fixed_addresses", b"fixed_addresses", "floating_addresses", b"floating_addresses", "http", b"http", "job", b"job", "kind", b"kind", "links", b"links", "metrics", b"metrics", "network_aliases", b"network_aliases", "networks", b"networks", "placement", b"placement", "policy", b"policy", "ports", b"ports", "precedence", b"precedence", "replicas", b"replicas", "resources", b"resources", "restart", b"restart", "restarted", b"restarted", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1929,6 +1937,8 @@ class Volume(_message.Message):
     CONVERSION_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
     FULL_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    BACKUP_STATUS_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     node_id: _builtins.str
     """host that holds it; empty until a task needs it"""
@@ -2010,6 +2020,12 @@ class Volume(_message.Message):
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[_storage_pb2.VolumeProblem]:
         """as the leader last found them, the worst first"""
 
+    @_builtins.property
+    def backup(self) -> _backup_policy_pb2.BackupPolicy:
+        """this and the next need feature level 8"""
+
+    @_builtins.property
+    def backup_status(self) -> _data_backups_pb2.BackupStatus: ...
     def __init__(
         self,
         *,
@@ -2043,10 +2059,12 @@ class Volume(_message.Message):
         conversion: _storage_pb2.VolumeConversion | None = ...,
         problems: _abc.Iterable[_storage_pb2.VolumeProblem] | None = ...,
         full: _builtins.bool = ...,
+        backup: _backup_policy_pb2.BackupPolicy | None = ...,
+        backup_status: _data_backups_pb2.BackupStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["claim", b"claim", "conversion", b"conversion", "csi", b"csi", "failover", b"failover", "failure", b"failure", "meta", b"meta", "move", b"move", "restore", b"restore", "search", b"search", "source", b"source", "storage", b"storage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "csi", b"csi", "failover", b"failover", "failure", b"failure", "meta", b"meta", "move", b"move", "restore", b"restore", "search", b"search", "source", b"source", "storage", b"storage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "claim", b"claim", "conversion", b"conversion", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "fresh", b"fresh", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "problems", b"problems", "removing", b"removing", "restore", b"restore", "search", b"search", "seeded", b"seeded", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "unchanged", b"unchanged"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "fresh", b"fresh", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "problems", b"problems", "removing", b"removing", "restore", b"restore", "search", b"search", "seeded", b"seeded", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "unchanged", b"unchanged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

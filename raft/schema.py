@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
+from proto.data_backups_pb2 import BackupTarget
 
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Revocation
@@ -26,7 +27,7 @@ from proto.oidc_pb2 import OidcProvider, OidcRule
 from proto.packages_pb2 import Signer
 from proto.route_ca_pb2 import RouteAuthority
 from proto.webhooks_pb2 import Notice, Webhook
-from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, MONITORING_LEVEL, WORKLOADS_LEVEL
+from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, MONITORING_LEVEL, SITES_LEVEL, WORKLOADS_LEVEL
 
 Key = Hashable
 KeysOf = Callable[[Any], tuple[Key, ...]]
@@ -276,6 +277,15 @@ KINDS: tuple[Kind, ...] = (
         unique={"name": _name},
         level=COMPOSE_LEVEL,
         secret=("sealed_script",),
+        told=(CREATED, REMOVED),
+    ),
+    Kind(
+        BackupTarget,
+        "backup_targets",
+        Owner.CLUSTER,
+        unique={"name": _name},
+        level=SITES_LEVEL,
+        secret=("sealed_access", "sealed_host_password"),
         told=(CREATED, REMOVED),
     ),
     Kind(Account, "accounts", Owner.ADMINS, unique={"name": _name}, level=ACCESS_LEVEL),

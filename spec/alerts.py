@@ -25,7 +25,7 @@ HOST_DOWN, HOST_UNHEALTHY, MAJORITY_AT_RISK = "host-down", "host-unhealthy", "ma
 BELOW_REPLICAS, RESTART_LOOP, OOM_KILL, JOB_FAILED = "below-replicas", "restart-loop", "oom-kill", "job-failed"
 ROUTE_FAILING, CERTIFICATE_EXPIRING = "route-failing", "certificate-expiring"
 DISK_FILLING, VOLUME_FILLING, VOLUME_FAILING = "disk-filling", "volume-filling", "volume-failing"
-COPY_LAGGING, BACKUP_OVERDUE = "copy-lagging", "backup-overdue"
+COPY_LAGGING, BACKUP_OVERDUE, BACKUP_FAILED = "copy-lagging", "backup-overdue", "backup-failed"
 ROLLOUT_STUCK, MAINTENANCE_STUCK = "rollout-stuck", "maintenance-stuck"
 
 OF_SERVICES = {
@@ -42,6 +42,7 @@ DEFAULT_ALERTS = {
     MAJORITY_AT_RISK: Timing(120, 15),
     DISK_FILLING: Timing(120),
     BACKUP_OVERDUE: Timing(300, 120),
+    BACKUP_FAILED: Timing(0, 0),
     CERTIFICATE_EXPIRING: Timing(600, 120),
     MAINTENANCE_STUCK: Timing(60, 30),
     VOLUME_FILLING: Timing(120),

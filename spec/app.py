@@ -16,9 +16,9 @@ from spec.network import DEFAULT_NETWORK, clash
 from spec.problems import At, Findings, Path, Problem
 from spec.service import Whole, check_service, read_service
 from spec.sharing import BRIDGE_MODES, owner_of_tasks, settle_containers
-from spec.table import Field, Part, Table, why_unknown
+from spec.table import Field, Table, why_unknown
 from spec.template_keys import settle_templates
-from spec.volumes import storage
+from spec.volumes import backups, storage
 from spec.volumes.options import settle_volume_options, volume_options_problem
 
 DEFAULT_TENANT = "default"
@@ -144,7 +144,8 @@ VOLUME = Table(
         rule=_check_volume_options,
     ),
     Field("labels", "labels", Pairs(), "As in Docker"),
-    Field("x-fairway", "storage", Part(storage.STORAGE), "See [storage](storage.md#options)", rule=_check_storage),
+    Field("x-fairway", "storage", backups.VolumeKeys(), "See [storage](storage.md#options)", rule=_check_storage),
+    backups.POLICY_OF_VOLUME,
 )
 
 

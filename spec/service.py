@@ -30,6 +30,7 @@ from spec.scaling import SCALING, settle_replicas
 from spec.sharing import SHARING
 from spec.single_task import SINGLE_TASK
 from spec.table import Field, Table
+from spec.volumes.backups import BACKUP_HOOKS
 from spec.volumes.mounts import MOUNTS
 from spec.without_effect import WITHOUT_EFFECT
 
@@ -70,6 +71,7 @@ SERVICE = Table(
     *BALANCE,
     HTTP,
     ALERTS,
+    BACKUP_HOOKS,
     Field(
         "x-fairway.mounts",
         "",

@@ -21,14 +21,19 @@ BESIDE = ".data.importing"
 _ROOT, _OLD = "data", "old"
 
 
+def make_beside(path: Path) -> Path:
+    """Makes room beside the data at `path`; blocking. Returns where the folder with the new data must be created."""
+    population.finish(path)
+    clean_up(path)
+    _beside(path).mkdir(mode=0o700)
+    return _beside(path) / _ROOT
+
+
 @usual_umask()
 def unpack_beside(path: Path, incoming: Incoming) -> Unpacking:
     """Unpacks an archive of a folder beside the volume's data at `path`, with all that describes its files; blocking.
     Raises StorageFailure, and then nothing of it is left."""
-    beside = _beside(path)
-    population.finish(path)
-    clean_up(path)
-    beside.mkdir(mode=0o700)
+    beside = make_beside(path).parent
     try:
         unpacking = unpack_folder(incoming, beside, _ROOT)
         with suppress(FileExistsError):

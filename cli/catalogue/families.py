@@ -10,6 +10,7 @@ from cli.catalogue.budgets import BUDGETS
 from cli.catalogue.chaos import CHAOS
 from cli.catalogue.cluster import CLUSTER
 from cli.catalogue.command import Command
+from cli.catalogue.data_backups import DATA_BACKUPS
 from cli.catalogue.doctor import DOCTOR
 from cli.catalogue.images import IMAGES
 from cli.catalogue.maintenance import MAINTENANCE
@@ -74,7 +75,8 @@ FAMILIES = {
     "audit": "show who did what, and set how long it is kept",
     "token": "manage join tokens",
     "raft": "manage Raft consensus",
-    "backup": "manage backups of the cluster's state",
+    "backup": "manage backups of the cluster, and their targets",
+    "backup target": "manage the restic repositories that backups go to",
     "context": "manage contexts (clusters to connect to)",
     "schema": "print schemas for editors",
     "import": "generate Compose files from Docker containers or Swarm stacks",
@@ -104,4 +106,5 @@ COMMANDS: tuple[Command, ...] = (
     *AUTH,
     *OIDC,
     *STATE,
+    *DATA_BACKUPS,
 )

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from cli.catalogue.command import LABEL, OUTPUT, Command, flag, option
+from cli.catalogue.data_backups import ACCESS_OPTIONS, AT, CLUSTER, FROM
 
-_BACKUP_FILE = option("file", metavar="FILE", help="the backup file")
+_BACKUP_FILE = option("file", metavar="FILE", nargs="?", default="", help="the backup file")
 _PLAN = flag("--plan", help="only show what would be kept and what would be lost")
 _YES = flag("-y", "--yes", help="do not ask for confirmation")
 
@@ -48,8 +49,9 @@ STATE: tuple[Command, ...] = (
     Command(
         "backup verify",
         "cli.commands.backup:verify",
-        "Verify a backup file. Works without a cluster.",
+        "Verify a backup file, which works without a cluster, or restore a sample of the backups at a target.",
         (
+            "fairway backup verify --from offsite",
             "fairway backup verify prod.fairway-backup",
             "fairway backup verify prod.fairway-backup --passphrase-file /root/passphrase",
         ),
@@ -61,6 +63,8 @@ STATE: tuple[Command, ...] = (
                 default="",
                 help="also check this passphrase; needed for an encrypted backup",
             ),
+            FROM,
+            flag("--all-data", help="with --from, read all data of the repository instead of 5%%"),
             OUTPUT,
         ),
     ),
@@ -71,10 +75,14 @@ STATE: tuple[Command, ...] = (
         (
             "fairway restore prod.fairway-backup --passphrase-file /root/passphrase --plan",
             "fairway restore prod.fairway-backup --passphrase-file /root/passphrase",
+            "fairway restore --repository s3:s3.example.com/backups --password-file password --env-file keys.env",
         ),
         (
             _BACKUP_FILE,
-            option("--passphrase-file", metavar="FILE", required=True, help="file with the passphrase of the backup"),
+            option("--passphrase-file", metavar="FILE", default="", help="file with the passphrase of the backup"),
+            *ACCESS_OPTIONS,
+            AT,
+            CLUSTER,
             option("--name", default="", help="name of this host (default: its host name)"),
             option("--address", default="", help="address at which other hosts reach this one"),
             LABEL,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cli.catalogue.command import ALL_TENANTS, NODE, OUTPUT, QUIET, TIMEOUT, Command, flag, option, repeated
+from cli.catalogue.data_backups import RESTORE_OPTIONS
 
 _APP = option("app", metavar="APP", nargs="?", default="", help="limit to this app")
 _NAMES = option("names", metavar="NAME", nargs="+")
@@ -86,10 +87,15 @@ STORED: tuple[Command, ...] = (
     ),
     Command(
         "volume restore",
-        "cli.commands.volumes.changes:restore",
-        "Replace the data of a volume with a snapshot. Stop services that use the volume first.",
-        ("fairway volume restore shop/data monday",),
-        (_VOLUME, option("snapshot", metavar="SNAPSHOT"), TIMEOUT, OUTPUT),
+        "cli.commands.volumes.backups:restore",
+        "Restore a volume from a backup, or to one of its snapshots. Stop services that use the volume first.",
+        (
+            "fairway volume restore shop/data --from offsite --replace",
+            "fairway volume restore shop/data --at 2d --as old-data",
+            "fairway volume restore --all   # after a disaster",
+            "fairway volume restore shop/data monday   # a snapshot",
+        ),
+        (*RESTORE_OPTIONS, TIMEOUT, OUTPUT),
     ),
     Command(
         "volume clone",

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, TextIO
 
+from cli.commands import backup_targets
 from cli.commands.cluster import labels_of, store_context
 from cli.connection import connect, connect_local
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
@@ -53,6 +54,10 @@ def create(options: argparse.Namespace) -> int:
 
 
 def verify(options: argparse.Namespace) -> int:
+    if bool(options.target) == bool(options.file):
+        raise CommandFailed("verify a backup", "name a file, or a target with --from", EXIT_USAGE)
+    if options.target:
+        return backup_targets.verify(options)
     asked = f"verify {options.file}"
     path = Path(options.file)
     contents, key = _contents_and_key(asked, path, options.passphrase_file)
@@ -70,13 +75,15 @@ def verify(options: argparse.Namespace) -> int:
 
 
 def restore(options: argparse.Namespace) -> int:
-    asked = f"restore {options.file}"
-    _, key = _contents_and_key(asked, Path(options.file), options.passphrase_file)
-    plan = _send(options, asked, key, plan_only=True)
+    first, name = backup_targets.restore_source(options)
+    asked = f"restore {name}"
+    if options.file:
+        _, first.sealing_key = _contents_and_key(asked, Path(options.file), options.passphrase_file)
+    plan = _send(options, asked, first, plan_only=True)
     if options.plan:
-        return _show_plan(options, plan.plan, f"Restoring {options.file} would")
-    _agree(options, plan.plan, f"Restoring {options.file} will")
-    reply = _send(options, asked, key, plan_only=False)
+        return _show_plan(options, plan.plan, f"Restoring {name} would")
+    _agree(options, plan.plan, f"Restoring {name} will")
+    reply = _send(options, asked, first, plan_only=False)
     context = "" if options.no_context else store_context(reply.cluster_name, reply)
     if options.output == "json":
         output.print_json({**output.plain(reply), "context": context})
@@ -109,15 +116,14 @@ def _recover(options: argparse.Namespace, request: control_pb2.RecoverRequest) -
     return connect_local(options).ask_local("recover").Recover(request, timeout=CALL_SECONDS_MAX)
 
 
-def _send(options: argparse.Namespace, asked: str, key: bytes, plan_only: bool) -> control_pb2.RestoreReply:
-    first = control_pb2.RestoreRequest(
-        sealing_key=key,
-        node_name=options.name,
-        address=options.address,
-        labels=labels_of(options.label),
-        plan_only=plan_only,
-    )
-    return connect_local(options).ask_local(asked).Restore(_messages(first, options.file), timeout=CALL_SECONDS_MAX)
+def _send(
+    options: argparse.Namespace, asked: str, first: control_pb2.RestoreRequest, plan_only: bool
+) -> control_pb2.RestoreReply:
+    first.node_name, first.address, first.plan_only = options.name, options.address, plan_only
+    first.labels.update(labels_of(options.label))
+    messages = _messages(first, options.file) if options.file else iter([first])
+    timeout_s = CALL_SECONDS_MAX if options.file else backup_targets.TRANSFER_SECONDS_MAX
+    return connect_local(options).ask_local(asked).Restore(messages, timeout=timeout_s)
 
 
 def _messages(first: control_pb2.RestoreRequest, path: str) -> Iterator[control_pb2.RestoreRequest]:

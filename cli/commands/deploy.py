@@ -14,7 +14,15 @@ from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, CommandFailed
-from cli.feature_level import DATA_LEVEL, FILES_LEVEL, HTTP_LEVEL, MONITORING_LEVEL, STORAGE_LEVEL, require_level
+from cli.feature_level import (
+    DATA_LEVEL,
+    FILES_LEVEL,
+    HTTP_LEVEL,
+    MONITORING_LEVEL,
+    SITES_LEVEL,
+    STORAGE_LEVEL,
+    require_level,
+)
 from cli.moments import option_duration_ms
 from cli.origin import origin_of
 from cli.outside_files import report_crossings
@@ -137,6 +145,10 @@ def _require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec)
         require_level(cluster, asked, DATA_LEVEL, "unordered restarts")
     if any(spec.HasField("metrics") for spec in app.services.values()):
         require_level(cluster, asked, MONITORING_LEVEL, "metrics ports of services")
+    if any(spec.HasField("backup") for spec in app.volumes.values()) or any(
+        spec.HasField("backup") for spec in app.services.values()
+    ):
+        require_level(cluster, asked, SITES_LEVEL, "backups of volumes")
 
 
 def _request(options: argparse.Namespace) -> tuple[Project, control_pb2.DeployAppRequest]:

@@ -186,6 +186,10 @@ class Agent:
 
     # ---- what garbage collector and status ask -------------------------------------------------------
 
+    def running(self) -> list[TaskRunner]:
+        """Of the tasks whose containers run."""
+        return [each for each in self._runners.values() if each.status.state == objects.TASK_STATE_RUNNING]
+
     def busy_with(self, task_id: str) -> bool:
         """Whether this host is not done with a task."""
         return task_id in self._runners

@@ -12,6 +12,7 @@ import trio
 
 from daemon.agent import task_files
 from daemon.agent.attachments import GONE, Attachments
+from daemon.agent.dump_gate import DumpGate
 from daemon.agent.file_agent import FileAgent
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.init_tasks import InitTasks
@@ -83,7 +84,9 @@ class ContainerHost:
         routes_ready: Callable[[objects.Task, Callable[[str], None]], Awaitable[None]],
         open_volume: OpenVolume,
         fence_kill: Callable[[str], FenceKill | None],
+        dump_gate: DumpGate,
     ) -> None:
+        self._dump_gate = dump_gate
         self._runtime = runtime
         self._network = network
         self._volumes = volumes
@@ -273,6 +276,11 @@ class ContainerHost:
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
     ) -> None:
         """See TaskHost."""
+        await self._dump_gate.watch(task, lambda gated: self._wait_ready(task, pid, known, gated), report)
+
+    async def _wait_ready(
+        self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
+    ) -> None:
         if task.spec.container.attached:
             await self._attachments.wait_gone(task.meta.id)
             if task.spec.container.tty:  # as of a terminal that is closed

@@ -10,6 +10,8 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
 
+from proto.data_backups_pb2 import BackupTarget
+
 from daemon.alerts.problems import Key, Problem
 from daemon.doctor import cluster_findings_plan as doctor
 from daemon.doctor.certificate_findings_plan import certificate_expiry
@@ -17,6 +19,7 @@ from daemon.doctor.maintenance_findings_plan import stuck_maintenance
 from daemon.doctor.route_ca_findings_plan import route_ca_expiry
 from daemon.doctor.service_findings_plan import ServiceHealth, Trouble, start_period_ms
 from daemon.host import conditions
+from daemon.state.backups import target_problems
 from daemon.state.cordons import OPERATORS, cordons_of
 from daemon.state.services import volume_of
 from daemon.state.tasks import age_key, alive, assigned, ended, named_volumes, wanted
@@ -36,7 +39,8 @@ RESTART_MS_MAX = 300_000  # of a host that said that it stops
 _UNHEALTHY = {*conditions.BARRING, conditions.PROXY, conditions.POOL_FAILING, conditions.CSI_DRIVER}
 _OF_VOLUMES = {
     "full": names.VOLUME_FILLING,
-    "unusable": names.VOLUME_FAILING,
+    **dict.fromkeys(("unusable", "awaits-restore"), names.VOLUME_FAILING),
+    **{name: name for name in (names.BACKUP_FAILED, names.BACKUP_OVERDUE)},
     **dict.fromkeys(("copy-lags", "copy-fails", "copies-missing"), names.COPY_LAGGING),
 }
 _OF_HOSTS = (names.DISK_FILLING, names.CERTIFICATE_EXPIRING, names.BACKUP_OVERDUE)  # that they report of themselves
@@ -183,6 +187,9 @@ def _of_cluster(cluster: objects.Cluster, around: Surroundings) -> Iterator[Prob
     of_hosts, of_routes = (each - around.now_unix_ms if each else None for each in around.authorities)
     for finding in (doctor.ca_expiry(of_hosts), route_ca_expiry(of_routes)):
         yield from _found(names.CERTIFICATE_EXPIRING, cluster, finding)
+    for target in around.store.table(BackupTarget):
+        for problem in target_problems(target, around.now_unix_ms):
+            yield Problem(problem.kind, cluster, problem.message, problem.advice)
 
 
 def _of_maintenance(run: Maintenance, around: Surroundings) -> Iterator[Problem]:

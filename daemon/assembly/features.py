@@ -66,6 +66,7 @@ from daemon.api.host.secrets import SecretsApi
 from daemon.api.host.task_access import TaskAccessApi
 from daemon.api.host.tasks import TasksApi
 from daemon.api.host.volumes import VolumesApi
+from daemon.assembly.data_backups import data_backups
 from daemon.assembly.feature import Feature
 from daemon.assembly.metrics import metrics
 from daemon.assembly.parts import Parts
@@ -96,9 +97,7 @@ from daemon.rotation.following import Follower
 from daemon.rotation.leading import RotationDriver
 from daemon.rotation.returning_clients import trade_certificate
 from daemon.upgrade.fetching import PackageFetcher
-from daemon.volumes.importing import VolumeImports
 from daemon.volumes.metrics import volume_metrics
-from daemon.volumes.serving import VolumeServing
 from daemon.web_page.keeper import PageKeeper
 from daemon.webhooks.alerts import AlertSender
 from daemon.webhooks.events import AuditSender, WebhookSender
@@ -312,7 +311,6 @@ def images(parts: Parts) -> Iterator[Feature]:
 
 def volumes(parts: Parts) -> Iterator[Feature]:
     keeper, presence, local = parts.keeper, parts.presence, parts.volumes
-    serving = VolumeServing(keeper.host, presence)
     yield Feature(
         vital_loops=[keeper.run],
         side_loops={
@@ -320,7 +318,7 @@ def volumes(parts: Parts) -> Iterator[Feature]:
             "presence of volumes": presence.run,
         },
         followers=[keeper.changed, presence.changed],
-        host_handlers=[VolumesApi(parts.voter, local, serving, VolumeImports(local, parts.view, serving))],
+        host_handlers=[VolumesApi(parts.voter, local, parts.serving, parts.imports)],
         metrics=[partial(volume_metrics, keeper.host)],
     )
     if parts.voter is not None:
@@ -438,6 +436,7 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     alerts,
     summaries,
     backups,
+    data_backups,
     contexts,
     accounts,
     oidc,

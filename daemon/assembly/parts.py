@@ -10,6 +10,7 @@ import trio
 from daemon.access.revocation_memory import RevocationMemory
 from daemon.agent.agent import Agent
 from daemon.agent.attachments import Attachments
+from daemon.agent.dump_gate import DumpGate
 from daemon.agent.file_agent import FileAgent
 from daemon.agent.floating_agent import FloatingAgent
 from daemon.agent.floating_failsafe import Failsafe, leader_of
@@ -57,9 +58,11 @@ from daemon.pulling.pulls import ImagePulls
 from daemon.rpc.peers import Peers
 from daemon.rpc.trust import Trust
 from daemon.usage.collector import UsageCollector
+from daemon.volumes.importing import VolumeImports
 from daemon.volumes.keeper import VolumeKeeper
 from daemon.volumes.presence import Presence
 from daemon.volumes.role import Host
+from daemon.volumes.serving import VolumeServing
 from daemon.volumes.usage import sample_volumes
 from proto.host_pb2 import ReadTaskFilesReply, RenewCertificateReply, RenewCertificateRequest
 from proto.objects_pb2 import Cluster
@@ -166,6 +169,9 @@ class Parts:
         host = Host(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)
         self.keeper = keeper = VolumeKeeper(host, link.leader, machine.renewal_thread())
         self.presence = Presence(keeper.host, volumes, keeper.open)
+        self.serving = VolumeServing(keeper.host, self.presence)
+        self.imports = VolumeImports(volumes, view, self.serving)
+        self.dump_gate = DumpGate(view)
         pools = [pool.name for pool in config.storage.pools]
         self.usage = UsageCollector(view, runtime.groups, machine.system, pools, partial(sample_volumes, keeper.host))
 
@@ -189,6 +195,7 @@ class Parts:
             self.proxy.routes_ready,
             self.presence.open,
             self.keeper.fence_kill,
+            self.dump_gate,
         )
 
     def _majority_silent_s(self) -> float:

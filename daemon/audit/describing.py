@@ -35,12 +35,24 @@ _TEXTS = frozenset(
         *_TARGETS,
         *("nodes", "node_id", "host", "kind", "path", "signal", "user", "working_dir", "reason", "value", "uses"),
         *("snapshot", "remove_snapshot", "restore", "clone", "move", "from_snapshot", "driver", "pool"),
-        *("remove_labels", "unbound", "credential_helper"),
+        *("remove_labels", "unbound", "credential_helper", "cluster", "cron", "tenants"),
         *("provider", "issuer", "audience", "update", "group", "repository", "branch", "tag", "environment", "domains"),
     }
 )
 _LEFT_OUT = frozenset(  # recorded in another way, or noise
-    {"command", "seal", "size", "origin", "offset_bytes", "services", "networks", "volumes", "service_labels", "files"}
+    {
+        "command",
+        "access",
+        "seal",
+        "size",
+        "origin",
+        "offset_bytes",
+        "services",
+        "networks",
+        "volumes",
+        "service_labels",
+        "files",
+    }
 )
 _NAMED_BY_ZERO = frozenset({"replicas"})
 _DRY_RUNS = ("plan_only", "dry_run", "status_only")

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from copy import deepcopy
 
 from daemon.errors import Kind, Refused
+from daemon.state.backups import Subject, is_guarded, policy_of, status_of
 from daemon.state.claims import is_lost
 from daemon.state.tasks import ended
 from daemon.state.tenants import name_in_cluster
@@ -29,7 +30,7 @@ _ACCESS_STEPS = (
 
 
 def restore_plan(
-    store: Store, header: BackupHeader, node: objects.Node, replaced: Iterable[objects.Node]
+    store: Store, header: BackupHeader, node: objects.Node, replaced: Iterable[objects.Node], from_target: bool = False
 ) -> control.DisasterPlan:
     """`store` is the backup's, without the nodes that are `replaced` by `node` and not yet with `node`."""
     replaced_names = sorted(other.meta.name for other in replaced)
@@ -53,7 +54,12 @@ def restore_plan(
             f"{_names(others)}: on each host that still exists run `fairway join {node.address} --token TOKEN` "
             "(`fairway token create`); remove the others with `fairway node rm --force NAME`."
         )
-    plan.next.append("Load images again that no joined host has: `fairway image load`.")
+    if any(map(is_guarded, store.table(objects.Volume))):
+        plan.next.append("When the hosts have joined, bring back the data of volumes: `fairway volume restore --all`.")
+    if from_target:
+        plan.kept.append("Its loaded images.")
+    else:
+        plan.next.append("Load images again that no joined host has: `fairway image load`.")
     plan.next.append("Make sure that the old cluster is off, or two clusters will claim the same hosts and addresses.")
     return plan
 
@@ -67,6 +73,18 @@ def as_restored(volume: objects.Volume, now_unix_ms: int, node_id: str) -> objec
         after.search.CopyFrom(VolumeSearch(since_unix_ms=now_unix_ms, restored=True))
         if not volume.conversion.copied:
             after.ClearField("conversion")
+    return after
+
+
+def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], str]) -> Subject:
+    """A volume or target of a restored cluster. Its retention leaves all earlier snapshots alone: the cluster that made
+    them may still exist, as in a drill. After a restore from a target, no volume starts empty unasked."""
+    after = deepcopy(subject)
+    if from_target or policy_of(subject) is not None or status_of(subject).ByteSize():
+        status = status_of(after)
+        status.series, status.guarded = new_id(), status.guarded or from_target
+        status.due_unix_ms, status.owed_since_unix_ms, status.retention_due = 0, 0, False
+        status.ClearField("run")
     return after
 
 

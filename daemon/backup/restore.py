@@ -7,7 +7,9 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import BinaryIO
 
-from daemon.backup.disaster_plan import as_restored, restore_plan
+from proto.data_backups_pb2 import BackupTarget
+
+from daemon.backup.disaster_plan import as_restored, restore_plan, with_new_series
 from daemon.commands.nodes import plan_remove_node
 from daemon.config.sections import Config
 from daemon.errors import Kind, Refused
@@ -105,6 +107,7 @@ def restored(
     node.state_since_unix_ms = now_unix_ms
     node.description.CopyFrom(description)
     homes = {volume.meta.id: volume.node_id for volume in store.table(objects.Volume)}
+    _resume_backups(store, request.HasField("source"), now_unix_ms)
     replaced = _replace_nodes(store, node, now_unix_ms)
     _return_key(store, cluster_key, now_unix_ms)
     _doubt_tasks(store, now_unix_ms)
@@ -112,7 +115,7 @@ def restored(
         inherited = any(other.meta.id == homes[volume.meta.id] for other in replaced)
         doubted = as_restored(volume, now_unix_ms, node.meta.id if inherited else volume.node_id)
         _apply(store, TransactionBuilder().update(doubted), now_unix_ms)
-    plan = restore_plan(store, header, node, replaced)
+    plan = restore_plan(store, header, node, replaced, request.HasField("source"))
     _add_node(store, node, tunnel_mac, now_unix_ms)
     membership = Membership(cluster.meta.id, cluster.meta.name, node.meta.id, name, True, address)
     identity = Identity(config.identity_folder, membership, key, certificate, bundle_of(cluster), cluster_key)
@@ -137,6 +140,11 @@ def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[o
         changed.voter = False
         _apply(store, TransactionBuilder().update(changed), now_unix_ms)
     return replaced
+
+
+def _resume_backups(store: Store, from_target: bool, now_unix_ms: int) -> None:
+    for subject in (*store.table(objects.Volume), *store.table(BackupTarget)):
+        _apply(store, TransactionBuilder().update(with_new_series(subject, from_target, new_id)), now_unix_ms)
 
 
 def _return_key(store: Store, cluster_key: bytes, now_unix_ms: int) -> None:

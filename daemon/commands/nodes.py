@@ -9,7 +9,8 @@ from daemon.errors import Kind, Refused
 from daemon.identity.authority import cluster_of
 from daemon.identity.node_names import labels_error
 from daemon.lookup import find_node
-from daemon.state.claims import outlives_host
+from daemon.state.backups import is_guarded, note_loss
+from daemon.state.claims import has_held_data, outlives_host
 from daemon.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
 from daemon.state.draft import Draft
 from daemon.state.leases import leases_held_by
@@ -105,6 +106,8 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
         _lose(store, builder, task, f"host {node.meta.name} was removed from the cluster")
     for volume in (each for each in volumes if not each.HasField("claim")):  # the others must wait for their leases
         unbound = deepcopy(volume)
+        if has_held_data(volume):
+            note_loss(unbound)
         unbound.node_id = ""
         builder.update(unbound)
     for image in store.table(objects.Image):
@@ -122,7 +125,9 @@ def plan_remove_node(store: Store, request: control.RemoveNodeRequest) -> tuple[
     draft, nodes = Draft(store, 0, str), {each.meta.id: each for each in store.table(objects.Node)}
     if kept := [each for each in volumes if _taken_over(Group(draft, each, nodes), each)]:
         message += f" Other hosts take over {_volumes(kept)}."
-    if volumes := [each for each in volumes if each not in kept]:
+    if waiting := [each for each in volumes if each not in kept and is_guarded(each) and has_held_data(each)]:
+        message += f" The tasks of {_volumes(waiting)} wait for `fairway volume restore --all`."
+    if volumes := [each for each in volumes if each not in kept and each not in waiting]:
         message += f" What it held of {_volumes(volumes)} is no longer in the cluster; they start empty on other hosts."
     routes = (route for each in routed_services(store) for route in each.spec.http.routes)
     if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from daemon import lookup
 from daemon.errors import Kind, Refused
+from daemon.state.backups import policy_of
 from daemon.state.claims import needs_claim, storage_of
 from daemon.state.draft import Draft
 from daemon.state.quota import check_volumes
@@ -28,6 +29,37 @@ def plan_import(
 
     Raises Refused: NOT_POSSIBLE while a task uses it or where it is on another host than the one that is named."""
     builder, draft = TransactionBuilder(), Draft(store, now_unix_ms, new_id)
+    before, volume = volume_to_fill(store, target, now_unix_ms, new_id, tenant)
+    name = f"volume {target.app}/{target.volume}"
+    require(draft, volume, Can.FILES, "be imported into")
+    check_found(volume)
+    check_unused(volume, store.table(objects.Task))
+    wanted = lookup.find_node(store, target.node).meta.id if target.node else ""
+    if volume.node_id and wanted not in ("", volume.node_id):
+        held = store.get(objects.Node, volume.node_id)
+        raise Refused(f"{name} is on {held.meta.name if held else volume.node_id} already", Kind.NOT_POSSIBLE)
+    if not volume.node_id:
+        bind(draft, volume, lookup.find_node(store, wanted or host_for(draft, volume)))
+    if before is None:
+        builder.create(volume)
+    elif volume != before:
+        builder.update(volume)
+    return volume, builder
+
+
+def plan_imported(store: Store, volume_id: str) -> TransactionBuilder:
+    """A volume that has waited for a restore has its data now."""
+    draft, volume = Draft(store, 0, str), store.get(objects.Volume, volume_id)
+    if volume is not None and (volume.backup_status.awaited or volume.backup_status.loading):
+        status = draft.edit(volume).backup_status
+        status.awaited = status.loading = False
+    return draft.builder()
+
+
+def volume_to_fill(
+    store: Store, target: VolumeTarget, now_unix_ms: int, new_id: Callable[[], str], tenant: str
+) -> tuple[objects.Volume | None, objects.Volume]:
+    """The stored volume, if there is one, and a copy of it or a new one. Raises Refused."""
     app = next((app for app in store.table(objects.App) if app.meta.name == target.app), None)
     tenant = app.meta.tenant if app is not None else tenant
     before = store.table(objects.Volume).unique("name", (tenant, target.app, target.volume))
@@ -43,7 +75,9 @@ def plan_import(
         meta = objects.Meta(id=new_id(), name=target.volume, tenant=tenant, created_unix_ms=now_unix_ms, format=1)
         stem, _, slot = target.volume.rpartition(".")
         template = store.table(objects.Volume).unique("name", (tenant, target.app, stem)) if slot.isdecimal() else None
-        volume = objects.Volume(meta=meta, app=target.app, storage=storage_of(template or volume))
+        volume = objects.Volume(
+            meta=meta, app=target.app, storage=storage_of(template or volume), backup=policy_of(template or volume)
+        )
     elif before.meta.id not in nameable(store).table(objects.Volume):
         raise Refused(f"there is no volume {full_name(before)!r}", Kind.NOT_FOUND)
     else:
@@ -53,23 +87,10 @@ def plan_import(
         raise Refused(f"{name} is being removed; try again when it is gone", Kind.NOT_POSSIBLE)
     if volume.driver_options:
         raise Refused(f"{name} is mounted from elsewhere by its driver_opts; put the data there", Kind.NOT_POSSIBLE)
-    require(draft, volume, Can.FILES, "be imported into")
-    check_found(volume)
-    check_unused(volume, store.table(objects.Task))
-    wanted = lookup.find_node(store, target.node).meta.id if target.node else ""
-    if volume.node_id and wanted not in ("", volume.node_id):
-        held = store.get(objects.Node, volume.node_id)
-        raise Refused(f"{name} is on {held.meta.name if held else volume.node_id} already", Kind.NOT_POSSIBLE)
-    if not volume.node_id:
-        bind(draft, volume, lookup.find_node(store, wanted or _host_for(draft, volume)))
-    if before is None:
-        builder.create(volume)
-    elif volume != before:
-        builder.update(volume)
-    return volume, builder
+    return before, volume
 
 
-def _host_for(draft: Draft, volume: objects.Volume) -> str:
+def host_for(draft: Draft, volume: objects.Volume) -> str:
     """Where the app's other volumes are, since one service may need all of them; else where the fewest are."""
     store = draft.store
     ready = {

@@ -11,6 +11,7 @@ from daemon.lookup import find_node, find_volume
 from daemon.orchestration.placement.volume_search import explain_search, stop_users, take_found
 from daemon.orchestration.placement.volumes import VolumePlacement, why_busy
 from daemon.state import claims
+from daemon.state.backups import explain_backups
 from daemon.state.draft import Draft
 from daemon.state.services import has_own_volumes, slots_of
 from daemon.state.storage_changes import grow, require
@@ -112,13 +113,13 @@ def _nodes(store: Store) -> dict[str, Node]:
     return {node.meta.id: node for node in store.table(Node)}
 
 
-def _is_template(draft: Draft, volume: Volume) -> bool:
+def is_template(draft: Draft, volume: Volume) -> bool:
     own = any(has_own_volumes(service.spec) for service, _ in users_of(draft, volume))
     return own and not volume.node_id and not volume.meta.name.rpartition(".")[2].isdecimal()
 
 
 def _check_single(draft: Draft, volume: Volume) -> None:
-    if _is_template(draft, volume):
+    if is_template(draft, volume):
         raise _not_now(volume, f"stands for one volume per task; name one of them, such as {full_name(volume)}.1")
 
 
@@ -217,9 +218,23 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
 
 def _reset(draft: Draft, volume: Volume) -> None:
     """Lets a volume whose data are missing start empty. Nothing is deleted on any host."""
-    if not volume.HasField("search"):
+    status = volume.backup_status
+    if status.run.HasField("restore"):
+        raise _not_now(
+            volume, f"is being restored; stop that first: fairway volume backup {full_name(volume)} --cancel"
+        )
+    if volume.HasField("search"):
+        give_up_data(draft, volume, f"volume {volume.meta.name} was reset")
+    elif not (status.awaited or status.loading):
         raise _not_now(volume, "is not missing its data; to empty it, import an empty archive with --replace")
-    stop_users(draft, volume, f"volume {volume.meta.name} was reset")
+    if volume.HasField("backup_status"):
+        status.awaited = status.loading = False
+        status.series = draft.new_id()  # or backups of the empty volume would push out those with the data
+
+
+def give_up_data(draft: Draft, volume: Volume, why: str) -> None:
+    """Ends the search for the data of a volume, which has no host afterwards."""
+    stop_users(draft, volume, why)
     if volume.HasField("claim"):
         claims.unbind(volume, draft.new_id)
         volume.ClearField("copies")
@@ -247,8 +262,9 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     volume, draft, nodes = find_volume(store, text), Draft(store, now_unix_ms, str), _nodes(store)
     names = {node_id: node.meta.name for node_id, node in nodes.items()}
     yield f"{full_name(volume)}: {kind_words(volume.storage)}; {state_words(volume) or 'ready'}"
-    if _is_template(draft, volume):
+    if is_template(draft, volume):
         yield f"Each task has a volume of its own, such as {full_name(volume)}.1."
+    yield from explain_backups(volume, now_unix_ms)
     if volume.HasField("search"):
         yield from explain_search(volume, nodes)
     if not volume.node_id:

@@ -22,6 +22,7 @@ from daemon.commands.services import (
     plan_remove_service,
     plan_scale,
 )
+from daemon.deploying.backups import change_policy, check_hooks, check_policy
 from daemon.deploying.builtin_networks import settle_builtin_networks
 from daemon.deploying.checks import check_app
 from daemon.deploying.compose_level import has_hostname_template, says_compose, says_storage
@@ -36,6 +37,7 @@ from daemon.deploying.settling import settle_external_links, settle_init_images,
 from daemon.deploying.warnings import warnings_of
 from daemon.errors import Kind, Refused
 from daemon.orchestration.services.revisions import start_rollout
+from daemon.state.backups import policy_of
 from daemon.state.data_changes import data_warnings, renamed_app, renamed_volumes
 from daemon.state.draft import Draft
 from daemon.state.host_listeners import check_listeners
@@ -99,6 +101,7 @@ def plan_deploy(
     app = settle_confinement(store, app)
     check_permissions(store, app)
     _check_ipv6(store, app)
+    check_hooks(store, app)
     check_origins(store, app, images_to_build)
     deploy = _Deploy(store, app, now_unix_ms, new_id, files, origin)
     deploy.tenant_and_app()
@@ -259,6 +262,7 @@ class _Deploy:
             if spec.external:
                 continue
             check_shared_name(table, self.tenant, self.app.name, name, spec.shared_name)
+            check_policy(self.store, self.tenant, name, spec)
             before = table.unique("name", (*self.key, name))
             if before is None:
                 self.builder.create(
@@ -269,6 +273,7 @@ class _Deploy:
                         storage=settled(spec.storage) if spec.HasField("storage") else None,
                         shared_name=spec.shared_name,
                         seeded=spec.seeded,
+                        backup=policy_of(spec),
                     )
                 )
                 self.reply.volumes_created.append(name)
@@ -285,6 +290,7 @@ class _Deploy:
             volume.shared_name, volume.seeded = spec.shared_name, before.seeded or spec.seeded
             if spec.HasField("storage") or before.HasField("storage"):
                 self._change_storage(draft, before)
+            change_policy(draft, before, self.app, self.reply)
         self.builder.extend(draft.builder())
         check_volumes(self.store, self.tenant, len(self.reply.volumes_created))
 

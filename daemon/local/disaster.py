@@ -15,6 +15,8 @@ from daemon.assembly.parts import Parts
 from daemon.backup.recover import plan_recovery, survivor
 from daemon.backup.restore import restored
 from daemon.config.sections import Config
+from daemon.data_backup.stored_state import StoredState
+from daemon.data_backup.targets import checked_access
 from daemon.errors import Kind, Refused
 from daemon.identity.identity import IdentityBroken
 from daemon.machine import Machine
@@ -25,6 +27,7 @@ from proto.formats.backup_file import DATA_BYTES_MAX
 from proto.process import clock, durable
 from raft.errors import MemberFault
 from runtime.errors import RuntimeFailure
+from storage.errors import StorageFailure
 
 logger = logging.getLogger(__name__)
 
@@ -55,6 +58,10 @@ class LocalDisaster:
             await trio.to_thread.run_sync(lambda: folder.mkdir(mode=0o700, parents=True, exist_ok=True))
             with tempfile.TemporaryFile(dir=folder) as file:
                 request = await _received(receive, file)
+                source = None
+                if request.HasField("source"):
+                    source = StoredState(self._machine.repository(checked_access(request.source)), folder)
+                    request.sealing_key = await source.fetch(request, file)
                 file.seek(0)
                 made = await trio.to_thread.run_sync(
                     restored,
@@ -73,7 +80,9 @@ class LocalDisaster:
                     lambda: trio.to_thread.run_sync(_replace_state, raft, made.write)
                 )
                 await _load_files(parts, file)
-        except (OSError, MemberFault, IdentityBroken) as error:
+                if source is not None:
+                    made.reply.plan.next.extend(await source.load_images(parts.runtime.images, parts.images.changed))
+        except (OSError, StorageFailure, MemberFault, IdentityBroken) as error:
             raise Refused(f"not restored: {error}", Kind.NOT_POSSIBLE) from error
         return made.reply
 

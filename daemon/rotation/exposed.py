@@ -39,6 +39,10 @@ SEALED = {
         "OIDC client secrets and session keys",
         "run `fairway auth provider update NAME --new-link`, with a new client secret",
     ),
+    "backup_targets": (
+        "passwords and keys of backup targets",
+        "make a new repository with new credentials, then `fairway backup target create NAME --replace`",
+    ),
     "route_authorities": (
         "CA of routes",
         "`fairway route rotate-ca`, then give clients the new certificate",

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from daemon.state.backups import note_loss, waits_for_restore
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Claim, Failover, Storage, VolumeCopy
 from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, fails_over, full_name, missing_words
@@ -99,6 +100,8 @@ def claim_folder(volume: Volume, node: Node) -> None:
 
 def unbind(volume: Volume, new_id: Callable[[], str]) -> None:
     """It begins anew on the next host that needs it; the hosts that have anything of it delete that."""
+    if volume.created:
+        note_loss(volume)
     if volume.storage.driver != CSI:
         volume.copies.add(id=new_id(), node_id=volume.node_id, pool=volume.pool)
         volume.ClearField("source")
@@ -123,6 +126,8 @@ def why_closed(volume: Volume, nodes: Mapping[str, Node]) -> str:
     name, state = f"volume {volume.meta.name}", volume.claim.state
     if volume.removing:
         return f"waits until {name} is removed"
+    if restoring := waits_for_restore(volume):
+        return restoring
     if volume.HasField("search"):
         return missing_words(volume)
     if not volume.node_id:

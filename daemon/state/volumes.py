@@ -11,6 +11,7 @@ from copy import deepcopy
 
 from daemon.errors import Kind, Refused
 from daemon.state import services as external_parts
+from daemon.state.backups import policy_of
 from daemon.state.claims import grant, needs_claim, storage_of
 from daemon.state.draft import Draft
 from daemon.state.quota import own_volume_refusal
@@ -54,7 +55,11 @@ def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, o
         meta.created_unix_ms, meta.format = draft.now_unix_ms, template.meta.format
         return draft.create(
             objects.Volume(
-                meta=meta, app=template.app, driver_options=template.driver_options, storage=storage_of(template)
+                meta=meta,
+                app=template.app,
+                driver_options=template.driver_options,
+                storage=storage_of(template),
+                backup=policy_of(template),
             )
         )
     if volume.node_id and volume.node_id not in nodes and follows_hosts(task.spec) and not needs_claim(volume):

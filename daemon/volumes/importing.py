@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from typing import TypeVar
 
 import trio
 
@@ -18,6 +19,8 @@ from spec.volumes.space import what_is_full
 from storage import volume_import
 from storage.errors import InvalidMount, NoSpace, StorageFailure
 from storage.volumes import LocalVolumes
+
+T = TypeVar("T")
 
 IMPORTS_MAX = 4  # at once
 Receive = Callable[[], Awaitable[bytes | None]]
@@ -35,6 +38,16 @@ class VolumeImports:
 
     async def run(self, target: messages.VolumeTarget, receive: Receive) -> messages.ImportVolumeReply:
         """`receive` gives the archive's bytes, b"" at its end, None where it broke off. Raises Refused."""
+
+        async def unpack(path: Path) -> messages.ImportVolumeReply:
+            blocking = functools.partial(volume_import.unpack_beside, path, _Incoming(receive))
+            done = await trio.to_thread.run_sync(blocking, limiter=self._threads)
+            return messages.ImportVolumeReply(files=done.file_count, bytes=done.byte_count, warnings=done.warnings)
+
+        return await self.fill(target, unpack)
+
+    async def fill(self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[T]]) -> T:
+        """`unpack` gets the volume's folder, and puts the new data beside it (storage/volume_import.py)."""
         name = f"volume {target.app}/{target.volume}"
         if target.volume_id in self._under_way:
             raise Refused(f"{name} is already being filled", Kind.NOT_POSSIBLE)
@@ -43,7 +56,7 @@ class VolumeImports:
         self._under_way.add(target.volume_id)
         try:
             async with self._serving.files(target.volume_id) as path:
-                return await self._fill(target, path, receive)
+                return await self._fill(target, path, unpack)
         except NoSpace as error:
             volume = self._view.volume(target.volume_id)
             full = f"; {what_is_full(volume)}" if volume is not None else ""
@@ -56,11 +69,10 @@ class VolumeImports:
         finally:
             self._under_way.discard(target.volume_id)
 
-    async def _fill(self, target: messages.VolumeTarget, path: Path, receive: Receive) -> messages.ImportVolumeReply:
+    async def _fill(self, target: messages.VolumeTarget, path: Path, unpack: Callable[[Path], Awaitable[T]]) -> T:
         self._check(target, volume_import.holds_data(path))
-        unpack = functools.partial(volume_import.unpack_beside, path, _Incoming(receive))
         try:
-            done = await trio.to_thread.run_sync(unpack, limiter=self._threads)
+            done = await unpack(path)
             # Nothing else runs between this look at the tasks and the renaming: a later task mounts the new data.
             self._check(target, volume_import.holds_data(path))
             volume_import.put_in_place(path, target.replace)
@@ -69,7 +81,7 @@ class VolumeImports:
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(volume_import.clean_up, path)
-        return messages.ImportVolumeReply(files=done.file_count, bytes=done.byte_count, warnings=done.warnings)
+        return done
 
     def _check(self, target: messages.VolumeTarget, holds_data: bool) -> None:
         if (volume := self._view.volume(target.volume_id)) is not None:

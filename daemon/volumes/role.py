@@ -92,6 +92,7 @@ class Role:
         self.scope = trio.CancelScope()
         self.changed = Signal()
         self.lock = trio.Lock()  # around the driver
+        self.pinned: set[str] = set()  # points that a backup reads
         self._operations: set[trio.CancelScope] = set()
 
     @property

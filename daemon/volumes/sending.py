@@ -95,6 +95,7 @@ class Sending:
             self._inherited = {*points}
         self._role.note_snapshots(points)
         kept = {*self._role.report.unknown_snapshots, *(each.id for each in self._role.volume.snapshots)}
+        kept |= self._role.pinned
         for each in self._senders.values():
             kept |= self._inherited if each.needs is None else each.needs
         await driver.keep_points(kept | ({self.newest.name} if self.newest else set()))

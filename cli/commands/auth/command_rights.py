@@ -50,6 +50,8 @@ _COMMANDS_OF = {
     "UpdateRegistry": "registry",
     "CreateFile": "secret, config",
     "ChangeVolume": "volume",
+    "BackUpVolume": "volume backup",
+    "ListBackups": "volume backups",
     "CreatePart": "network",
     "ApplyPolicies": "net policy",
     "CreateObject": "webhook, fault",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon import lookup
 from daemon.access.call import Call
-from daemon.commands.volume_import import plan_import
+from daemon.commands.volume_import import plan_import, plan_imported
 from daemon.errors import Refused
 from daemon.leader.writer import swapped
 from daemon.rpc.relay import begun
@@ -28,6 +28,8 @@ class ControlVolumes:
         passed = messages.ImportVolumeRequest(start=first.start)
         passed.start.volume_id = volume.meta.id
         reply: messages.ImportVolumeReply = await call.pass_on(volume.node_id, "ImportVolume", begun(passed, receive))
+        if volume.backup_status.awaited or volume.backup_status.loading:
+            await call.change(lambda store: plan_imported(store, volume.meta.id))
         reply.node = call.node_name(volume.node_id)
         return reply
 

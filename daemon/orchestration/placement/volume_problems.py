@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 
 from daemon.orchestration.placement.volumes import VolumePlacement
-from daemon.state import claims
+from daemon.state import backups, claims
 from daemon.state.draft import Draft
 from daemon.state.tasks import age_key
 from daemon.state.volume_group import Group
@@ -84,7 +84,7 @@ def _is_copied(volume: Volume) -> bool:
 
 def _is_suspect(volume: Volume) -> bool:
     troubled = volume.problems or volume.problem or volume.grow_problem or volume.full or claims.is_lost(volume)
-    return bool(troubled or volume.copies or volume.storage.copies)
+    return bool(troubled or volume.copies or volume.storage.copies or backups.is_troubled(volume.backup_status))
 
 
 def _has_full_pool(node: Node) -> bool:
@@ -191,4 +191,5 @@ _CHECKS: tuple[Callable[[Volume, Surroundings], Iterator[VolumeProblem]], ...] =
     _copies,
     _takeover,
     _fence,
+    lambda volume, around: backups.volume_problems(volume, around.draft.now_unix_ms),
 )

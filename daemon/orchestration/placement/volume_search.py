@@ -69,6 +69,8 @@ def take_found(draft: Draft, volume: Volume, node: Node) -> None:
         stop_users(draft, volume, f"the data of volume {volume.meta.name} were found on {node.meta.name}")
     _end(volume)
     volume.fresh = False
+    if volume.backup_status.awaited:
+        volume.backup_status.awaited = False
     if not (find.claim or claims.needs_claim(volume)):
         volume.node_id = node.meta.id
         return

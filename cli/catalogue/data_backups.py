@@ -1,0 +1,116 @@
+"""The commands for backups to restic repositories."""
+
+from __future__ import annotations
+
+from cli.catalogue.command import DETACH, OUTPUT, QUIET, Command, flag, option, repeated
+
+_VOLUME = option("volume", metavar="VOLUME|APP/VOLUME")
+_NAME = option("name", metavar="NAME")
+FROM = option("--from", dest="target", metavar="TARGET", default="", help="backup target to read")
+AT = option("--at", metavar="WHEN", default="", help='use the last backup up to a time or a duration ago, such as "2d"')
+CLUSTER = option("--cluster", metavar="NAME", default="", help="use the backups that this cluster made, by name or ID")
+ACCESS_OPTIONS = (
+    option(
+        "--repository", metavar="REPOSITORY", default="", help="restic repository: a folder, s3:..., sftp:... and so on"
+    ),
+    option("--password-file", metavar="FILE", default="", help="file with its password, or - for standard input"),
+    option("--env-file", metavar="FILE", default="", help="file with its credentials, such as AWS_ACCESS_KEY_ID=..."),
+    option("--ca-file", metavar="FILE", default="", help="certificates to trust for its server"),
+    option(
+        "--ssh-key-file", metavar="FILE", default="", help="private key for sftp (default: that of root on each host)"
+    ),
+    option("--known-hosts-file", metavar="FILE", default="", help="host keys for sftp (default: as root on each host)"),
+    repeated("--option", metavar="KEY=VALUE", help="extended option of restic, such as s3.region=...; may be repeated"),
+)
+RESTORE_OPTIONS = (
+    option("volume", metavar="VOLUME|APP/VOLUME", nargs="?", default=""),
+    option("snapshot", metavar="SNAPSHOT", nargs="?", default="", help="snapshot of the volume, instead of a backup"),
+    flag("--all", help="restore every volume whose data are lost"),
+    FROM,
+    AT,
+    option("--backup", metavar="ID", default="", help="use this backup of 'fairway volume backups'"),
+    option("--as", dest="other", metavar="NAME", default="", help="restore into another volume, which may be new"),
+    flag("--replace", help="overwrite the data that the volume has"),
+    option("--node", metavar="NODE", default="", help="host for a volume that has none"),
+    CLUSTER,
+    DETACH,
+)
+
+DATA_BACKUPS: tuple[Command, ...] = (
+    Command(
+        "backup target create",
+        "cli.commands.backup_targets:create",
+        "Add a restic repository as a target for backups, and create the repository if it does not exist.",
+        (
+            "fairway backup target create offsite --repository s3:s3.example.com/backups --password-file password "
+            "--env-file keys.env",
+            "fairway backup target create nas --repository /mnt/nas/fairway --password-file password",
+        ),
+        (
+            _NAME,
+            *ACCESS_OPTIONS,
+            repeated("--for-tenant", metavar="TENANT", help="let only this tenant use it; may be repeated"),
+            flag("--replace", help="give an existing target these settings"),
+            OUTPUT,
+        ),
+    ),
+    Command(
+        "backup target ls",
+        "cli.commands.backup_targets:ls",
+        "List backup targets.",
+        ("fairway backup target ls",),
+        (QUIET, OUTPUT),
+    ),
+    Command(
+        "backup target rm",
+        "cli.commands.backup_targets:remove",
+        "Remove a backup target. The repository and its backups stay.",
+        ("fairway backup target rm nas",),
+        (_NAME,),
+    ),
+    Command(
+        "backup cluster",
+        "cli.commands.backup_targets:back_up_cluster",
+        "Back up the cluster's state and its loaded images to a target, now and on a schedule.",
+        (
+            "fairway backup cluster --to offsite",
+            'fairway backup cluster --to offsite --schedule "0 * * * *" --keep hourly=24,daily=7',
+        ),
+        (
+            option("--to", metavar="TARGET", required=True, help="backup target"),
+            option("--schedule", metavar="CRON", default="", help='cron expression (default "0 4 * * *")'),
+            option("--time-zone", metavar="ZONE", default="", help="time zone of the schedule (default UTC)"),
+            option("--keep", metavar="RULES", default="", help="backups to keep (default last=3,daily=7,weekly=4)"),
+            flag("--stop", help="end the schedule for this target; its backups stay"),
+            DETACH,
+            OUTPUT,
+        ),
+    ),
+    Command(
+        "backup ls",
+        "cli.commands.volumes.backups:ls_states",
+        "List the backups of the cluster's state at a target.",
+        ("fairway backup ls offsite",),
+        (option("target", metavar="TARGET"), CLUSTER, QUIET, OUTPUT),
+    ),
+    Command(
+        "volume backup",
+        "cli.commands.volumes.backups:back_up",
+        "Back up a volume now. The backup goes on if you leave.",
+        ("fairway volume backup shop/data", "fairway volume backup shop/data --to nas"),
+        (
+            _VOLUME,
+            option("--to", metavar="TARGET", default="", help="backup target (default: that of x-fairway.backup)"),
+            flag("--cancel", help="stop the backup or restore that is under way"),
+            DETACH,
+            OUTPUT,
+        ),
+    ),
+    Command(
+        "volume backups",
+        "cli.commands.volumes.backups:ls",
+        "List the backups of a volume, also of one that was removed.",
+        ("fairway volume backups shop/data", "fairway volume backups shop/data --from nas"),
+        (_VOLUME, FROM, CLUSTER, QUIET, OUTPUT),
+    ),
+)

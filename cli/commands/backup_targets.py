@@ -1,0 +1,150 @@
+"""`backup target`, `backup cluster`, and what `backup verify` and `restore` do with a repository."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from pathlib import Path
+
+from cli.commands.volumes.backups import at_unix_ms, connected, follow
+from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.printing import output, words
+from proto import data_backups_pb2 as messages
+from proto.backup_policy_pb2 import BackupPolicy
+from proto.control_pb2 import RestoreRequest
+from spec.problems import At, Findings
+from spec.volumes.backups import ACCESS_BYTES_MAX, POLICY, access_problems, check_policy, location_of, retention_words
+
+CREATE_SECONDS_MAX = 900.0
+TRANSFER_SECONDS_MAX = 7 * 86_400.0
+
+
+def _text(asked: str, name: str) -> str:
+    if not name:
+        return ""
+    try:
+        with sys.stdin.buffer if name == "-" else Path(name).open("rb") as file:
+            return file.read(ACCESS_BYTES_MAX + 1).decode("utf-8-sig").replace("\r\n", "\n")
+    except OSError as error:
+        raise CommandFailed(asked, f"{name}: {error.strerror or error}") from error
+    except UnicodeDecodeError:
+        raise CommandFailed(asked, f"{name} is not UTF-8 text") from None
+
+
+def _variables(asked: str, name: str) -> dict[str, str]:
+    """Values are taken as they stand, apart from quotes around them: keys may contain $ and #."""
+    found = {}
+    for number, line in enumerate(map(str.strip, _text(asked, name).split("\n")), 1):
+        if line and not line.startswith("#"):
+            key, equals, value = (each.strip() for each in line.removeprefix("export ").partition("="))
+            if not equals or not key.isidentifier():
+                raise CommandFailed(asked, f"{name}, line {number}: write it like NAME=value", EXIT_USAGE)
+            found[key] = value[1:-1] if len(value) > 1 and value[0] == value[-1] and value[0] in "'\"" else value
+    return found
+
+
+def _access(options: argparse.Namespace, asked: str) -> messages.BackupAccess:
+    """The env file may name repository and password, as for restic itself."""
+    variables = _variables(asked, options.env_file)
+    repository, password = variables.pop("RESTIC_REPOSITORY", ""), variables.pop("RESTIC_PASSWORD", "")
+    access = messages.BackupAccess(
+        repository=(options.repository or repository).removeprefix("local:"),
+        password=(_text(asked, options.password_file) or password).strip(),
+        environment=variables,
+        options=options.option,
+        ca_pem=_text(asked, options.ca_file),
+        ssh_key=_text(asked, options.ssh_key_file),
+        known_hosts=_text(asked, options.known_hosts_file),
+    )
+    if not access.repository or not (access.password or options.password_file):
+        raise CommandFailed(asked, "--repository and --password-file are needed", EXIT_USAGE)
+    if problems := [*access_problems(access)]:
+        raise CommandFailed(asked, "; ".join(problems), EXIT_USAGE)
+    return access
+
+
+def create(options: argparse.Namespace) -> int:
+    asked = f"create the backup target {options.name}"
+    request = messages.SetBackupTargetRequest(
+        name=options.name, access=_access(options, asked), tenants=options.for_tenant, replace=options.replace
+    )
+    reply = connected(options, asked).ask(asked).SetBackupTarget(request, timeout=CREATE_SECONDS_MAX)
+    for warning in reply.warnings:
+        output.warn(warning)
+    if options.output == "json":
+        output.print_json(output.plain(reply))
+        return EXIT_OK
+    print(
+        f"The target {options.name} uses the {'new' if reply.initialised else 'existing'} repository {reply.target.location}."
+    )
+    print("Keep its password and credentials outside the cluster: without them, nothing can be restored.")
+    if not reply.target.HasField("policy"):
+        print(f"To back up the cluster's state and images there: fairway backup cluster --to {options.name}")
+    return EXIT_OK
+
+
+def ls(options: argparse.Namespace) -> int:
+    asked, now = "list backup targets", time.time_ns() // 1_000_000
+    targets = connected(options, asked).read(asked).ListBackupTargets(messages.ListBackupTargetsRequest()).targets
+
+    def row(target: messages.BackupTarget) -> tuple[str, ...]:
+        policy, status = target.policy, target.status
+        return (
+            target.meta.name,
+            target.location,
+            ", ".join(target.tenants) or "-",
+            f"{policy.cron} ({retention_words(policy.keep)})" if policy.cron else "-",
+            f"{words.age(status.good.snapshot.unix_ms, now)} ago" if status.HasField("good") else "-",
+            status.failure or target.retention_problem,
+        )
+
+    headings = ("TARGET", "REPOSITORY", "TENANTS", "CLUSTER SCHEDULE", "CLUSTER BACKUP", "MESSAGE")
+    return output.print_list(options, targets, lambda each: each.meta.name, headings, row)
+
+
+def remove(options: argparse.Namespace) -> int:
+    asked = f"remove the backup target {options.name}"
+    connected(options, asked).ask(asked).RemoveBackupTarget(messages.RemoveBackupTargetRequest(name=options.name))
+    print(options.name)
+    return EXIT_OK
+
+
+def back_up_cluster(options: argparse.Namespace) -> int:
+    asked, policy, at = f"back up the cluster to {options.to}", BackupPolicy(), At(Findings())
+    keep = dict(each.strip().partition("=")[::2] for each in options.keep.split(",")) if options.keep else None
+    given = {"to": options.to, "schedule": options.schedule, "time_zone": options.time_zone, "keep": keep}
+    POLICY.read({key: value for key, value in given.items() if value}, policy, at)
+    check_policy(policy, at)
+    if at.findings.problems:
+        raise CommandFailed(asked, "; ".join(map(str, at.findings.problems)), EXIT_USAGE)
+    cluster = connected(options, asked)
+    started = cluster.ask(asked).BackUpCluster(messages.BackUpClusterRequest(policy=policy, stop=options.stop))
+    if options.stop and options.output != "json":
+        print(f"The cluster's state is no longer backed up to {options.to}.")
+    return follow(cluster, options, asked, started)
+
+
+def verify(options: argparse.Namespace) -> int:
+    asked, replies = f"verify the backups at {options.target}", []
+    request = messages.VerifyBackupsRequest(target=options.target, all_data=options.all_data)
+    for reply in connected(options, asked).stream(asked, lambda control: control.VerifyBackups(request)):
+        replies.append(reply)
+        if options.output != "json":
+            print(f"{'FAILED' if reply.failed else 'ok':<7}{reply.subject}: {reply.message}", flush=True)
+    if options.output == "json":
+        output.print_json([*map(output.plain, replies)])
+    return EXIT_FAILED if any(each.failed for each in replies) else EXIT_OK
+
+
+def restore_source(options: argparse.Namespace) -> tuple[RestoreRequest, str]:
+    """The first message of `fairway restore`, and what to call its source."""
+    asked = "restore a cluster"
+    of_repository = options.repository or options.env_file or options.password_file or options.at or options.cluster
+    if bool(options.file) == bool(of_repository) or bool(options.file) != bool(options.passphrase_file):
+        raise CommandFailed(asked, "name a file and --passphrase-file, or --repository and --password-file", EXIT_USAGE)
+    if options.file:
+        return RestoreRequest(), options.file
+    access = _access(options, asked)
+    request = RestoreRequest(source=access, at_unix_ms=at_unix_ms(options), cluster=options.cluster)
+    return request, location_of(access.repository)

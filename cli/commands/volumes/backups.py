@@ -1,0 +1,175 @@
+"""`volume backup`, `volume backups`, `volume restore` and `backup ls`."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+
+import grpc
+
+from cli.connection import Cluster, connect
+from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import SITES_LEVEL, require_level
+from cli.moments import since_unix_ms
+from cli.printing import output, words
+from proto import data_backups_pb2 as messages
+from spec.volumes.backups import KIND_WORDS, LIVE
+
+LIST_SECONDS_MAX = 600.0
+LEADERLESS_SECONDS_MAX = 120.0
+LINE_EVERY_SECONDS = 30.0  # in a pipe
+ID_CHARACTERS = 8
+
+
+def connected(options: argparse.Namespace, asked: str) -> Cluster:
+    cluster = connect(options)
+    require_level(cluster, asked, SITES_LEVEL, "backups to targets")
+    return cluster
+
+
+def at_unix_ms(options: argparse.Namespace) -> int:
+    return since_unix_ms(options.at, time.time_ns() // 1_000_000, "--at")
+
+
+def back_up(options: argparse.Namespace) -> int:
+    asked = f"back up volume {options.volume}"
+    cluster = connected(options, asked)
+    request = messages.BackUpVolumeRequest(volume=options.volume, target=options.to, cancel=options.cancel)
+    return follow(cluster, options, asked, cluster.ask(asked).BackUpVolume(request))
+
+
+def restore(options: argparse.Namespace) -> int:
+    asked = f"restore volume {options.volume}" if options.volume else "restore volumes"
+    if bool(options.volume) == options.all or (options.at and options.backup):
+        raise CommandFailed(asked, "name a volume or --all, and at most one of --at and --backup", EXIT_USAGE)
+    if options.snapshot:
+        if any(getattr(options, name) for name in ("target", "at", "backup", "other", "node", "cluster", "detach")):
+            raise CommandFailed(asked, "these options are for backups; name a backup with --backup ID", EXIT_USAGE)
+        from cli.commands.volumes import changes
+
+        return changes.restore(options)
+    request = messages.RestoreVolumeRequest(
+        volume=options.volume,
+        target=options.target,
+        at_unix_ms=at_unix_ms(options),
+        snapshot=options.backup,
+        name=options.other,
+        replace=options.replace,
+        node=options.node,
+        cluster=options.cluster,
+    )
+    cluster = connected(options, asked)
+    started = cluster.ask(asked).RestoreVolume(request, timeout=LIST_SECONDS_MAX)
+    if not started.runs and not started.problems and options.output != "json":
+        print("No volume waits for a restore. Those of a lost host do once it is removed: fairway node rm --force NODE")
+    return follow(cluster, options, asked, started)
+
+
+def ls(options: argparse.Namespace) -> int:
+    return _list(options, options.volume, f"list the backups of volume {options.volume}")
+
+
+def ls_states(options: argparse.Namespace) -> int:
+    return _list(options, "", f"list the backups at {options.target}")
+
+
+def _list(options: argparse.Namespace, volume: str, asked: str) -> int:
+    request = messages.ListBackupsRequest(volume=volume, target=options.target, cluster=options.cluster)
+    snapshots = connected(options, asked).read(asked).ListBackups(request, timeout=LIST_SECONDS_MAX).snapshots
+    now = time.time_ns() // 1_000_000
+
+    def row(each: messages.BackupSnapshot) -> tuple[str, ...]:
+        kind = KIND_WORDS.get(each.kind, each.kind) + ", incomplete" * each.incomplete
+        subject = each.volume or each.cluster_name
+        return each.id[:ID_CHARACTERS], subject, _time(each), words.age(each.unix_ms, now), kind, each.target
+
+    headings = ("BACKUP", "VOLUME" if volume else "CLUSTER", "TIME", "AGE", "KIND", "TARGET")
+    return output.print_list(options, snapshots, lambda each: each.id[:ID_CHARACTERS], headings, row)
+
+
+def _time(snapshot: messages.BackupSnapshot) -> str:
+    """As --at takes it."""
+    return time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(snapshot.unix_ms / 1000))
+
+
+def follow(cluster: Cluster, options: argparse.Namespace, asked: str, started: messages.StartedBackups) -> int:
+    """Until all runs have ended, unless --detach is given."""
+    failed = bool(started.problems)
+    for problem in started.problems:
+        output.warn(problem)
+    for each in started.runs:
+        if not options.detach:
+            each.run.result.CopyFrom(_wait(cluster, asked, each))
+        result = each.run.result
+        if result.error and not (getattr(options, "cancel", False) and result.postponed):
+            failed = True
+            if options.output != "json":
+                print(f"fairway: {_doing(each)} failed: {result.error}", file=sys.stderr)
+        elif options.output != "json":
+            print(f"Started {_doing(each)}." if options.detach else _summary(each))
+    if options.output == "json":
+        output.print_json(output.plain(started))
+    return EXIT_FAILED if failed else EXIT_OK
+
+
+def _doing(started: messages.StartedBackups.Started) -> str:
+    run = started.run
+    return (
+        f"the restore of {started.name}" if run.HasField("restore") else f"the backup of {started.name} to {run.target}"
+    )
+
+
+def _summary(started: messages.StartedBackups.Started) -> str:
+    run, result = started.run, started.run.result
+    if result.error:
+        return f"Cancelled {_doing(started)}."
+    took = words.duration(result.finished_unix_ms - run.started_unix_ms)
+    if run.HasField("restore"):
+        made = run.restore
+        source = f"{made.id[:ID_CHARACTERS]} ({KIND_WORDS.get(made.kind, made.kind)} of {_time(made)})"
+        return f"Restored {started.name} from backup {source} in {took}."
+    made = result.snapshot
+    amount = f"{words.size(result.bytes)}, {words.size(result.added_bytes)} new"
+    line = f"Backed up {started.name} to {run.target} as {made.id[:ID_CHARACTERS]} in {took}: {amount}."
+    if made.kind == LIVE:
+        line += "\nThis is a live copy: its files were read while tasks could change them. A database needs a dump or a snapshot."
+    return line
+
+
+def _wait(cluster: Cluster, asked: str, started: messages.StartedBackups.Started) -> messages.BackupResult:
+    request = messages.WaitBackupRequest(subject_id=started.subject_id, run_id=started.run.id)
+    redraws, heard_s = sys.stderr.isatty(), time.monotonic()
+    shown_s = heard_s
+    try:
+        while True:
+            try:
+                state = cluster.read(asked).WaitBackup(request)
+            except CommandFailed as failure:
+                if not _is_passing(failure.__cause__) or time.monotonic() > heard_s + LEADERLESS_SECONDS_MAX:
+                    raise
+                time.sleep(1)
+                continue
+            if state.HasField("result"):
+                return state.result
+            heard_s, line = time.monotonic(), f"{started.name}: {_progress(state.progress)}"
+            if redraws:
+                print(f"\r\x1b[K{line}", end="", file=sys.stderr, flush=True)
+            elif heard_s > shown_s + LINE_EVERY_SECONDS:
+                shown_s = heard_s
+                print(line, file=sys.stderr, flush=True)
+    finally:
+        if redraws:
+            print("\r\x1b[K", end="", file=sys.stderr, flush=True)
+
+
+def _is_passing(error: object) -> bool:
+    """As when the leader changes."""
+    return isinstance(error, grpc.Call) and error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+
+
+def _progress(progress: messages.BackupProgress) -> str:
+    amount = f", {words.size(progress.bytes)}" if progress.bytes else ""
+    if progress.total_bytes:
+        amount += f" of {words.size(progress.total_bytes)} ({min(progress.bytes / progress.total_bytes, 1):.0%})"
+    return (progress.phase or "starting") + amount * bool(progress.bytes)

@@ -1,0 +1,257 @@
+"""The control API's methods about backup targets, and about backups and restores of volumes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from copy import deepcopy
+from typing import TYPE_CHECKING, TypeVar
+
+import grpc
+import trio
+from proto.data_backups_pb2 import BackupAccess, BackupSnapshot, BackupTarget
+
+from daemon.access.call import Call
+from daemon.access.writes import check_action
+from daemon.data_backup import runs_plan, targets
+from daemon.data_backup.leading import BackupKeeper
+from daemon.data_backup.stored_state import of_cluster
+from daemon.data_backup.verifying import verify
+from daemon.errors import Kind, Refused
+from daemon.lookup import find_volume
+from daemon.rpc.service import Send
+from daemon.state.backups import find_target, status_of
+from daemon.state.draft import Draft
+from daemon.state.history import predates_tenant
+from daemon.state.tenants import tenant_of
+from proto import data_backups_pb2 as messages
+from proto.objects_pb2 import NODE_STATE_READY, Meta, Node, Volume
+from raft.schema import without_secrets
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from raft.view import whole
+from spec.volumes.backups import STATE, is_folder
+from spec.volumes.storage import full_name
+from spec.words import names_text
+from storage.restic.process import ResticFailure
+
+if TYPE_CHECKING:
+    from daemon.data_backup.restore_plan import Wanted
+
+R = TypeVar("R")
+
+WAIT_S = 1.0
+CHECK_S_MAX = 60.0
+HOSTS_CHECKED_MAX = 50
+LISTINGS_AT_ONCE_MAX = 4
+RESTORES_MAX = 200  # that one call begins
+
+
+@contextlib.contextmanager
+def _reaching(name: str) -> Iterator[None]:
+    try:
+        yield
+    except (ResticFailure, OSError) as error:
+        raise Refused(f"backup target {name}: {error}", Kind.NOT_POSSIBLE) from error
+
+
+async def _commit(call: Call, plan: Callable[[Draft], R]) -> R:
+    def planned(store: Store, now: int, new_id: Callable[[], str]) -> tuple[R, TransactionBuilder]:
+        value = plan(draft := Draft(store, now, new_id))
+        return value, draft.builder()
+
+    return await call.apply(planned)
+
+
+class ControlDataBackups:
+    """Runs on the leader. Only admins of the cluster say what restic is run with, since it runs as root."""
+
+    def __init__(self, keeper: BackupKeeper, open_repository: targets.Open) -> None:
+        self._keeper = keeper
+        self._open = open_repository
+        self._listings = trio.CapacityLimiter(LISTINGS_AT_ONCE_MAX)
+
+    async def set_backup_target(
+        self, request: messages.SetBackupTargetRequest, call: Call
+    ) -> messages.SetBackupTargetReply:
+        targets.check_request(await call.current_store(), request)
+        with _reaching(request.name):
+            hosts, initialised = await targets.prepare(self._open, request.access)
+        target = await call.apply(
+            lambda store, _, new_id: targets.plan_set(store, call.identity, request, hosts, new_id)
+        )
+        warnings = await _unable_hosts(call, hosts)
+        return messages.SetBackupTargetReply(target=without_secrets(target), initialised=initialised, warnings=warnings)
+
+    async def list_backup_targets(
+        self, _request: messages.ListBackupTargetsRequest, call: Call
+    ) -> messages.ListBackupTargetsReply:
+        found = sorted((await call.current_store()).table(BackupTarget), key=lambda each: each.meta.name)
+        return messages.ListBackupTargetsReply(targets=map(without_secrets, found))
+
+    async def remove_backup_target(
+        self, request: messages.RemoveBackupTargetRequest, call: Call
+    ) -> messages.RemoveBackupTargetReply:
+        await call.change(lambda store: targets.plan_remove(store, request.name))
+        return messages.RemoveBackupTargetReply()
+
+    async def back_up_cluster(self, request: messages.BackUpClusterRequest, call: Call) -> messages.StartedBackups:
+        return await _commit(call, lambda draft: runs_plan.plan_cluster_backup(draft, request))
+
+    async def back_up_volume(self, request: messages.BackUpVolumeRequest, call: Call) -> messages.StartedBackups:
+        return await _commit(call, lambda draft: runs_plan.plan_backup(draft, request))
+
+    async def wait_backup(self, request: messages.WaitBackupRequest, call: Call) -> messages.BackupJobState:
+        store = await call.current_store()
+        with trio.move_on_after(WAIT_S):
+            while True:
+                subject = runs_plan.find_subject(store, request.subject_id)
+                status = status_of(subject) if subject is not None else messages.BackupStatus()
+                if request.run_id and status.last.id == request.run_id:
+                    return messages.BackupJobState(result=status.last.result)
+                if not request.run_id or status.run.id != request.run_id:
+                    raise Refused("the cluster no longer knows this backup or restore", Kind.NOT_FOUND)
+                await store.changed(store.revision)
+        return messages.BackupJobState(progress=self._keeper.progress(request.run_id))
+
+    async def verify_backups(self, request: messages.VerifyBackupsRequest, call: Call, send: Send) -> None:
+        target = find_target(await call.current_store(), request.target)
+        repository = self._open(targets.host_access(call.identity, target))
+        with _reaching(request.target):
+            async with self._keeper.alone_at(request.target):
+                await verify(repository, call.identity.cluster_id, request.all_data, send)
+
+    async def list_backups(self, request: messages.ListBackupsRequest, call: Call) -> messages.ListBackupsReply:
+        await call.current_store()
+        if not request.volume:
+            check_action(call.access, [BackupTarget()])
+            found = await self._snapshots(call, find_target(call.store, request.target))
+            states = [each for each in found if each.kind == STATE]
+            return messages.ListBackupsReply(snapshots=of_cluster(states, request.cluster or call.identity.cluster_id))
+        volume = _named(call, request.volume)
+        found = await self._snapshots(call, _target_of(call, volume, request.target))
+        return messages.ListBackupsReply(snapshots=_of_volume(call, found, volume, request.cluster, slots=True))
+
+    async def restore_volume(self, request: messages.RestoreVolumeRequest, call: Call) -> messages.StartedBackups:
+        from daemon.data_backup import restore_plan  # it needs NumPy, which only a leader loads
+
+        store = await call.current_store()
+        if request.volume:
+            volumes = [*runs_plan.with_slots(store, _named(call, request.volume))]
+        else:
+            lacking = (each for each in store.table(Volume) if restore_plan.lacks_data(each))
+            volumes = sorted((each for each in lacking if not runs_plan.is_running(each)), key=full_name)
+        if (request.name or request.snapshot) and (len(volumes) != 1 or not request.volume):
+            names = names_text([*map(full_name, volumes)], "volumes")
+            raise Refused(f"--as and --backup are for one volume{f'; name one of {names}' if volumes else ''}")
+        reply, listed = messages.StartedBackups(), dict[str, list[BackupSnapshot]]()
+        for volume in volumes:
+            try:
+                if len(reply.runs) >= RESTORES_MAX:
+                    reply.problems.append(f"{RESTORES_MAX} restores were begun; repeat the command for the others")
+                    break
+                wanted = await self._wanted(call, volume, request, listed)
+                started = await _commit(call, lambda draft: restore_plan.plan_restore(draft, wanted, request))  # noqa: B023
+                reply.runs.append(started)
+            except Refused as refused:
+                if (request.volume and len(volumes) == 1) or refused.kind is Kind.UNAVAILABLE:
+                    raise
+                reply.problems.append(refused.message)
+        return reply
+
+    async def _wanted(
+        self,
+        call: Call,
+        volume: Volume,
+        request: messages.RestoreVolumeRequest,
+        listed: dict[str, list[BackupSnapshot]],
+    ) -> Wanted:
+        """`listed`: the snapshots of the targets that were asked already."""
+        from daemon.data_backup.restore_plan import Wanted, choose
+
+        target = _target_of(call, volume, request.target)
+        if target.meta.name not in listed:
+            listed[target.meta.name] = await self._snapshots(call, target)
+        return Wanted(
+            volume, choose(_of_volume(call, listed[target.meta.name], volume, request.cluster), volume, request)
+        )
+
+    async def _snapshots(self, call: Call, target: BackupTarget) -> list[BackupSnapshot]:
+        with _reaching(target.meta.name):
+            async with self._listings:
+                found = await self._open(targets.host_access(call.identity, target)).snapshots()
+        for each in found:
+            each.target = target.meta.name
+        return found
+
+
+def _named(call: Call, text: str) -> Volume:
+    """A volume that is gone has backups too. Raises Refused where the caller may not have its data."""
+    try:
+        volume = find_volume(call.store, text)
+    except Refused as refused:
+        if refused.kind is not Kind.NOT_FOUND:
+            raise
+        app, _, name = text.rpartition("/")
+        volume = Volume(meta=Meta(name=name, tenant=call.tenant), app=app)
+    check_action(call.access, [volume])
+    return volume
+
+
+def _target_of(call: Call, volume: Volume, named: str) -> BackupTarget:
+    """By default where its backups go, or the only one there is."""
+    name = named or volume.backup.target or volume.backup_status.good.snapshot.target
+    if not name and len(known := [*whole(call.store).table(BackupTarget)]) == 1:
+        with contextlib.suppress(Refused):
+            return find_target(call.store, known[0].meta.name, tenant_of(volume))
+    if not name:
+        gone = "" if volume.meta.id else " does not exist, and"
+        raise Refused(f"volume {full_name(volume)}{gone} has no backup target; name one with --from", Kind.NOT_FOUND)
+    return find_target(call.store, name, tenant_of(volume))
+
+
+def _of_volume(
+    call: Call, snapshots: list[BackupSnapshot], volume: Volume, cluster: str, slots: bool = False
+) -> list[BackupSnapshot]:
+    """Limited callers get none of another cluster, nor of an earlier tenant of the same name."""
+    name, tenant, own_id = full_name(volume), tenant_of(volume), call.identity.cluster_id
+
+    def is_its(each: BackupSnapshot) -> bool:
+        stem, _, slot = each.volume.rpartition(".")
+        return each.tenant == tenant and (each.volume == name or (slots and stem == name and slot.isdecimal()))
+
+    found = [deepcopy(each) for each in snapshots if is_its(each)]
+    for each in found:
+        each.incomplete = each.incomplete or each.id.startswith(tuple(volume.backup_status.incomplete_ids))
+    own = [each for each in found if each.cluster_id == own_id]
+    if not call.access.rights.is_admin:
+        if cluster:
+            raise Refused("only an admin of the cluster may use the backups of another cluster", Kind.DENIED)
+        return [each for each in own if not predates_tenant(call.store, tenant, each.unix_ms)]
+    if found and not own and not cluster:
+        others = names_text(sorted({f"{each.cluster_name} ({each.cluster_id})" for each in found}), "clusters")
+        raise Refused(f"the backups of volume {name} are of {others}; choose one with --cluster", Kind.NOT_FOUND)
+    return of_cluster(found, cluster) if cluster else own
+
+
+async def _unable_hosts(call: Call, access: BackupAccess) -> list[str]:
+    """Asks the voters, which have its secrets anyway. A folder needs none, so other hosts are asked for that too."""
+    folder = is_folder(access.repository)
+    request = messages.CheckBackupTargetRequest(access=BackupAccess(repository=access.repository) if folder else access)
+    ready = (each for each in call.store.table(Node) if each.state == NODE_STATE_READY and (folder or each.voter))
+    unable: dict[str, list[str]] = {}
+
+    async def ask(node: Node) -> None:
+        try:
+            await call.pass_on(node.meta.id, "CheckBackupTarget", request, timeout=CHECK_S_MAX)
+        except (Refused, grpc.aio.AioRpcError) as error:
+            why = error.details() if isinstance(error, grpc.aio.AioRpcError) else str(error)
+            unable.setdefault(why or "no answer", []).append(node.meta.name)
+
+    async with trio.open_nursery() as nursery:
+        for node in sorted(ready, key=lambda each: not each.voter)[:HOSTS_CHECKED_MAX]:
+            if node.meta.id != call.identity.node_id:
+                nursery.start_soon(ask, node)
+    return [
+        f"backups will fail on {names_text(sorted(names), 'hosts')}: {why}" for why, names in sorted(unable.items())
+    ]

@@ -1,0 +1,1 @@
+"""Backups of volumes, images and the state to restic repositories, and restores from them."""

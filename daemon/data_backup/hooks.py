@@ -1,0 +1,134 @@
+"""The commands of a service around a backup, run in its tasks. Methods raise StorageFailure."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+
+import trio
+from proto.data_backups_pb2 import BackupHooks
+
+from proto.containers_pb2 import Hook
+from runtime.errors import RuntimeFailure
+from runtime.runtime import Runtime
+from storage.errors import StorageFailure
+from storage.restic.process import Feed, Write
+
+logger = logging.getLogger(__name__)
+
+BEFORE_S_MAX, AFTER_S_MAX = 3600.0, 600.0
+OUTPUT_BYTES_MAX, WORDS_CHARACTERS_MAX = 4096, 200
+
+Hooked = tuple[str, BackupHooks]  # the id of a task, and its service's commands
+
+
+class Hooks:
+    """`folder` has a file for each task whose `after` is yet to run, for a daemon that comes back."""
+
+    def __init__(self, runtime: Runtime, folder: Path) -> None:
+        self._runtime = runtime
+        self._folder = folder
+        self._busy: dict[str, trio.Event] = {}  # by task id
+
+    @contextlib.asynccontextmanager
+    async def around(self, tasks: Sequence[Hooked], problems: list[str]) -> AsyncIterator[None]:
+        """`problems` gets the failures of `after`."""
+        async with contextlib.AsyncExitStack() as stack:
+            for task_id, hooks in sorted(tasks, key=lambda each: each[0]):
+                if hooks.HasField("before") or hooks.HasField("after"):
+                    await stack.enter_async_context(self._around_one(task_id, hooks, problems))
+            yield
+
+    @contextlib.asynccontextmanager
+    async def _around_one(self, task_id: str, hooks: BackupHooks, problems: list[str]) -> AsyncIterator[None]:
+        """One volume of a task at a time, or the `after` of one would undo the `before` of another."""
+        while task_id in self._busy:
+            await self._busy[task_id].wait()
+        self._busy[task_id] = trio.Event()
+        try:
+            if hooks.HasField("after"):
+                self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+                (self._folder / task_id).write_bytes(hooks.after.SerializeToString())
+            if hooks.HasField("before"):
+                await self._within(BEFORE_S_MAX, "before", task_id, hooks.before)
+            yield
+        finally:
+            with trio.CancelScope(shield=True):
+                if hooks.HasField("after") and (problem := await self._after(task_id, hooks.after)):
+                    problems.append(problem)
+            self._busy.pop(task_id).set()
+
+    async def _after(self, task_id: str, hook: Hook) -> str:
+        problem = ""
+        try:
+            await self._within(AFTER_S_MAX, "after", task_id, hook)
+        except StorageFailure as error:
+            problem = str(error)
+        (self._folder / task_id).unlink(missing_ok=True)
+        return problem
+
+    def left(self) -> dict[str, Hook]:
+        """By task id, the `after` commands that an earlier daemon has not run."""
+        paths = self._folder.iterdir() if self._folder.is_dir() else ()
+        return {each.name: Hook.FromString(each.read_bytes()) for each in paths if each.name not in self._busy}
+
+    async def make_up(self, task_id: str, hook: Hook) -> None:
+        if problem := await self._after(task_id, hook):
+            logger.warning("task %s, after an interrupted backup: %s", task_id, problem)
+
+    async def _within(self, seconds_max: float, name: str, task_id: str, hook: Hook) -> None:
+        with trio.move_on_after(seconds_max):
+            await self.run(name, task_id, hook)
+            return
+        raise StorageFailure(f"the {name} command has not ended within {seconds_max / 60:.0f} minutes")
+
+    async def run(
+        self, name: str, task_id: str, hook: Hook, write: Write | None = None, feed: Feed | None = None
+    ) -> None:
+        """`write` gets its standard output. `feed` writes its input; if that fails, the command is killed and never
+        sees an end of it."""
+        said, fed, code = b"", feed is None, 0
+        failure: Exception | None = None
+
+        async def write_input(feed: Feed, scope: trio.CancelScope) -> None:
+            nonlocal fed, failure
+            try:
+                await feed(session.send_stdin)
+                fed = True
+                await session.close_stdin()
+            except BrokenPipeError:
+                pass
+            except (StorageFailure, RuntimeFailure, OSError) as error:
+                failure = error
+                scope.cancel()
+
+        try:
+            environment = dict(hook.environment)
+            session = await self._runtime.exec(
+                task_id, hook.command, environment, hook.user, hook.working_dir, stdin=feed is not None
+            )
+        except RuntimeFailure as error:
+            raise StorageFailure(f"the {name} command cannot start: {error}") from error
+        async with session, trio.open_nursery() as nursery:
+            if feed is not None:
+                nursery.start_soon(write_input, feed, nursery.cancel_scope)
+            try:
+                async for stream, data in session.outputs():
+                    if write is not None and stream == "stdout":
+                        await write(data)
+                    else:
+                        said = (said + data)[-OUTPUT_BYTES_MAX:]
+                code = await session.wait()
+            except Exception as error:  # kept from the nursery, which would wrap it
+                failure = error
+            nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+        if code:
+            last = said.decode(errors="replace").strip().rpartition("\n")[2].strip()
+            last = "".join(each for each in last[:WORDS_CHARACTERS_MAX] if each.isprintable())
+            raise StorageFailure(f"the {name} command ended with exit code {code}" + (f": {last}" if last else ""))
+        if not fed:
+            raise StorageFailure(f"the {name} command ended before it had read the whole backup")

@@ -1,0 +1,182 @@
+"""Which snapshot a restore takes, into which volume, and on which host. Pure; raises Refused."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from daemon.commands.standalone import new_volume
+from daemon.commands.volume_import import volume_to_fill
+from daemon.commands.volumes import give_up_data, is_template
+from daemon.data_backup.runs_plan import CHANGING, is_changing, is_running
+from daemon.errors import Kind, Refused
+from daemon.lookup import find_node
+from daemon.orchestration.placement.census import Census
+from daemon.orchestration.placement.filters import availability_refusals
+from daemon.orchestration.placement.scheduler import Candidate
+from daemon.state.backups import series_of
+from daemon.state.claims import has_held_data, needs_claim
+from daemon.state.draft import Draft
+from daemon.state.services import follows_hosts
+from daemon.state.storage_changes import require
+from daemon.state.tenants import host_refusal
+from daemon.state.volume_group import users_of
+from daemon.state.volumes import bind, check_unused
+from proto.data_backups_pb2 import BackupRun, BackupSnapshot, RestoreVolumeRequest, StartedBackups
+from proto.objects_pb2 import Image, Node, Task, Volume
+from proto.volume_data_pb2 import VolumeTarget
+from spec.volumes.backups import DUMP
+from spec.volumes.storage import Can, full_name
+from spec.words import names_text
+
+ID_CHARACTERS_MIN = 8
+
+
+@dataclass(frozen=True)
+class Wanted:
+    """One volume to restore. `volume`: as it is stored, or only its name and tenant."""
+
+    volume: Volume
+    snapshot: BackupSnapshot
+
+
+def choose(snapshots: Sequence[BackupSnapshot], volume: Volume, request: RestoreVolumeRequest) -> BackupSnapshot:
+    """`snapshots`: those of its name, oldest first. By default the newest that the volume itself has made: others of the
+    name may be from a copy of the cluster."""
+    name = full_name(volume)
+    if request.snapshot:
+        found = [each for each in snapshots if each.id.startswith(request.snapshot)]
+        if len(found) != 1 or len(request.snapshot) < ID_CHARACTERS_MIN:
+            words = f"volume {name} has no backup {request.snapshot!r}; see `fairway volume backups {name}`"
+            raise Refused(words, Kind.NOT_FOUND)
+        return found[0]
+    whole = [each for each in snapshots if not each.incomplete]
+    if request.at_unix_ms:
+        whole = [each for each in whole if each.unix_ms // 1000 <= request.at_unix_ms // 1000]
+    else:
+        for series in (series_of(volume), volume.backup_status.good.snapshot.series):
+            if own := [each for each in whole if each.series == series]:
+                return own[-1]
+    if not whole:
+        words = f"volume {name} has no backup{' from that time or before' if snapshots else ''}"
+        reset = f"; to start empty: `fairway volume reset {name}`" * (not snapshots and lacks_data(volume))
+        raise Refused(words + reset, Kind.NOT_FOUND)
+    return whole[-1]
+
+
+def lacks_data(volume: Volume) -> bool:
+    status = volume.backup_status
+    return not volume.removing and (status.awaited or status.loading or volume.HasField("search"))
+
+
+def plan_restore(draft: Draft, wanted: Wanted, request: RestoreVolumeRequest) -> StartedBackups.Started:
+    volume = _destination(draft, wanted.volume, request.name)
+    run = _begin(draft, volume, wanted.snapshot, request, draft.store.table(Node).by_id())
+    return StartedBackups.Started(subject_id=volume.meta.id, name=full_name(volume), run=run)
+
+
+def _destination(draft: Draft, source: Volume, other_name: str) -> Volume:
+    """To be changed in place."""
+    app, _, name = (other_name or full_name(source)).rpartition("/")
+    tenant = source.meta.tenant
+    if not app and draft.store.table(Volume).unique("name", (tenant, app, name)) is None:
+        return new_volume(draft, tenant, name)
+    target = VolumeTarget(app=app, volume=name)
+    before, volume = volume_to_fill(draft.store, target, draft.now_unix_ms, draft.new_id, tenant)
+    if volume.meta.tenant != tenant:
+        raise Refused(f"app {app} is of another tenant; choose one with --tenant")
+    return draft.create(volume) if before is None else draft.edit(before)
+
+
+def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) -> None:
+    name = full_name(volume)
+    if is_running(volume):
+        words = f"a backup or restore of volume {name} is under way; `fairway volume backup {name} --cancel` stops it"
+        raise Refused(words, Kind.NOT_POSSIBLE)
+    if is_changing(volume):
+        raise Refused(f"volume {name} {CHANGING}", Kind.NOT_POSSIBLE)
+    if not volume.HasField("search") or replace:
+        return
+    finds = volume.search.finds
+    if unsure := sorted(node.meta.name for each, node in nodes.items() if each not in finds or finds[each].kind):
+        raise Refused(
+            f"newer data of volume {name} may be on {names_text(unsure, 'hosts', 10)}. Start or join each host, or "
+            "remove it with `fairway node rm --force NODE`; --replace restores regardless",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def _begin(
+    draft: Draft, volume: Volume, snapshot: BackupSnapshot, request: RestoreVolumeRequest, nodes: Mapping[str, Node]
+) -> BackupRun:
+    name, status = full_name(volume), volume.backup_status
+    _check_restorable(volume, request.replace, nodes)
+    require(draft, volume, Can.FILES, "be restored")
+    if is_template(draft, volume):
+        raise Refused(f"volume {name} stands for one volume per task; name one of them, such as {name}.1")
+    if searched := volume.HasField("search"):
+        give_up_data(draft, volume, f"volume {volume.meta.name} is restored")
+    empty = not has_held_data(volume) or status.awaited or status.loading
+    users = [service for service, _ in users_of(draft, volume)]
+    loads = snapshot.kind == DUMP and any(each.spec.backup.HasField("load") for each in users)
+    if snapshot.kind == DUMP and not loads and not (request.name and not users):
+        raise Refused(
+            f"the backup is a dump, and no service of volume {name} has x-fairway.backup.load. Deploy one, or get the "
+            "dump as a file in a new volume with --as NAME",
+            Kind.NOT_POSSIBLE,
+        )
+    if loads and not empty and not request.replace:
+        raise Refused(f"volume {name} already contains data; use --replace to load the dump over it", Kind.NOT_POSSIBLE)
+    if not loads and not searched:
+        check_unused(volume, draft.store.table(Task).by("node", volume.node_id))
+    wanted = find_node(draft.store, request.node) if request.node else None
+    if wanted is not None and volume.node_id not in ("", wanted.meta.id):
+        raise Refused(f"volume {name} is on another host already", Kind.NOT_POSSIBLE)
+    if not volume.node_id and (wanted is not None or not loads):
+        bind(draft, volume, wanted or _host_for(draft, volume, nodes))
+    status.awaited, status.loading = empty and not loads, empty and loads
+    run = BackupRun(id=draft.new_id(), target=snapshot.target, started_unix_ms=draft.now_unix_ms)
+    run.restore.CopyFrom(snapshot)
+    run.replace, run.load = request.replace, loads
+    status.run.CopyFrom(run)
+    return run
+
+
+def _host_for(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Node:
+    """One on which its tasks can run: where their other volumes are, or else where the fewest volumes are."""
+    users = [*users_of(draft, volume)]
+    for _, together in users:
+        for other in together:
+            if other.node_id in nodes and not other.HasField("search"):
+                return nodes[other.node_id]
+    why_not = dict(_refusals(draft, volume, nodes))
+    if not (able := nodes.keys() - why_not.keys()):
+        reasons = "; ".join(sorted(f"{nodes[each].meta.name} {why}" for each, why in why_not.items())[:5])
+        raise Refused(
+            f"no host can take volume {full_name(volume)}: {reasons}. Name one with --node", Kind.NOT_POSSIBLE
+        )
+    counts = dict.fromkeys(nodes, 0)
+    for each in draft.volumes():
+        counts[each.node_id] = counts.get(each.node_id, 0) + 1
+    return nodes[min(able, key=lambda each: (counts[each], nodes[each].meta.name))]
+
+
+def _refusals(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Iterator[tuple[str, str]]:
+    """Node ids, each with what speaks against it."""
+    slot = volume.meta.name.rpartition(".")[2]
+    for service, _ in users_of(draft, volume):
+        task = Task(app=service.app, service=service.meta.name, service_id=service.meta.id, spec=service.spec)
+        task.meta.tenant, task.generation = service.meta.tenant, service.generation
+        task.slot = int(slot) if slot.isdecimal() else 1
+        for node, against in Census(draft, nodes).scheduler.examine(Candidate(task, Image())):
+            if follows_hosts(service.spec) and node.network.ordinal != task.slot:
+                yield node.meta.id, "has a task and a volume of its own"
+            elif against:
+                yield node.meta.id, against[0].verb_one
+    for node_id, node in nodes.items():
+        if refusal := next(iter(availability_refusals(node)), None):
+            yield node_id, refusal.verb_one
+        elif why := host_refusal(node, volume.meta.tenant):
+            yield node_id, f"is {why}"
+        elif needs_claim(volume) and (refusal := draft.pools.refusal(node, [volume])):
+            yield node_id, refusal.verb_one

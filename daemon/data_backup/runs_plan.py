@@ -1,0 +1,214 @@
+"""When backups begin, and what their ends change. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from proto.backup_policy_pb2 import BackupPolicy, BackupRetention
+from proto.data_backups_pb2 import (
+    BackUpClusterRequest,
+    BackupResult,
+    BackupRun,
+    BackupTarget,
+    BackUpVolumeRequest,
+    StartedBackups,
+)
+
+from daemon.errors import Kind, Refused
+from daemon.lookup import find_volume
+from daemon.state.backups import Subject, find_target, policy_of, status_of
+from daemon.state.claims import MESSAGE_CHARACTERS_MAX, has_held_data, is_lost
+from daemon.state.draft import Draft
+from daemon.state.storage_changes import require
+from daemon.state.tenants import tenant_of
+from proto.objects_pb2 import Volume
+from proto.rules.cron import parse
+from raft.store import Store
+from spec.problems import At, Findings
+from spec.volumes.backups import check_policy
+from spec.volumes.storage import Can, full_name, volume_and_slots
+
+RUNS_MAX = 64  # at once, that a schedule begins
+RETRY_MS_MIN, RETRY_MS_MAX = 120_000, 3_600_000
+STATE_AGE_MS_MAX = 600_000  # an older state is backed up again after a volume
+INCOMPLETE_MAX = 100
+CHANGING = "is being moved, converted or restored"
+STATE_POLICY = BackupPolicy(cron="0 4 * * *", keep=BackupRetention(last=3, daily=7, weekly=4))
+
+
+def is_scheduled(subject: Subject) -> bool:
+    policy = policy_of(subject)
+    return policy is not None and bool(policy.cron)
+
+
+def is_running(subject: Subject) -> bool:
+    return status_of(subject).HasField("run")
+
+
+def running(store: Store) -> list[Subject]:
+    return [*store.table(Volume).where(is_running), *store.table(BackupTarget).where(is_running)]
+
+
+def find_subject(store: Store, subject_id: str) -> Subject | None:
+    return store.get(Volume, subject_id) or store.get(BackupTarget, subject_id)
+
+
+def why_no_data(volume: Volume) -> str:
+    """Why there is nothing to back up, to follow its name; empty where there is."""
+    status = volume.backup_status
+    if volume.removing:
+        return "is being removed"
+    if status.awaited or status.loading:
+        return "waits for a restore"
+    return "" if has_held_data(volume) and not is_lost(volume) else "has no data yet"
+
+
+def why_not_now(volume: Volume) -> str:
+    if volume.HasField("search"):
+        return "is missing its data"
+    return CHANGING if is_changing(volume) else ""
+
+
+def is_changing(volume: Volume) -> bool:
+    return volume.HasField("move") or volume.HasField("conversion") or volume.HasField("restore")
+
+
+def _next_moment(subject: Subject, after_unix_ms: int) -> int:
+    policy = policy_of(subject)
+    return (policy and policy.cron and parse(policy.cron, policy.time_zone).next_after(after_unix_ms)) or 0
+
+
+def _begin(draft: Draft, subject: Subject, target: str, scheduled: bool = False) -> BackupRun:
+    run = BackupRun(id=draft.new_id(), target=target, started_unix_ms=draft.now_unix_ms, scheduled=scheduled)
+    status_of(draft.edit(subject)).run.CopyFrom(run)
+    return run
+
+
+def plan_schedules(draft: Draft) -> None:
+    """Begins the backups that are due. Moments that were missed are made up for once."""
+    store, now = draft.store, draft.now_unix_ms
+    room = RUNS_MAX - len(running(store))
+    subjects: list[Subject] = [*store.table(Volume).where(is_scheduled), *store.table(BackupTarget).where(is_scheduled)]
+    for subject in sorted(subjects, key=lambda each: status_of(each).due_unix_ms):
+        status, policy = status_of(subject), policy_of(subject)
+        if draft.full or policy is None:
+            break
+        if not status.due_unix_ms:
+            status_of(draft.edit(subject)).due_unix_ms = _next_moment(subject, now)
+        elif status.due_unix_ms > now:
+            draft.wake_at(status.due_unix_ms)
+            break
+        elif isinstance(subject, Volume) and why_no_data(subject):
+            status_of(draft.edit(subject)).due_unix_ms = _next_moment(subject, now)
+        else:
+            if not status.owed_since_unix_ms:
+                status_of(draft.edit(subject)).owed_since_unix_ms = status.due_unix_ms
+            if room > 0 and not is_running(subject) and not (isinstance(subject, Volume) and why_not_now(subject)):
+                _begin(draft, subject, policy.target, scheduled=True)
+                room -= 1
+
+
+def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -> None:
+    stored = find_subject(draft.store, subject_id)
+    if stored is None or status_of(stored).run.id != run_id:
+        return
+    subject = draft.edit(stored)
+    status, policy = status_of(subject), policy_of(subject)
+    status.last.CopyFrom(status.run)
+    status.ClearField("run")
+    run = status.last
+    run.result.CopyFrom(result)
+    result = run.result
+    result.error, result.finished_unix_ms = result.error[:MESSAGE_CHARACTERS_MAX], draft.now_unix_ms
+    if result.HasField("snapshot"):
+        result.snapshot.target, result.snapshot.unix_ms = run.target, run.started_unix_ms
+        del result.snapshot.images[:]
+    if run.HasField("restore"):
+        if not result.error:
+            status.awaited = status.loading = False
+        return
+    if result.snapshot.incomplete:
+        status.incomplete_ids[:] = [*status.incomplete_ids, result.snapshot.id][-INCOMPLETE_MAX:]
+        status.retention_due = True
+    if policy is not None and policy.target != run.target:
+        return  # a backup on the side says nothing of the regular ones
+    following = _next_moment(subject, draft.now_unix_ms)
+    if result.postponed:
+        status.due_unix_ms = following if run.cancelled else status.due_unix_ms
+    elif result.error:
+        status.failure, status.failures = result.error, status.failures + 1
+        wait_ms = min(RETRY_MS_MIN << min(status.failures - 1, 10), RETRY_MS_MAX)
+        status.due_unix_ms = min(following, draft.now_unix_ms + wait_ms)
+    else:
+        first = status.good.snapshot.series != result.snapshot.series
+        status.good.CopyFrom(result)
+        status.failure, status.failures, status.owed_since_unix_ms, status.due_unix_ms = "", 0, 0, following
+        status.retention_due = status.retention_due or (policy is not None and policy.HasField("keep"))
+        if isinstance(subject, Volume):
+            _let_state_follow(draft, run.target, first)
+
+
+def _let_state_follow(draft: Draft, name: str, first: bool) -> None:
+    """Data are of little use without the app, the secrets and the images of their time."""
+    target = draft.store.table(BackupTarget).unique("name", name)
+    if target is None or not is_scheduled(target) or target.status.failure:
+        return
+    if first or draft.now_unix_ms - target.status.good.snapshot.unix_ms > STATE_AGE_MS_MAX:
+        draft.edit(target).status.due_unix_ms = draft.now_unix_ms
+
+
+def with_slots(store: Store, named: Volume) -> Iterator[Volume]:
+    """A volume; or those of all tasks, if it only stands for them."""
+    beside = store.table(Volume).by("app", (named.meta.tenant, named.app))
+    slots = [each for each in volume_and_slots(named, beside) if each.meta.id != named.meta.id]
+    unused = not named.node_id and not named.backup_status.awaited
+    yield from sorted(slots, key=full_name) if slots and unused else [named]
+
+
+def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
+    """A backup that is under way is joined. Raises Refused."""
+    reply = StartedBackups()
+    for volume in with_slots(draft.store, find_volume(draft.store, request.volume)):
+        name, run = full_name(volume), volume.backup_status.run
+        target = request.target or volume.backup.target
+        if request.cancel and run.id:
+            draft.edit(volume).backup_status.run.cancelled = True
+        elif request.cancel:
+            reply.problems.append(f"no backup or restore of volume {name} is under way")
+            continue
+        elif not target:
+            raise Refused(f"volume {name} has no x-fairway.backup; name a target with --to")
+        elif why := why_no_data(volume) or why_not_now(volume):
+            reply.problems.append(f"volume {name} {why}")
+            continue
+        elif run.id and (run.target != target or run.HasField("restore")):
+            reply.problems.append(f"another backup or restore of volume {name} is under way")
+            continue
+        elif not run.id:
+            require(draft, volume, Can.FILES, "be backed up")
+            run = _begin(draft, volume, find_target(draft.store, target, tenant_of(volume)).meta.name)
+        reply.runs.add(subject_id=volume.meta.id, name=name, run=run)
+    if not reply.runs:
+        raise Refused("; ".join(reply.problems), Kind.NOT_POSSIBLE)
+    return reply
+
+
+def plan_cluster_backup(draft: Draft, request: BackUpClusterRequest) -> StartedBackups:
+    """What the request leaves out stays as it is, or gets its default. Raises Refused."""
+    check_policy(request.policy, at := At(Findings()))
+    if at.findings.problems:
+        raise Refused("; ".join(map(str, at.findings.problems)))
+    target = draft.edit(find_target(draft.store, request.policy.target))
+    status, reply = target.status, StartedBackups()
+    if request.stop:
+        target.ClearField("policy")
+        status.failure, status.failures, status.owed_since_unix_ms, status.due_unix_ms = "", 0, 0, 0
+        return reply
+    if not target.HasField("policy"):
+        target.policy.CopyFrom(STATE_POLICY)
+    if request.policy.HasField("keep"):
+        target.policy.ClearField("keep")
+    target.policy.MergeFrom(request.policy)
+    run = status.run if is_running(target) else _begin(draft, target, target.meta.name)
+    reply.runs.add(subject_id=target.meta.id, name="the cluster's state", run=run)
+    return reply

@@ -1,0 +1,179 @@
+"""The cluster's state in a repository: one snapshot with a backup file, and one for each image that was loaded.
+
+The file is encrypted once more, with the operator's password: hosts can read the repository, and must not get the
+cluster's key.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import shutil
+import tarfile
+import tempfile
+from collections.abc import Callable
+from copy import deepcopy
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import IO, BinaryIO
+
+import trio
+from proto.data_backups_pb2 import BackupProgress, BackupResult, BackupSnapshot
+
+from daemon.agent.image_agent import ImageAgent
+from daemon.agent.task_runner import TaskFailure
+from daemon.backup.project_files import FileArchives
+from daemon.backup.writing import backup_pieces
+from daemon.context import VoterContext
+from daemon.data_backup.attempts import FAILURES, enter_phase
+from daemon.errors import Kind, Refused
+from proto.control_pb2 import RestoreRequest
+from proto.formats import backup_envelope, passphrase
+from proto.formats.backup_file import BackupBroken
+from proto.formats.shipped_files import is_project_files, tar_header
+from proto.objects_pb2 import Image
+from proto.process import clock
+from runtime.errors import RuntimeFailure
+from runtime.images.store import ImageStore
+from spec.volumes.backups import IMAGE, STATE
+from spec.words import names_text
+from storage.restic.process import Write
+from storage.restic.repository import Repository
+
+STATE_FILE, IMAGE_FILE = "cluster.fairway-backup", "image.tar"
+_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
+
+
+@dataclass(frozen=True)
+class StateWriter:
+    """On the leader."""
+
+    voter: VoterContext
+    archives: FileArchives
+    agent: ImageAgent
+    images: ImageStore
+
+    async def write(
+        self, repository: Repository, password: str, labels: BackupSnapshot, zone: str, progress: BackupProgress
+    ) -> BackupResult:
+        """An image that no host has is left out, and the run fails although the state is stored."""
+        labels, lacking = deepcopy(labels), []
+        snapshots = await repository.snapshots()
+        stored = {each.images[0] for each in snapshots if each.kind == IMAGE and each.cluster_id == labels.cluster_id}
+        loaded = (each for each in self.voter.store.table(Image) if not each.pulled_unix_ms)
+        names = {each.manifest_digest: each.meta.name for each in loaded if not is_project_files(each.meta.name)}
+        for digest, name in sorted(names.items()):
+            try:
+                if digest not in stored:
+                    tell = enter_phase(progress, f"copying the image {name}")
+                    await self.agent.hold(digest, name, lambda _: None)
+                    own = BackupSnapshot(kind=IMAGE, images=[digest])
+                    own.cluster_id, own.cluster_name = labels.cluster_id, labels.cluster_name
+                    await repository.back_up_stream(IMAGE_FILE, partial(self._archive, digest, name), own, zone, tell)
+                labels.images.append(digest)
+            except (TaskFailure, RuntimeFailure):
+                lacking.append(name)
+        labels.kind = STATE
+        tell = enter_phase(progress, "copying the state")
+        result = await repository.back_up_stream(STATE_FILE, partial(self._state, password), labels, zone, tell)
+        if lacking:
+            result.error = f"no host has {names_text(lacking, 'images')}; load or remove each. The rest is backed up"
+        return result
+
+    async def _state(self, password: str, write: Write) -> None:
+        voter, seal, buffer = self.voter, passphrase.new_seal(), io.BytesIO()
+        key = await trio.to_thread.run_sync(passphrase.sealing_key, password.encode(), seal)
+        envelope = backup_envelope.Envelope(buffer, seal, key)
+        made = backup_pieces(voter.member, voter.identity, self.archives, seal, key, clock.unix_ms())
+        async with contextlib.aclosing(made) as pieces:
+            async for piece in pieces:
+                envelope.write(piece)
+                await write(buffer.getvalue())
+                buffer.seek(0)
+                buffer.truncate()
+        envelope.finish()
+        await write(buffer.getvalue())
+
+    async def _archive(self, digest: str, name: str, write: Write) -> None:
+        """An OCI layout, as `fairway image load` takes it."""
+        manifest, _ = await self.images.documents(digest)
+        document = json.loads(manifest)
+        entry = {"mediaType": document.get("mediaType", _MANIFEST), "digest": digest, "size": len(manifest)}
+        entry["annotations"] = {"org.opencontainers.image.ref.name": name}
+        index = json.dumps({"schemaVersion": 2, "manifests": [entry]}).encode()
+        for path, data in (("oci-layout", b'{"imageLayoutVersion":"1.0.0"}'), ("index.json", index)):
+            await write(tar_header(path, len(data)) + data + bytes(-len(data) % tarfile.BLOCKSIZE))
+        sizes = {each["digest"]: each["size"] for each in (entry, document["config"], *document["layers"])}
+        for blob, size_bytes in sizes.items():
+            await write(tar_header(f"blobs/{blob.replace(':', '/')}", size_bytes))
+            async with contextlib.aclosing(self.images.read_blob(blob)) as chunks:
+                async for data in chunks:
+                    await write(data)
+            await write(bytes(-size_bytes % tarfile.BLOCKSIZE))
+        await write(bytes(2 * tarfile.BLOCKSIZE))
+
+
+def of_cluster(snapshots: list[BackupSnapshot], named: str) -> list[BackupSnapshot]:
+    """Those of the cluster with this name or id; if none is given, of the only one. Raises Refused."""
+    found = [each for each in snapshots if named in ("", each.cluster_id, each.cluster_name)]
+    if len({each.cluster_id for each in found}) > 1 or (snapshots and not found):
+        clusters = sorted({f"{each.cluster_name} ({each.cluster_id})" for each in snapshots})
+        raise Refused(f"the backups are of {names_text(clusters, 'clusters', 10)}; choose one with --cluster")
+    return found
+
+
+class StoredState:
+    """For a host without a cluster. `folder`: for what is on its way."""
+
+    def __init__(self, repository: Repository, folder: Path) -> None:
+        self._repository = repository
+        self._folder = folder
+        self._images: dict[str, str] = {}  # digest -> id of its snapshot
+
+    async def fetch(self, request: RestoreRequest, file: BinaryIO) -> bytes:
+        """Writes the backup to `file`, and returns its sealing key. Raises Refused, ResticFailure, OSError."""
+        snapshots = await self._repository.snapshots()
+        states = of_cluster([each for each in snapshots if each.kind == STATE], request.cluster)
+        states = [each for each in states if not 0 < request.at_unix_ms // 1000 < each.unix_ms // 1000]
+        if not states:
+            when = " from that time or before" if request.at_unix_ms else "; `fairway backup cluster` puts it there"
+            raise Refused(f"the repository has no state of a cluster{when}", Kind.NOT_FOUND)
+        stored = {each.images[0]: each.id for each in snapshots if each.kind == IMAGE}
+        self._images = {digest: stored.get(digest, "") for digest in states[-1].images}
+        with tempfile.TemporaryFile(dir=self._folder) as sealed:
+            await self._repository.dump(states[-1].id, f"/{STATE_FILE}", partial(_write, sealed))
+            return await trio.to_thread.run_sync(_decrypt, sealed, request.source.password, file)
+
+    async def load_images(self, images: ImageStore, loaded: Callable[[], None]) -> list[str]:
+        """The cluster is restored by then. Returns what is left for the operator to do."""
+        steps = []
+        for digest, snapshot_id in self._images.items():
+            try:
+                with tempfile.NamedTemporaryFile(dir=self._folder, prefix="restore-", suffix=".tar") as file:
+                    if not snapshot_id:
+                        raise Refused("its snapshot is gone")
+                    await self._repository.dump(snapshot_id, f"/{IMAGE_FILE}", partial(_write, file.file))
+                    file.flush()
+                    await images.load_archive(Path(file.name))
+                loaded()
+            except FAILURES as error:
+                steps.append(f"Load the image {digest} again (`fairway image ls`): {error}.")
+        return steps
+
+
+async def _write(file: IO[bytes], data: bytes) -> None:
+    await trio.to_thread.run_sync(file.write, data)
+
+
+def _decrypt(sealed: BinaryIO, password: str, file: BinaryIO) -> bytes:
+    sealed.seek(0)
+    try:
+        if (seal := backup_envelope.read_seal(sealed)) is None:
+            raise BackupBroken("it is not encrypted")
+        key = passphrase.sealing_key(password.encode(), seal)
+        shutil.copyfileobj(backup_envelope.decrypted(sealed, key), file)
+    except (BackupBroken, passphrase.WrongPassphrase) as error:
+        raise Refused(f"the state needs the password that the target had when it was made: {error}") from error
+    return key

@@ -1,0 +1,126 @@
+"""Backup targets: making a repository ready, storing a target, and opening what it keeps sealed."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from copy import deepcopy
+
+import trio
+from proto.data_backups_pb2 import BackupAccess, BackupTarget, SetBackupTargetRequest
+
+from daemon.errors import Kind, Refused
+from daemon.identity.field_sealing import opened_field, seal_fields
+from daemon.identity.identity import Identity
+from daemon.state.backups import find_target, status_of
+from daemon.state.level import require_level
+from daemon.state.tenants import name_in_cluster
+from proto.objects_pb2 import Tenant, Volume
+from raft.features import SITES_LEVEL
+from raft.store import Store
+from raft.transaction import TransactionBuilder
+from spec.forms import NAME
+from spec.problems import At, Findings
+from spec.volumes.backups import access_problems, location_of
+from spec.words import names_text
+from storage.restic.process import ResticFailure
+from storage.restic.repository import Repository
+
+TARGETS_MAX = 200
+
+Open = Callable[[BackupAccess], Repository]
+
+
+def checked_access(access: BackupAccess) -> BackupAccess:
+    """Raises Refused."""
+    if problems := [*access_problems(access)]:
+        raise Refused("; ".join(problems))
+    return access
+
+
+def own_access(identity: Identity, target: BackupTarget) -> BackupAccess:
+    """With the operator's password. Raises Refused."""
+    return BackupAccess.FromString(opened_field(identity, target, "sealed_access"))
+
+
+def host_access(identity: Identity, target: BackupTarget) -> BackupAccess:
+    """What a host gets for a run. Raises Refused."""
+    access = own_access(identity, target)
+    access.password, access.key_id = opened_field(identity, target, "sealed_host_password").decode(), target.host_key_id
+    return access
+
+
+def _host_password(password: str, repository_id: str) -> str:
+    """The same each time, so that a repository does not collect keys: restic tries only 20."""
+    salt = f"fairway/hosts/{repository_id}".encode()
+    return hashlib.scrypt(password.encode(), salt=salt, n=1 << 15, r=8, p=1, maxmem=64 << 20, dklen=32).hex()
+
+
+async def prepare(open_repository: Open, access: BackupAccess) -> tuple[BackupAccess, bool]:
+    """Creates the repository unless it exists, and gives it a key for hosts. Returns their access, and whether the
+    repository is new. Raises ResticFailure, OSError."""
+    own, initialised = open_repository(access), False
+    await own.check_folder(initialised=False)
+    try:
+        repository_id = await own.identify()
+    except ResticFailure as unopened:
+        try:
+            await own.initialise()
+        except ResticFailure as error:
+            raise ResticFailure(f"it can be neither opened ({unopened}) nor created ({error})") from None
+        repository_id, initialised = await own.identify(), True
+    hosts = deepcopy(access)
+    hosts.password = await trio.to_thread.run_sync(_host_password, access.password, repository_id)
+    try:
+        key_id = "" if initialised else await open_repository(hosts).key_id()
+    except ResticFailure:
+        key_id = ""
+    if not key_id:
+        await own.add_key(hosts.password)
+        key_id = await open_repository(hosts).key_id()
+    hosts.key_id = key_id
+    return hosts, initialised
+
+
+def check_request(store: Store, request: SetBackupTargetRequest) -> BackupTarget | None:
+    """The target that it replaces. Raises Refused."""
+    require_level(store, SITES_LEVEL, "backup targets")
+    NAME.check(request.name or "?", at := At(Findings()))
+    if at.findings.problems:
+        raise Refused(f"backup target: {at.findings.problems[0]}")
+    checked_access(request.access)
+    for name in request.tenants:
+        if store.table(Tenant).unique("name", name) is None and name != "default":
+            raise Refused(f"there is no tenant {name!r}", Kind.NOT_FOUND)
+    before = store.table(BackupTarget).unique("name", request.name)
+    if before is not None and not request.replace:
+        raise Refused(f"there is a backup target {request.name} already; --replace changes it", Kind.CONFLICT)
+    if before is None and len(store.table(BackupTarget)) >= TARGETS_MAX:
+        raise Refused(f"there are {TARGETS_MAX} backup targets already", Kind.EXHAUSTED)
+    return before
+
+
+def plan_set(
+    store: Store, identity: Identity, request: SetBackupTargetRequest, hosts: BackupAccess, new_id: Callable[[], str]
+) -> tuple[BackupTarget, TransactionBuilder]:
+    before = check_request(store, request)
+    target = deepcopy(before) if before is not None else BackupTarget()
+    if before is None:
+        target.meta.id, target.meta.name, target.meta.format = new_id(), request.name, 1
+    if before is None or request.tenants:
+        target.tenants[:] = sorted({*request.tenants})
+    target.location, target.host_key_id = location_of(request.access.repository), hosts.key_id
+    target.sealed_access, target.sealed_host_password = request.access.SerializeToString(), hosts.password.encode()
+    seal_fields(identity, target)
+    builder = TransactionBuilder()
+    return target, builder.create(target) if before is None else builder.update(target)
+
+
+def plan_remove(store: Store, name: str) -> TransactionBuilder:
+    """The repository stays as it is. Raises Refused."""
+    target = find_target(store, name)
+    users = [each for each in store.table(Volume) if name in (each.backup.target, status_of(each).run.target)]
+    if users:
+        names = names_text(sorted(map(name_in_cluster, users)), "volumes")
+        raise Refused(f"backup target {name} is used by {names}; change their files first", Kind.NOT_POSSIBLE)
+    return TransactionBuilder().delete(target)

@@ -1,0 +1,59 @@
+"""What a deploy does with `x-fairway.backup`. Pure; raises Refused."""
+
+from __future__ import annotations
+
+from daemon.errors import Refused, about
+from daemon.state.backups import find_target, policy_of
+from daemon.state.draft import Draft
+from daemon.state.level import require_level
+from daemon.state.tasks import named_volumes
+from proto import control_pb2 as control
+from proto.objects_pb2 import Volume
+from raft.features import SITES_LEVEL
+from raft.store import Store
+from spec.volumes.storage import volume_and_slots
+
+
+def check_policy(store: Store, tenant: str, name: str, spec: control.VolumeSpec) -> None:
+    if spec.HasField("backup"):
+        with about(("volumes", name, "x-fairway", "backup", "to")):
+            require_level(store, SITES_LEVEL, "backups of volumes")
+            find_target(store, spec.backup.target, tenant)
+
+
+def check_hooks(store: Store, app: control.AppSpec) -> None:
+    dumped: dict[str, str] = {}
+    for name, spec in sorted(app.services.items()):
+        if not spec.HasField("backup"):
+            continue
+        with about(("services", name, "x-fairway", "backup")):
+            require_level(store, SITES_LEVEL, "backups of volumes")
+            mounted, hooks = sorted({*named_volumes(spec)}), spec.backup
+            if not mounted or hooks.volume not in ("", *mounted):
+                raise Refused(f"service {name} has commands for backups, and mounts no volume {hooks.volume}".strip())
+            if not hooks.HasField("dump"):
+                continue
+            if not hooks.volume and len(mounted) > 1:
+                raise Refused(f"service {name} has several volumes; say with `volume` which one its dump stands for")
+            if (other := dumped.setdefault(hooks.volume or mounted[0], name)) != name:
+                raise Refused(f"services {other} and {name} both have a dump of volume {hooks.volume or mounted[0]}")
+
+
+def change_policy(draft: Draft, named: Volume, app: control.AppSpec, reply: control.PlanAppReply) -> None:
+    """Of a volume that exists, and of those that slots have of it."""
+    if (policy := policy_of(app.volumes[named.meta.name])) == policy_of(named):
+        return
+    if policy is None:
+        reply.warnings.append(f"volume {named.meta.name} is no longer backed up; its backups are kept")
+    for before in volume_and_slots(named, draft.store.table(Volume).by("app", (named.meta.tenant, named.app))):
+        if before.meta.name == named.meta.name or before.meta.name not in app.volumes:
+            volume = draft.edit(before)
+            volume.ClearField("backup")
+            if policy is not None:
+                volume.backup.CopyFrom(policy)
+            status = volume.backup_status
+            status.due_unix_ms = 0
+            if policy is None or not policy.cron:
+                status.failure, status.failures, status.owed_since_unix_ms = "", 0, 0
+            if before.meta.name not in reply.volumes_changed:
+                reply.volumes_changed.append(before.meta.name)

@@ -1,0 +1,129 @@
+"""Backups as the store has them: which volumes wait for a restore, who may use a target, and what is amiss. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from proto.backup_policy_pb2 import BackupPolicy
+from proto.data_backups_pb2 import BackupStatus, BackupTarget
+
+from daemon.errors import Kind, Refused
+from proto.objects_pb2 import Tenant, Volume
+from proto.storage_pb2 import VolumeProblem
+from raft.store import Store
+from raft.view import whole
+from spec.alerts import BACKUP_FAILED, BACKUP_OVERDUE
+from spec.volumes.backups import KIND_WORDS
+from spec.volumes.storage import MEMORY, full_name
+from spec.words import duration_text
+
+HOUR_MS = 3_600_000
+OVERDUE_MS, OVERDUE_RUNNING_MS = HOUR_MS, 24 * HOUR_MS  # after the moment of the schedule
+RETENTION_FAILING_MS = 2 * HOUR_MS  # well above the time for which a stale lock holds
+
+Subject = Volume | BackupTarget  # of backups; a target stands for the cluster's state
+
+
+def policy_of(holder: Any) -> BackupPolicy | None:
+    """Of a volume, its spec, or a target."""
+    name = "policy" if isinstance(holder, BackupTarget) else "backup"
+    return getattr(holder, name) if holder.HasField(name) else None
+
+
+def status_of(subject: Subject) -> BackupStatus:
+    return subject.status if isinstance(subject, BackupTarget) else subject.backup_status
+
+
+def series_of(subject: Subject) -> str:
+    return status_of(subject).series or subject.meta.id
+
+
+def find_target(store: Store, name: str, tenant: str = "") -> BackupTarget:
+    """`tenant`: that wants to use it. Raises Refused, in the same words for one that the tenant may not use."""
+    target = whole(store).table(BackupTarget).unique("name", name)
+    if target is not None and tenant:
+        isolated = (whole(store).table(Tenant).unique("name", tenant) or Tenant()).isolated
+        if tenant not in target.tenants and (target.tenants or isolated):
+            target = None
+    if target is None:
+        whose = f" for tenant {tenant}" if tenant else ""
+        words = f"there is no backup target {name!r}{whose}; an admin creates one with `fairway backup target create`"
+        raise Refused(words, Kind.NOT_FOUND)
+    return target
+
+
+def is_guarded(volume: Volume) -> bool:
+    """It does not start empty when its data are lost."""
+    status = volume.backup_status
+    return volume.storage.driver != MEMORY and (volume.HasField("backup") or status.HasField("good") or status.guarded)
+
+
+def note_loss(volume: Volume) -> None:
+    """The cluster no longer has its data. Changes it in place."""
+    if is_guarded(volume):
+        volume.backup_status.awaited, volume.backup_status.loading = True, False
+
+
+def waits_for_restore(volume: Volume) -> str:
+    """Why no task may get it now; empty where one may."""
+    status, name = volume.backup_status, full_name(volume)
+    if status.run.HasField("restore") and not status.run.load:
+        return f"waits until volume {name} is restored"
+    return f"waits for the data of volume {name}: {_restore_advice(name)}" if status.awaited else ""
+
+
+def _restore_advice(name: str) -> str:
+    return f"run `fairway volume restore {name}`, or start empty with `fairway volume reset {name}`"
+
+
+def is_troubled(status: BackupStatus) -> bool:
+    """Whether it has a problem, or will get one by the passing of time."""
+    return bool(status.failure or status.owed_since_unix_ms or status.awaited or status.loading)
+
+
+def volume_problems(volume: Volume, now_unix_ms: int) -> Iterator[VolumeProblem]:
+    status, name = volume.backup_status, full_name(volume)
+    if (status.awaited or status.loading) and not status.HasField("run"):
+        failed = status.last.HasField("restore") and status.last.result.error
+        message = f"its restore failed: {failed}" if failed else "its data are lost, and it waits for a restore"
+        level = VolumeProblem.LEVEL_ERROR
+        yield VolumeProblem(kind="awaits-restore", level=level, message=message, advice=_restore_advice(name))
+    elif volume.HasField("backup"):
+        yield from _problems(status, f"the backup to {volume.backup.target}", f"volume backup {name}", now_unix_ms)
+
+
+def target_problems(target: BackupTarget, now_unix_ms: int) -> Iterator[VolumeProblem]:
+    """Their kinds are names of alerts."""
+    name = target.meta.name
+    if target.HasField("policy"):
+        what = f"the backup of the cluster's state to {name}"
+        yield from _problems(target.status, what, f"backup cluster --to {name}", now_unix_ms)
+    if target.retention_problem and now_unix_ms - target.retention_failing_since_unix_ms > RETENTION_FAILING_MS:
+        message = f"old backups cannot be removed from {name}: {target.retention_problem}"
+        yield VolumeProblem(kind=BACKUP_FAILED, message=message, advice=f"see `fairway backup verify --from {name}`")
+
+
+def _problems(status: BackupStatus, what: str, command: str, now_unix_ms: int) -> Iterator[VolumeProblem]:
+    level, advice = VolumeProblem.LEVEL_WARNING, f"earlier backups are kept. To try again now: `fairway {command}`"
+    grace_ms = OVERDUE_RUNNING_MS if status.HasField("run") else OVERDUE_MS
+    if status.failure:
+        message = f"{what} failed: {status.failure}"
+        yield VolumeProblem(kind=BACKUP_FAILED, level=level, message=message, advice=advice, failure=True)
+    elif 0 < status.owed_since_unix_ms < now_unix_ms - grace_ms:
+        yield VolumeProblem(kind=BACKUP_OVERDUE, level=level, message=f"{what} is overdue", advice=advice)
+
+
+def explain_backups(volume: Volume, now_unix_ms: int) -> Iterator[str]:
+    """Sentences for `volume why`."""
+    status = volume.backup_status
+    if status.HasField("run"):
+        yield f"A {'restore from' if status.run.HasField('restore') else 'backup to'} {status.run.target} is under way."
+    elif status.awaited or status.loading:
+        yield f"It has no data: {_restore_advice(full_name(volume))}."
+    if status.HasField("good"):
+        made = status.good.snapshot
+        age = duration_text(max(now_unix_ms - made.unix_ms, 1000) // 1000 * 1000)
+        yield f"Last backup: {age} ago to {made.target} ({KIND_WORDS.get(made.kind, made.kind)})."
+    elif volume.HasField("backup") and volume.node_id:
+        yield f"It has no backup at {volume.backup.target} yet."

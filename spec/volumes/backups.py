@@ -1,0 +1,178 @@
+"""What users say about backups: `x-fairway.backup` of a volume and of a service, and how a target is reached."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from proto.backup_policy_pb2 import BackupPolicy, BackupRetention
+from proto.data_backups_pb2 import BackupAccess
+from proto.rules.cron import CronError, UnknownZone, parse
+from spec.forms import NAME
+from spec.kinds import Integer, Text
+from spec.lifecycle import HOOK
+from spec.problems import At
+from spec.table import Field, Part, Table
+from spec.volumes.storage import DRIVERS, STORAGE, Can, driver_of
+
+# Kinds of snapshots in a repository.
+LIVE, SNAPSHOT, STOPPED, DUMP, STATE, IMAGE = "live", "snapshot", "stopped", "dump", "state", "image"
+KIND_WORDS = {
+    LIVE: "live copy",
+    SNAPSHOT: "snapshot",
+    STOPPED: "files at rest",
+    DUMP: "dump",
+    STATE: "cluster state",
+}
+PASSWORD_BYTES_MIN = 12  # as for the passphrase of a backup, which it also is
+ACCESS_BYTES_MAX = 128 << 10
+
+_PERIODS = {"hourly": "hour", "daily": "day", "weekly": "week", "monthly": "month", "yearly": "year"}
+_BACKENDS = ("s3", "sftp", "rest", "b2", "azure", "gs", "swift", "rclone")
+_VARIABLE = re.compile(
+    r"(AWS|MINIO|B2|AZURE|GOOGLE|OS|ST|RCLONE|RESTIC_REST|RESTIC_AWS)_[A-Z0-9_]+"
+    r"|RESTIC_(COMPRESSION|PACK_SIZE|READ_CONCURRENCY)|(?i:(https?|no)_proxy)|GOMAXPROCS|GOGC"
+)
+_PASSWORD_IN_URL = re.compile(r"(?<=://)([^/:@]*):(.*)@")
+
+RETENTION = Table(
+    Field("last", "last", Integer(0, 100_000), "Number of newest backups to keep"),
+    *(
+        Field(key, key, Integer(0, 100_000), f"Number of {unit}s for which the last backup is kept")
+        for key, unit in _PERIODS.items()
+    ),
+)
+
+
+def retention_words(keep: BackupRetention) -> str:
+    return ",".join(f"{field.name}={count}" for field, count in keep.ListFields())
+
+
+class _Retention(Part):
+    def check(self, value: Any, at: At) -> None:
+        if not value.ListFields():
+            at.refuse("keeps nothing; write it like {daily: 7}, or remove it to keep all backups")
+        super().check(value, at)
+
+
+POLICY = Table(
+    Field("to", "target", NAME, "Name of the [backup target](data-backups.md)"),
+    Field("schedule", "cron", Text(), 'Cron expression; "0 3 * * *" is every day at 3:00. Without it, only on request'),
+    Field("time_zone", "time_zone", Text(), "IANA time zone of the schedule; UTC by default"),
+    Field("keep", "keep", _Retention(RETENTION), "Which backups are kept; all by default"),
+)
+
+
+def check_policy(policy: BackupPolicy, at: At) -> None:
+    if not policy.target:
+        at["to"].refuse("is missing: name a target of `fairway backup target ls`")
+    try:
+        if parse(policy.cron or "0 0 * * *", policy.time_zone).next_after(0) is None:
+            at["schedule"].refuse(f"{policy.cron!r} matches no date")
+    except CronError as error:
+        at["time_zone" if isinstance(error, UnknownZone) else "schedule"].refuse(str(error))
+    POLICY.check(policy, at)
+
+
+class VolumeKeys(Part):
+    """`x-fairway` of a volume. Its `backup` is no part of the storage, so a plain folder stays one."""
+
+    def __init__(self) -> None:
+        super().__init__(Table(*STORAGE.fields, Field("backup", "", Part(POLICY), "[Backups](data-backups.md)")))
+
+    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+        if isinstance(value, dict) and "backup" in value:
+            message.backup.SetInParent()
+            POLICY.read(value["backup"], message.backup, at["backup"])
+            value = {key: each for key, each in value.items() if key != "backup"} or None
+        super().fill(value, message, name, at)
+
+
+class _Policy(Text):
+    def check(self, value: Any, at: At) -> None:
+        check_policy(value, at["backup"])
+
+
+def _check_volume(volume: Any, at: At) -> None:
+    driver = DRIVERS.get(driver_of(volume.storage))
+    if volume.external:
+        at["backup"].refuse("has no effect together with external; set it where the volume is defined")
+    elif volume.driver_options:
+        at["backup"].refuse("does not apply to a volume that driver_opts mount from elsewhere; back it up there")
+    elif driver is not None and Can.FILES not in driver.can:
+        at["backup"].refuse(f"does not apply to the driver {volume.storage.driver}, which holds no files")
+
+
+POLICY_OF_VOLUME = Field("x-fairway", "backup", _Policy(), rule=_check_volume)  # `VolumeKeys` reads it
+
+
+class _Hook(Part):
+    def __init__(self) -> None:
+        super().__init__(HOOK, short="command")
+        self.schema = {"anyOf": [{"type": "array", "items": {"type": "string"}}, *self.schema["anyOf"]]}
+
+    def check(self, value: Any, at: At) -> None:
+        if not any(value.command):
+            at.refuse("has no command")
+        super().check(value, at)
+
+
+_HOOKS = Table(
+    Field("before", "before", _Hook(), "Runs in the task before a backup; if it fails, so does the backup"),
+    Field("after", "after", _Hook(), "Runs in the task afterwards, also when the backup has failed"),
+    Field("dump", "dump", _Hook(), "Its output is backed up in place of the volume's files"),
+    Field("load", "load", _Hook(), "Reads that output from standard input in a restore"),
+    Field("volume", "volume", Text(), "The volume that the commands are for; by default each one of the service"),
+    hints=dict.fromkeys(("to", "schedule", "keep"), "set it in x-fairway.backup of the volume"),
+)
+
+
+class _Hooks(Part):
+    def check(self, value: Any, at: At) -> None:
+        if value.HasField("dump") != value.HasField("load"):
+            at.refuse("needs both dump and load, or the backup could not be restored")
+        super().check(value, at)
+
+
+BACKUP_HOOKS = Field(
+    "x-fairway.backup", "backup", _Hooks(_HOOKS), "[Commands for backups](data-backups.md#databases)", restarts=False
+)
+
+
+def is_folder(repository: str) -> bool:
+    return repository.startswith("/")
+
+
+def location_of(repository: str) -> str:
+    """Without a password."""
+    return _PASSWORD_IN_URL.sub(r"\1:***@", repository)
+
+
+def secrets_of(access: BackupAccess) -> list[str]:
+    """What no message may contain."""
+    in_urls = (_PASSWORD_IN_URL.search(each) for each in (access.repository, *access.environment.values()))
+    values = (value for name, value in access.environment.items() if re.search("KEY|SECRET|PASS|TOKEN|SAS", name))
+    return [each for each in (access.password, *values, *(found[2] for found in in_urls if found)) if each]
+
+
+def access_problems(access: BackupAccess) -> Iterator[str]:
+    """They quote no secret."""
+    backend = access.repository.partition(":")[0]
+    if not is_folder(access.repository) and (backend not in _BACKENDS or ":" not in access.repository):
+        yield f"the repository must be an absolute path, or begin with {', '.join(f'{each}:' for each in _BACKENDS)}"
+    if len(access.password.encode()) < PASSWORD_BYTES_MIN or "\n" in access.password:
+        yield f"the password must be one line of at least {PASSWORD_BYTES_MIN} bytes"
+    for name in sorted(access.environment):
+        if not _VARIABLE.fullmatch(name):
+            yield f"the variable {name[:64]!r} is not a setting of a backend of restic"
+    if any(not re.fullmatch(r"[a-z0-9]+\.[a-z0-9.-]+=.*", each) for each in access.options):
+        yield "an option must look like s3.region=eu-west-1"
+    if (access.ssh_key or access.known_hosts) and backend != "sftp":
+        yield "an SSH key and known hosts are for sftp: repositories"
+    if any(
+        "\0" in each for each in (access.repository, access.password, *access.environment.values(), *access.options)
+    ):
+        yield "a value contains a NUL character"
+    if access.ByteSize() > ACCESS_BYTES_MAX:
+        yield f"the settings have more than {ACCESS_BYTES_MAX >> 10} KiB"

@@ -1,0 +1,1 @@
+"""Runs restic, which writes and reads all backups of data."""

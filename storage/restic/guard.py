@@ -1,0 +1,68 @@
+"""The parent of each restic process: `python guard.py LIFELINE INPUT FOLDER PROGRAM...`. Only the standard library.
+
+LIFELINE is a pipe from the daemon. When it closes, restic is interrupted, so that it removes its lock and never outlives
+the daemon. INPUT (or -1) is a second write end of restic's standard input, held until the daemon sends a byte. restic
+takes the end of its input for success, and so must not see one when the daemon dies halfway through a dump.
+
+restic sees FOLDER (unless empty) read-only and without following links: a task could otherwise swap a folder for a link
+while restic walks through it, and get files of the host into its backup.
+"""
+
+import ctypes
+import os
+import select
+import signal
+import sys
+
+STOP_S_MAX = 10.0
+NOT_STARTED = 127
+_CLONE_NEWNS, _PR_SET_PDEATHSIG = 0x20000, 1
+_RDONLY, _REMOUNT, _NOSYMFOLLOW, _BIND, _REC, _SLAVE = 0x1, 0x20, 0x100, 0x1000, 0x4000, 0x80000  # <sys/mount.h>
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def _confine(folder: bytes) -> None:
+    steps = ((None, b"/", _REC | _SLAVE), (folder, folder, _BIND))
+    if _libc.unshare(_CLONE_NEWNS) or any(
+        _libc.mount(source, target, None, ctypes.c_ulong(flags), None)
+        for source, target, flags in (*steps, (None, folder, _BIND | _REMOUNT | _RDONLY | _NOSYMFOLLOW))
+    ):
+        raise OSError(ctypes.get_errno(), f"cannot mount the volume read-only: {os.strerror(ctypes.get_errno())}")
+    os.chdir(os.getcwd())  # noqa: PTH109 pathlib is slow to import
+
+
+def _start(folder: str, command: list[str]) -> int:
+    if child := os.fork():
+        return child
+    try:
+        _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        if folder and not os.geteuid():
+            _confine(os.fsencode(folder))
+        os.execv(command[0], command)  # noqa: S606
+    except OSError as error:
+        os.write(2, f"{error}\n".encode())
+    os._exit(NOT_STARTED)
+
+
+def main() -> int:
+    lifeline, held = int(sys.argv[1]), int(sys.argv[2])
+    for descriptor in {lifeline, held} - {-1}:
+        os.set_inheritable(descriptor, False)
+    child = _start(sys.argv[3], sys.argv[4:])
+    os.close(0)  # so that the daemon's writes fail when restic has ended
+    ended = os.pidfd_open(child)
+    while ended not in select.select([lifeline, ended], [], [])[0]:
+        if os.read(lifeline, 1):
+            os.close(held)
+            continue
+        os.kill(child, signal.SIGINT)
+        if not select.select([ended], [], [], STOP_S_MAX)[0]:
+            os.kill(child, signal.SIGKILL)
+        break
+    code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    return code if code >= 0 else 128 - code
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,237 @@
+"""One run of restic. Secrets reach it through its environment and through files in memory, never as arguments."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import json
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import trio
+from proto.data_backups_pb2 import BackupAccess
+
+from spec.volumes.backups import secrets_of
+from storage.errors import StorageFailure
+
+MISSING = "restic is not installed: apt-get install restic"
+INCOMPLETE, _LOCKED = 3, 11  # exit codes
+LINE_BYTES_MAX = 1 << 20
+ERRORS_MAX = 10_000  # of files, that are looked at
+SAID_LINES_MAX, MESSAGE_CHARACTERS_MAX = 20, 300
+PIPE_BYTES = 1 << 20
+STOP_S_MAX = 15.0
+_GUARD = Path(__file__).with_name("guard.py")
+_PROXIES = ("http_proxy", "https_proxy", "no_proxy")
+
+Write = Callable[[bytes], Awaitable[None]]
+Feed = Callable[[Write], Awaitable[None]]
+
+
+class ResticFailure(StorageFailure):
+    """`locked`: another process holds a lock of the repository, or has left one."""
+
+    def __init__(self, message: str, locked: bool = False) -> None:
+        super().__init__(message)
+        self.locked = locked
+
+
+@dataclass
+class Outcome:
+    """`errors`: restic's reports of files that it could not read. `said`: its last other lines on standard error."""
+
+    code: int = 0
+    errors: list[dict[str, Any]] = field(default_factory=list)
+    said: list[str] = field(default_factory=list)
+
+    async def hear(self, line: bytes) -> None:
+        report = parsed(line)
+        if report.get("message_type") == "error" and len(self.errors) <= ERRORS_MAX:
+            self.errors.append(report)
+        elif text := str(report.get("message") or line.decode(errors="replace")).strip():
+            self.said = [*self.said[-SAID_LINES_MAX:], text]
+
+    def failure(self, access: BackupAccess) -> ResticFailure:
+        fatal = [each for each in self.said if each.startswith(("Fatal:", "unable to", "error:"))]
+        ssh = [each for each in self.said if each.startswith("subprocess ")]
+        text = "; ".join([*ssh[-1:], *(fatal or self.said)[-1:]]) or f"it ended with exit code {self.code}"
+        for secret in secrets_of(access):
+            text = text.replace(secret, "***")
+        text = "".join(each for each in text.replace("Fatal: ", "") if each.isprintable())
+        if len(text) > MESSAGE_CHARACTERS_MAX:  # the cause comes last
+            text = f"{text[: MESSAGE_CHARACTERS_MAX // 3]} ... {text[-MESSAGE_CHARACTERS_MAX // 2 :]}"
+        # Before 0.17, restic has no exit code for a lock.
+        locked = self.code == _LOCKED or any("repository is already locked" in each for each in self.said)
+        return ResticFailure(f"restic: {text}", locked)
+
+
+def parsed(line: bytes) -> dict[str, Any]:
+    """Empty unless the line is a JSON object."""
+    with contextlib.suppress(ValueError):
+        if isinstance(found := json.loads(line), dict):
+            return found
+    return {}
+
+
+def by_lines(take: Write) -> Write:
+    """Lines that are too long are cut."""
+    rest = b""
+
+    async def write(data: bytes) -> None:
+        nonlocal rest
+        *lines, rest = (rest + data).split(b"\n")
+        rest = rest[:LINE_BYTES_MAX]
+        for line in lines:
+            await take(line)
+
+    return write
+
+
+@contextlib.contextmanager
+def memory_file(content: str) -> Iterator[str]:
+    """Its path, for root."""
+    descriptor = os.memfd_create("restic")
+    try:
+        os.fchmod(descriptor, 0o600)
+        os.write(descriptor, f"{content.strip()}\n".encode())
+        yield f"/proc/{os.getpid()}/fd/{descriptor}"
+    finally:
+        os.close(descriptor)
+
+
+def _ssh_command(access: BackupAccess, stack: contextlib.ExitStack) -> str:
+    words = ["ssh", "-oBatchMode=yes", "-oServerAliveInterval=30", "-oConnectTimeout=30"]
+    if access.ssh_key:
+        words += ["-oIdentitiesOnly=yes", "-i", stack.enter_context(memory_file(access.ssh_key))]
+    if access.known_hosts:
+        known = stack.enter_context(memory_file(access.known_hosts))
+        words += [f"-oUserKnownHostsFile={known}", "-oStrictHostKeyChecking=yes", "-oUpdateHostKeys=no"]
+    if access.repository.startswith("sftp://"):
+        host = f"ssh://{urlsplit(access.repository).netloc}"
+    else:
+        host = access.repository.split(":")[1]
+    return shlex.join([*words, "-s", "--", host, "sftp"])
+
+
+def _settings(access: BackupAccess, work: Path, stack: contextlib.ExitStack) -> tuple[list[str], dict[str, str]]:
+    """Options and environment."""
+    options = list(access.options)
+    if access.repository.startswith("sftp:") and not any(each.startswith("sftp.") for each in options):
+        options.append(f"sftp.command={_ssh_command(access, stack)}")
+    arguments = [f"--option={_quoted(each)}" for each in options]
+    if access.ca_pem:
+        arguments.append(f"--cacert={stack.enter_context(memory_file(access.ca_pem))}")
+    environment = {name: value for name, value in os.environ.items() if name == "PATH" or name.lower() in _PROXIES}
+    environment |= {"HOME": str(Path("~").expanduser()), **access.environment, "RESTIC_PROGRESS_FPS": "1"}
+    environment |= {"RESTIC_REPOSITORY": access.repository, "RESTIC_KEY_HINT": access.key_id}
+    environment |= {"RESTIC_CACHE_DIR": str(work / "cache"), "TMPDIR": str(work)}
+    environment["RESTIC_PASSWORD_FILE"] = stack.enter_context(memory_file(access.password))
+    return arguments, environment
+
+
+def _quoted(option: str) -> str:
+    """restic reads the value of --option as a line of CSV."""
+    return '"' + option.replace('"', '""') + '"'
+
+
+async def run(
+    access: BackupAccess,
+    work: Path,
+    arguments: Sequence[str],
+    output: Write,
+    *,
+    feed: Feed | None = None,
+    folder: Path | None = None,
+    variables: Mapping[str, str] | None = None,
+) -> Outcome:
+    """`work`: a folder for its cache. `feed` writes its input, which is whole only if that returns. `folder`: what it
+    backs up, by its name in the working directory. Raises ResticFailure, OSError, and what `feed` or `output` raise."""
+    if (program := shutil.which("restic")) is None:
+        raise ResticFailure(MISSING)
+    await trio.Path(work).mkdir(mode=0o700, parents=True, exist_ok=True)
+    with contextlib.ExitStack() as stack:
+        options, environment = _settings(access, work, stack)
+        lifeline, alive = (
+            stack.enter_context(os.fdopen(*each, 0)) for each in zip(os.pipe(), ("rb", "wb"), strict=True)
+        )
+        taken, given = os.pipe()
+        fed = trio.lowlevel.FdStream(given)
+        stack.callback(fed.close)
+        held = [given] if feed is not None else []
+        guard = [sys.executable, "-ISs", str(_GUARD), str(lifeline.fileno()), str(given if held else -1)]
+        try:
+            with contextlib.suppress(OSError):
+                fcntl.fcntl(given, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+            process = await trio.lowlevel.open_process(
+                [*guard, str(folder or ""), program, *options, *arguments],
+                stdin=taken if held else subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                pass_fds=[lifeline.fileno(), *held],
+                env={**environment, **(variables or {})},
+                cwd=folder.parent if folder else work,
+                start_new_session=True,
+            )
+        finally:
+            os.close(taken)
+
+        async def write_input() -> None:
+            with contextlib.suppress(trio.BrokenResourceError):  # restic has ended, and says why
+                if feed is not None:
+                    await feed(fed.send_all)
+                    fed.close()
+                    alive.write(b"+")
+
+        try:
+            return await _attend(process, write_input, output)
+        finally:
+            alive.close()
+            await _end(process)
+
+
+async def _attend(process: trio.Process, write_input: Callable[[], Awaitable[None]], output: Write) -> Outcome:
+    outcome = Outcome()
+
+    async def read(stream: Any, write: Write) -> None:
+        while data := await stream.receive_some(PIPE_BYTES):
+            await write(data)
+
+    try:
+        async with trio.open_nursery() as feeding:
+            feeding.start_soon(write_input)
+            async with trio.open_nursery() as reading:
+                reading.start_soon(read, process.stdout, output)
+                reading.start_soon(read, process.stderr, by_lines(outcome.hear))
+            outcome.code = await process.wait()
+            feeding.cancel_scope.cancel()
+    except ExceptionGroup as group:
+        error: Exception = group
+        while isinstance(error, ExceptionGroup):
+            error = error.exceptions[0]
+        raise error from None
+    return outcome
+
+
+async def _end(process: trio.Process) -> None:
+    """Its output is still read: restic would die of a closed pipe before it has removed its lock."""
+
+    async def drain(stream: Any) -> None:
+        async with stream:
+            async for _ in stream:
+                pass
+
+    with trio.move_on_after(STOP_S_MAX, shield=True):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(drain, process.stdout)
+            nursery.start_soon(drain, process.stderr)
+        await process.wait()
+    if process.returncode is None:  # it hangs in the kernel, as on a lost network file system
+        process.kill()

@@ -1,0 +1,210 @@
+"""What Fairway asks of a restic repository. Every method raises ResticFailure or OSError, and may be cancelled."""
+
+from __future__ import annotations
+
+import errno
+import json
+import math
+import os
+import re
+import shutil
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import trio
+from proto.backup_policy_pb2 import BackupRetention
+from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot
+
+from spec.volumes.backups import is_folder
+from storage.restic import process, tags
+from storage.restic.holes import dig_holes
+from storage.restic.process import Feed, Outcome, ResticFailure, Write, by_lines, parsed
+
+ANSWER_S_MAX = 180.0  # for what reads or writes only a few small files
+FOLDER_S_MAX = 30.0
+STALL_S_MAX = 1800.0
+ANSWER_BYTES_MAX = 256 << 20
+IDS_AT_ONCE_MAX = 1000
+_SPARSE_SINCE = (0, 15)
+
+Progress = Callable[[int, int], None]  # bytes that are done, and of how many; 0: not known
+
+
+class Repository:
+    """Only `initialise` creates one, so that nothing is ever written below the mount point of a missing disk."""
+
+    def __init__(self, access: BackupAccess, work: Path) -> None:
+        self._access = access
+        self._work = work
+
+    async def check_folder(self, initialised: bool = True) -> None:
+        """That restic is installed, and that a repository which is a folder is there."""
+        if shutil.which("restic") is None:
+            raise ResticFailure(process.MISSING)
+        if not is_folder(path := self._access.repository):
+            return
+        look = Path(path, "config").is_file if initialised else Path(path).is_dir
+        with trio.move_on_after(FOLDER_S_MAX):
+            if await trio.to_thread.run_sync(look, abandon_on_cancel=True):
+                return
+            raise ResticFailure(f"there is no {'repository in' if initialised else 'folder'} {path}; is it mounted?")
+        raise ResticFailure(f"{path} does not answer")
+
+    async def identify(self) -> str:
+        """Its id."""
+        return str((await self._json("cat", "config"))["id"])
+
+    async def initialise(self) -> None:
+        """restic refuses where there is one."""
+        await self._answer("init")
+
+    async def key_id(self) -> str:
+        """Of the key that the password opens."""
+        return next(str(each["id"]) for each in await self._json("key", "list") if each["current"])
+
+    async def add_key(self, password: str) -> None:
+        with process.memory_file(password) as path:
+            await self._answer("key", "add", f"--new-password-file={path}", "--user=fairway", "--host=hosts")
+
+    async def snapshots(self) -> list[BackupSnapshot]:
+        """Those that Fairway has made, oldest first."""
+        listed = await self._json("snapshots", f"--tag={tags.OURS}")
+        return sorted(map(tags.snapshot_of, listed or ()), key=lambda each: each.unix_ms)
+
+    async def back_up_folder(self, folder: Path, labels: BackupSnapshot, zone: str, tell: Progress) -> BackupResult:
+        """The snapshot has the folder under its own name. One that lacks files comes with an error."""
+        return await self._back_up([folder.name], labels, zone, tell, folder=folder)
+
+    async def back_up_stream(
+        self, name: str, feed: Feed, labels: BackupSnapshot, zone: str, tell: Progress
+    ) -> BackupResult:
+        """There is a snapshot only if `feed` returns."""
+        return await self._back_up(["--stdin", f"--stdin-filename={name}"], labels, zone, tell, feed=feed)
+
+    async def _back_up(
+        self, source: Sequence[str], labels: BackupSnapshot, zone: str, tell: Progress, **more: Any
+    ) -> BackupResult:
+        await self.check_folder()
+        result, stall, done = BackupResult(), trio.move_on_after(STALL_S_MAX), (0, 0, 0)
+
+        async def hear(line: bytes) -> None:
+            nonlocal done
+            said = parsed(line)
+            if said.get("message_type") == "summary" and said.get("snapshot_id"):
+                result.snapshot.CopyFrom(labels)
+                result.snapshot.id, result.added_bytes = said["snapshot_id"], said["data_added"]
+                result.files, result.bytes = said["total_files_processed"], said["total_bytes_processed"]
+            elif (now := (said.get("bytes_done", 0), said.get("total_bytes", 0), said.get("files_done", 0))) != done:
+                done, stall.relative_deadline = now, STALL_S_MAX
+                tell(*now[:2])
+
+        named = [f"--host={labels.cluster_name}", *(f"--tag={each}" for each in tags.tags_of(labels))]
+        arguments, variables = ["backup", "--json", "--cleanup-cache", *named, *source], {"TZ": zone or "UTC"}
+        with stall:
+            outcome = await process.run(
+                self._access, self._work, arguments, by_lines(hear), variables=variables, **more
+            )
+        if stall.cancelled_caught:
+            raise ResticFailure(f"restic has made no progress for {STALL_S_MAX / 60:.0f} minutes")
+        if outcome.code not in (0, process.INCOMPLETE) or not result.snapshot.id:
+            raise outcome.failure(self._access)
+        if outcome.code:
+            await trio.to_thread.run_sync(_judge_errors, outcome, more.get("folder") or self._work, result)
+        return result
+
+    async def restore(self, snapshot_id: str, into: Path, tell: Progress) -> None:
+        """Into a folder that nobody else writes to. It does not wait for the disk."""
+        found = re.search(rb"(\d+)\.(\d+)", await self._answer("version"))
+        sparse = found is not None and (int(found[1]), int(found[2])) >= _SPARSE_SINCE
+
+        async def hear(line: bytes) -> None:
+            if said := parsed(line):
+                tell(said.get("bytes_restored", 0), said.get("total_bytes", 0))
+
+        await self.check_folder()
+        arguments = ["restore", "--no-lock", "--json", *["--sparse"] * sparse, f"--target={into}", snapshot_id]
+        await self._run(arguments, by_lines(hear))
+        if not sparse:
+            await trio.to_thread.run_sync(dig_holes, into)
+
+    async def dump(self, snapshot_id: str, path: str, write: Write) -> None:
+        """One file. What was written is whole only if this returns."""
+        await self.check_folder()
+        await self._run(["dump", "--no-lock", snapshot_id, path], write)
+
+    async def files(self, snapshot_id: str, take: Callable[[str, int], None]) -> None:
+        """`take` gets path and size of each regular file."""
+
+        async def hear(line: bytes) -> None:
+            if (said := parsed(line)).get("type") == "file":
+                take(said["path"], said.get("size", 0))
+
+        await self._run(["ls", "--no-lock", "--json", snapshot_id], by_lines(hear))
+
+    async def unlock(self) -> None:
+        """Removes the locks that restic finds stale: after 30 minutes, or if their process on this host is gone."""
+        await self._answer("unlock")
+
+    async def expired(self, series: str, keep: BackupRetention) -> list[str]:
+        """Ids of the snapshots of a series that `keep` does not cover. Incomplete ones must not count, so each has been
+        taken out of its series by `mark_incomplete`."""
+        policy = [f"--keep-{field.name}={count}" for field, count in keep.ListFields()]
+        selection = f"--tag={tags.OURS},series={series}"
+        groups = await self._json("forget", "--dry-run", "--group-by=", selection, *policy) if policy else None
+        return [each["id"] for group in groups or () for each in group.get("remove") or ()]
+
+    async def mark_incomplete(self, snapshot: BackupSnapshot) -> None:
+        await self._answer("tag", f"--add={tags.INCOMPLETE}", f"--remove=series={snapshot.series}", snapshot.id)
+
+    async def forget(self, snapshot_ids: Sequence[str]) -> None:
+        for start in range(0, len(snapshot_ids), IDS_AT_ONCE_MAX):
+            await self._answer("forget", *snapshot_ids[start : start + IDS_AT_ONCE_MAX])
+
+    async def prune(self) -> None:
+        await self._answer("prune", seconds_max=math.inf)
+
+    async def check(self, percent: int) -> None:
+        """Its structure, and this share of the data."""
+        await self._answer("check", f"--read-data-subset={percent}%", seconds_max=math.inf)
+
+    async def _json(self, *arguments: str) -> Any:
+        """Takes no lock, so that it works after a power cut and on a full disk."""
+        await self.check_folder()
+        answer = await self._answer(*arguments, "--no-lock", "--json")
+        try:
+            return await trio.to_thread.run_sync(json.loads, answer or b"null")
+        except ValueError as error:
+            raise ResticFailure(f"the answer of `restic {arguments[0]}` cannot be read") from error
+
+    async def _answer(self, *arguments: str, seconds_max: float = ANSWER_S_MAX) -> bytes:
+        answer = bytearray()
+
+        async def keep(data: bytes) -> None:
+            answer.extend(data)
+            if len(answer) > ANSWER_BYTES_MAX:
+                raise ResticFailure(f"the answer of `restic {arguments[0]}` is too long")
+
+        with trio.move_on_after(seconds_max):
+            await self._run(arguments, keep)
+            return bytes(answer)
+        raise ResticFailure(f"the repository has not answered for {seconds_max:.0f} s")
+
+    async def _run(self, arguments: Sequence[str], output: Write) -> None:
+        outcome = await process.run(self._access, self._work, arguments, output)
+        if outcome.code:
+            raise outcome.failure(self._access)
+
+
+def _judge_errors(outcome: Outcome, folder: Path, result: BackupResult) -> None:
+    """A file that a task has deleted meanwhile is not missing from the backup."""
+
+    def vanished(report: dict[str, Any]) -> bool:
+        cause = report.get("error")
+        by_code = isinstance(cause, dict) and cause.get("Err") == errno.ENOENT
+        return by_code or not os.path.lexists(folder.parent / str(report.get("item", "")))
+
+    unread = [str(each.get("item", "")) for each in outcome.errors if not vanished(each)]
+    if unread or not outcome.errors:
+        first = f", such as {unread[0].removeprefix(str(folder)).removeprefix(folder.name)[:200]!r}" if unread else ""
+        result.error, result.snapshot.incomplete = f"some files could not be read{first}", True
