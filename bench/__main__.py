@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from bench import (
+    backup,
     balance,
     busy,
     deploy,
@@ -68,6 +69,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     ),
     "busy": ("CPU and memory for 50 tasks with health checks and logs, beside Docker", busy.measure),
     "volume": ("starts with volumes; fio in a task beside the bare file system", volume.measure),
+    "backup": ("a backup of a volume, beside bare restic", backup.measure),
     "tenants": ("a deploy while another tenant floods the API, beside the same deploy alone", tenants.measure),
     "observe": (f"monitoring beside its peers; parts: {', '.join(observe.PARTS)}", observe.measure),
     "scale": ("the leader's CPU for each kind of change, with 50, 250 and 1,000 simulated hosts", scale.measure),

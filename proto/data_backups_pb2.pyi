@@ -870,21 +870,25 @@ Global___StartedBackups: _TypeAlias = StartedBackups  # noqa: Y015
 
 @_typing.final
 class WaitBackupRequest(_message.Message):
+    """answered within about a second"""
+
     DESCRIPTOR: _descriptor.Descriptor
 
-    SUBJECT_ID_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
     RUN_ID_FIELD_NUMBER: _builtins.int
-    subject_id: _builtins.str
+    volume: _builtins.str
+    """name or id; or the id of a target, for the cluster's state"""
     run_id: _builtins.str
+    """empty: the one under way, or else the last one"""
     def __init__(
         self,
         *,
-        subject_id: _builtins.str = ...,
+        volume: _builtins.str = ...,
         run_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["run_id", b"run_id", "subject_id", b"subject_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["run_id", b"run_id", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

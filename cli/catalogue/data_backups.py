@@ -34,6 +34,7 @@ RESTORE_OPTIONS = (
     option("--node", metavar="NODE", default="", help="host for a volume that has none"),
     CLUSTER,
     DETACH,
+    option("--timeout", metavar="DURATION", default="", help="stop waiting after this long (for a snapshot: 10m)"),
 )
 
 DATA_BACKUPS: tuple[Command, ...] = (

@@ -95,7 +95,7 @@ STORED: tuple[Command, ...] = (
             "fairway volume restore --all   # after a disaster",
             "fairway volume restore shop/data monday   # a snapshot",
         ),
-        (*RESTORE_OPTIONS, TIMEOUT, OUTPUT),
+        (*RESTORE_OPTIONS, OUTPUT),
     ),
     Command(
         "volume clone",

@@ -54,8 +54,10 @@ def create(options: argparse.Namespace) -> int:
 
 
 def verify(options: argparse.Namespace) -> int:
-    if bool(options.target) == bool(options.file):
-        raise CommandFailed("verify a backup", "name a file, or a target with --from", EXIT_USAGE)
+    if bool(options.target or options.all_data) == bool(options.file or options.passphrase_file) or not (
+        options.target or options.file
+    ):
+        raise CommandFailed("verify a backup", "name either a file, or a target with --from", EXIT_USAGE)
     if options.target:
         return backup_targets.verify(options)
     asked = f"verify {options.file}"

@@ -75,9 +75,8 @@ def create(options: argparse.Namespace) -> int:
     if options.output == "json":
         output.print_json(output.plain(reply))
         return EXIT_OK
-    print(
-        f"The target {options.name} uses the {'new' if reply.initialised else 'existing'} repository {reply.target.location}."
-    )
+    which = "new" if reply.initialised else "existing"
+    print(f"The target {options.name} uses the {which} repository {reply.target.location}.")
     print("Keep its password and credentials outside the cluster: without them, nothing can be restored.")
     if not reply.target.HasField("policy"):
         print(f"To back up the cluster's state and images there: fairway backup cluster --to {options.name}")
@@ -140,7 +139,8 @@ def verify(options: argparse.Namespace) -> int:
 def restore_source(options: argparse.Namespace) -> tuple[RestoreRequest, str]:
     """The first message of `fairway restore`, and what to call its source."""
     asked = "restore a cluster"
-    of_repository = options.repository or options.env_file or options.password_file or options.at or options.cluster
+    names = ("repository", "password_file", "env_file", "ca_file", "ssh_key_file", "known_hosts_file", "option")
+    of_repository = any(getattr(options, name) for name in (*names, "at", "cluster"))
     if bool(options.file) == bool(of_repository) or bool(options.file) != bool(options.passphrase_file):
         raise CommandFailed(asked, "name a file and --passphrase-file, or --repository and --password-file", EXIT_USAGE)
     if options.file:

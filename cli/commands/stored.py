@@ -44,7 +44,7 @@ def ls_volumes(options: argparse.Namespace) -> int:
             kind_words(volume.storage),
             bytes_text(volume.storage.size_bytes) if volume.storage.size_bytes else "-",
             ", ".join(hosts.get(copy.node_id, copy.node_id) for copy in volume.copies if not copy.discard) or "-",
-            state_words(volume) if volume.node_id or volume.removing else "",
+            state_words(volume) if volume.node_id or volume.removing or volume.problems else "",
         )
 
     headings = ("VOLUME", "NODE", "USED BY", "AGE", "DRIVER", "SIZE", "COPIES", "MESSAGE")

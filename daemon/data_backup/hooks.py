@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 
 import trio
-from proto.data_backups_pb2 import BackupHooks
 
 from proto.containers_pb2 import Hook
+from proto.data_backups_pb2 import BackupHooks
 from runtime.errors import RuntimeFailure
 from runtime.runtime import Runtime
 from storage.errors import StorageFailure
@@ -19,6 +19,7 @@ from storage.restic.process import Feed, Write
 logger = logging.getLogger(__name__)
 
 BEFORE_S_MAX, AFTER_S_MAX = 3600.0, 600.0
+LOOK_S = 0.25
 OUTPUT_BYTES_MAX, WORDS_CHARACTERS_MAX = 4096, 200
 
 Hooked = tuple[str, BackupHooks]  # the id of a task, and its service's commands
@@ -26,6 +27,8 @@ Hooked = tuple[str, BackupHooks]  # the id of a task, and its service's commands
 
 class Hooks:
     """`folder` has a file for each task whose `after` is yet to run, for a daemon that comes back."""
+
+    _nursery: trio.Nursery
 
     def __init__(self, runtime: Runtime, folder: Path) -> None:
         self._runtime = runtime
@@ -46,7 +49,16 @@ class Hooks:
         """One volume of a task at a time, or the `after` of one would undo the `before` of another."""
         while task_id in self._busy:
             await self._busy[task_id].wait()
-        self._busy[task_id] = trio.Event()
+        done = self._busy[task_id] = trio.Event()
+
+        async def finish() -> None:
+            """Outlasts a run that is cancelled, but not the daemon: the next one makes up for it."""
+            try:
+                if hooks.HasField("after") and (problem := await self._after(task_id, hooks.after)):
+                    problems.append(problem)
+            finally:
+                self._busy.pop(task_id).set()
+
         try:
             if hooks.HasField("after"):
                 self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -55,10 +67,9 @@ class Hooks:
                 await self._within(BEFORE_S_MAX, "before", task_id, hooks.before)
             yield
         finally:
+            self._nursery.start_soon(finish)
             with trio.CancelScope(shield=True):
-                if hooks.HasField("after") and (problem := await self._after(task_id, hooks.after)):
-                    problems.append(problem)
-            self._busy.pop(task_id).set()
+                await done.wait()
 
     async def _after(self, task_id: str, hook: Hook) -> str:
         problem = ""
@@ -69,14 +80,14 @@ class Hooks:
         (self._folder / task_id).unlink(missing_ok=True)
         return problem
 
-    def left(self) -> dict[str, Hook]:
-        """By task id, the `after` commands that an earlier daemon has not run."""
-        paths = self._folder.iterdir() if self._folder.is_dir() else ()
-        return {each.name: Hook.FromString(each.read_bytes()) for each in paths if each.name not in self._busy}
-
-    async def make_up(self, task_id: str, hook: Hook) -> None:
-        if problem := await self._after(task_id, hook):
-            logger.warning("task %s, after an interrupted backup: %s", task_id, problem)
+    async def begin(self, nursery: trio.Nursery, settled: Callable[[], bool]) -> None:
+        """Runs the `after` commands that an earlier daemon has left, once it is `settled` which tasks run."""
+        self._nursery = nursery
+        for path in sorted(self._folder.glob("*")):
+            while not settled():  # noqa: ASYNC110 only after an interrupted backup
+                await trio.sleep(LOOK_S)
+            if problem := await self._after(path.name, Hook.FromString(path.read_bytes())):
+                logger.warning("task %s, after an interrupted backup: %s", path.name, problem)
 
     async def _within(self, seconds_max: float, name: str, task_id: str, hook: Hook) -> None:
         with trio.move_on_after(seconds_max):

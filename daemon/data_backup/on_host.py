@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import trio
-from proto.data_backups_pb2 import BackupJob, BackupProgress, BackupResult
 
 from daemon.agent.dump_gate import DumpGate
 from daemon.agent.task_runner import TaskRunner
@@ -23,6 +22,7 @@ from daemon.volumes.importing import VolumeImports
 from daemon.volumes.role import Host
 from daemon.volumes.serving import NEWS_S_MAX, VolumeServing
 from proto import data_backups_pb2 as messages
+from proto.data_backups_pb2 import BackupJob, BackupProgress, BackupResult
 from proto.objects_pb2 import Volume
 from proto.process import durable
 from proto.storage_pb2 import VolumeSnapshot
@@ -55,6 +55,7 @@ class _Run:
     ended: trio.Event = field(default_factory=trio.Event)
     result: BackupResult | None = None
     why_stopped: str = CANCELLED
+    known: bool = False  # the view has had it
 
 
 @dataclass
@@ -107,15 +108,13 @@ class HostBackups:
             if volume is not None and (volume.removing or volume.HasField("move") or volume.HasField("conversion")):
                 run.why_stopped = "the volume is being moved, converted or removed"
                 run.scope.cancel()
+            elif run.known and (volume or Volume()).backup_status.run.id != run.job.run.id:
+                run.scope.cancel()  # the leader has given it up: a restore must not replace data after that
 
     async def run(self) -> None:
         """Until cancelled."""
-        if left := self.hooks.left():
-            while not self.settled():  # noqa: ASYNC110 only after an interrupted backup
-                await trio.sleep(LOOK_S)
-            for task_id, hook in left.items():
-                await self.hooks.make_up(task_id, hook)
         async with trio.open_nursery() as nursery:
+            await self.hooks.begin(nursery, self.settled)
             async for run in self._waiting:
                 nursery.start_soon(self._carry_out, run)
 
@@ -125,6 +124,7 @@ class HostBackups:
 
         async def attempt() -> BackupResult:
             volume = await self._volume(job)
+            run.known = True
             if job.run.HasField("restore"):
                 async with self._restores:
                     return await (self._load if job.run.load else self._restore)(run, volume, repository)

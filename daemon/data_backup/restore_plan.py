@@ -41,8 +41,8 @@ class Wanted:
 
 
 def choose(snapshots: Sequence[BackupSnapshot], volume: Volume, request: RestoreVolumeRequest) -> BackupSnapshot:
-    """`snapshots`: those of its name, oldest first. By default the newest that the volume itself has made: others of the
-    name may be from a copy of the cluster."""
+    """`snapshots`: those of its name, oldest first. By default the newest that the volume itself has made: others of
+    the name may be from a copy of the cluster."""
     name = full_name(volume)
     if request.snapshot:
         found = [each for each in snapshots if each.id.startswith(request.snapshot)]

@@ -4,6 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from daemon.errors import Kind, Refused
+from daemon.lookup import find_volume
+from daemon.state.backups import Subject, find_target, policy_of, status_of
+from daemon.state.claims import MESSAGE_CHARACTERS_MAX, has_held_data, is_lost
+from daemon.state.draft import Draft
+from daemon.state.storage_changes import require
+from daemon.state.tenants import tenant_of
 from proto.backup_policy_pb2 import BackupPolicy, BackupRetention
 from proto.data_backups_pb2 import (
     BackUpClusterRequest,
@@ -13,14 +20,6 @@ from proto.data_backups_pb2 import (
     BackUpVolumeRequest,
     StartedBackups,
 )
-
-from daemon.errors import Kind, Refused
-from daemon.lookup import find_volume
-from daemon.state.backups import Subject, find_target, policy_of, status_of
-from daemon.state.claims import MESSAGE_CHARACTERS_MAX, has_held_data, is_lost
-from daemon.state.draft import Draft
-from daemon.state.storage_changes import require
-from daemon.state.tenants import tenant_of
 from proto.objects_pb2 import Volume
 from proto.rules.cron import parse
 from raft.store import Store

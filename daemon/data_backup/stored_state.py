@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import IO, BinaryIO
 
 import trio
-from proto.data_backups_pb2 import BackupProgress, BackupResult, BackupSnapshot
 
 from daemon.agent.image_agent import ImageAgent
 from daemon.agent.task_runner import TaskFailure
@@ -30,6 +29,7 @@ from daemon.context import VoterContext
 from daemon.data_backup.attempts import FAILURES, enter_phase
 from daemon.errors import Kind, Refused
 from proto.control_pb2 import RestoreRequest
+from proto.data_backups_pb2 import BackupProgress, BackupResult, BackupSnapshot
 from proto.formats import backup_envelope, passphrase
 from proto.formats.backup_file import BackupBroken
 from proto.formats.shipped_files import is_project_files, tar_header

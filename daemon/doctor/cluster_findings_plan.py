@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from itertools import islice
 from statistics import median
 
+from daemon.doctor.backup_findings_plan import backup_findings
 from daemon.doctor.certificate_findings_plan import certificate_findings
 from daemon.doctor.finding_words import error, note, several, warning
 from daemon.doctor.maintenance_findings_plan import stuck_maintenance
@@ -20,6 +21,7 @@ from daemon.state.tasks import alive
 from daemon.state.tenants import advice_on, name_in_cluster
 from proto import objects_pb2 as objects
 from proto.control_pb2 import RaftStatusReply
+from proto.data_backups_pb2 import BackupTarget
 from proto.doctor_pb2 import FINDING_LEVEL_ERROR, ExamineReply, Finding
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance
@@ -81,6 +83,7 @@ class ClusterFacts:
     certificates: Sequence[Certificate] = ()
     volumes: Sequence[objects.Volume] = ()
     maintenances: Sequence[Maintenance] = ()
+    backup_targets: Sequence[BackupTarget] = ()
 
 
 def cluster_findings(facts: ClusterFacts) -> list[Finding]:
@@ -98,6 +101,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *_webhooks(facts),
         *certificate_findings(facts.certificates, facts.now_unix_ms),
         *_volumes(facts),
+        *backup_findings(facts.volumes, facts.backup_targets, facts.now_unix_ms),
         *filter(None, (stuck_maintenance(run, facts.now_unix_ms) for run in facts.maintenances)),
     ]
     for finding in found:

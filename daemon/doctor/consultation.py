@@ -22,6 +22,7 @@ from daemon.rpc.asking import ask_each
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
 from proto import objects_pb2 as objects
+from proto.data_backups_pb2 import BackupTarget
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance
 from proto.process import clock
@@ -81,6 +82,7 @@ class Consultation:
             list(store.table(Certificate)),
             list(store.table(objects.Volume)),
             list(store.table(Maintenance)),
+            list(store.table(BackupTarget)),
         )
         found = cluster_findings(facts)
         if store.table(objects.Cluster):

@@ -66,6 +66,7 @@ class Examiner:
             "connections": usage.connections,
             "connections_max": usage.connections_max,
             "clock_unsynchronised": survey.clock_unsynchronised,
+            "restic_missing": survey.restic_missing,
             "other_filters": survey.filters,
             "filters_in_the_way": survey.filters_in_the_way,
             "neighbours": survey.neighbours,

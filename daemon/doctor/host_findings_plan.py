@@ -90,6 +90,7 @@ class HostFacts:
     connections: int = 0
     connections_max: int = 0
     clock_unsynchronised: bool = False
+    restic_missing: bool = False
     forwarding: bool = True
     address: str = ""
     address_conflict: str = ""  # MAC of who else has this host's address
@@ -141,6 +142,10 @@ def _runtime(facts: HostFacts) -> Iterator[Finding]:
             "containerd",
             f"containerd does not answer: {facts.containerd_error}",
             "look at `systemctl status containerd` and its log; running containers are not affected",
+        )
+    if facts.restic_missing:
+        yield note(
+            "other programs", "restic is not installed, so no backup of data works here", "apt-get install restic"
         )
     if facts.missing_features:
         yield error(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import platform
+import shutil
 import socket
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -60,6 +61,7 @@ class Survey:
     neighbours: Neighbours = field(default_factory=Neighbours)
     forwarding: bool = True
     clock_unsynchronised: bool = False
+    restic_missing: bool = False
     vulnerabilities: list[Finding] = field(default_factory=list)
 
 
@@ -149,6 +151,7 @@ class System:
             neighbours=neighbours.look(self._config, pools),
             forwarding=facts.forwarding(),
             clock_unsynchronised=facts.clock_unsynchronised(),
+            restic_missing=shutil.which("restic") is None,
             vulnerabilities=facts.runtime_holes(),
         )
 

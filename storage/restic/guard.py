@@ -1,8 +1,8 @@
 """The parent of each restic process: `python guard.py LIFELINE INPUT FOLDER PROGRAM...`. Only the standard library.
 
-LIFELINE is a pipe from the daemon. When it closes, restic is interrupted, so that it removes its lock and never outlives
-the daemon. INPUT (or -1) is a second write end of restic's standard input, held until the daemon sends a byte. restic
-takes the end of its input for success, and so must not see one when the daemon dies halfway through a dump.
+LIFELINE is a pipe from the daemon. When it closes, restic is interrupted, so that it removes its lock and never
+outlives the daemon. INPUT (or -1) is a second write end of restic's standard input, held until the daemon sends a byte.
+restic takes the end of its input for success, and so must not see one when the daemon dies halfway through a dump.
 
 restic sees FOLDER (unless empty) read-only and without following links: a task could otherwise swap a folder for a link
 while restic walks through it, and get files of the host into its backup.

@@ -257,7 +257,14 @@ services:
   routed:
     image: shop-api
     networks: {default: null}
+    volumes: ["saved:/saved"]
     x-fairway:
+      backup:
+        volume: saved
+        before: {command: [sync], user: root, working_dir: /, environment: {A: b}, privileged: false}
+        after: "true"
+        dump: [cat, /etc/hosts]
+        load: wc -c
       alerts:
         rules:
           - {name: busy, cpu: 150%, for: 10m}
@@ -350,6 +357,13 @@ volumes:
   copied:
     driver: image
     x-fairway: {size: 1g, filesystem: xfs, pool: fast, class: [ssd], copies: 1, interval: 30s, lease: 20s, owner: "9:9"}
+  saved:
+    x-fairway:
+      backup:
+        to: offsite
+        schedule: "0 3 * * *"
+        time_zone: Europe/Berlin
+        keep: {last: 1, hourly: 2, daily: 3, weekly: 4, monthly: 5, yearly: 6}
   cloud: {driver: csi, driver_opts: {tier: fast}, x-fairway: {plugin: disks.example.com, size: 10g}}
 secrets:
   key: {environment: KEY}

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import argparse
+import math
 import sys
 import time
 
 import grpc
 
 from cli.connection import Cluster, connect
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.feature_level import SITES_LEVEL, require_level
-from cli.moments import since_unix_ms
+from cli.moments import option_duration_ms, since_unix_ms
 from cli.printing import output, words
 from proto import data_backups_pb2 as messages
 from spec.volumes.backups import KIND_WORDS, LIVE
@@ -48,7 +49,11 @@ def restore(options: argparse.Namespace) -> int:
             raise CommandFailed(asked, "these options are for backups; name a backup with --backup ID", EXIT_USAGE)
         from cli.commands.volumes import changes
 
+        options.timeout = options.timeout or "10m"
         return changes.restore(options)
+    until_s = (
+        time.monotonic() + option_duration_ms("--timeout", options.timeout) / 1000 if options.timeout else math.inf
+    )
     request = messages.RestoreVolumeRequest(
         volume=options.volume,
         target=options.target,
@@ -63,7 +68,7 @@ def restore(options: argparse.Namespace) -> int:
     started = cluster.ask(asked).RestoreVolume(request, timeout=LIST_SECONDS_MAX)
     if not started.runs and not started.problems and options.output != "json":
         print("No volume waits for a restore. Those of a lost host do once it is removed: fairway node rm --force NODE")
-    return follow(cluster, options, asked, started)
+    return follow(cluster, options, asked, started, until_s)
 
 
 def ls(options: argparse.Namespace) -> int:
@@ -93,14 +98,20 @@ def _time(snapshot: messages.BackupSnapshot) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(snapshot.unix_ms / 1000))
 
 
-def follow(cluster: Cluster, options: argparse.Namespace, asked: str, started: messages.StartedBackups) -> int:
+def follow(
+    cluster: Cluster,
+    options: argparse.Namespace,
+    asked: str,
+    started: messages.StartedBackups,
+    until_s: float = math.inf,
+) -> int:
     """Until all runs have ended, unless --detach is given."""
     failed = bool(started.problems)
     for problem in started.problems:
         output.warn(problem)
     for each in started.runs:
         if not options.detach:
-            each.run.result.CopyFrom(_wait(cluster, asked, each))
+            each.run.result.CopyFrom(_wait(cluster, asked, each, until_s))
         result = each.run.result
         if result.error and not (getattr(options, "cancel", False) and result.postponed):
             failed = True
@@ -133,12 +144,14 @@ def _summary(started: messages.StartedBackups.Started) -> str:
     amount = f"{words.size(result.bytes)}, {words.size(result.added_bytes)} new"
     line = f"Backed up {started.name} to {run.target} as {made.id[:ID_CHARACTERS]} in {took}: {amount}."
     if made.kind == LIVE:
-        line += "\nThis is a live copy: its files were read while tasks could change them. A database needs a dump or a snapshot."
+        line += "\nThis is a live copy: tasks could change its files meanwhile. A database needs a dump or a snapshot."
     return line
 
 
-def _wait(cluster: Cluster, asked: str, started: messages.StartedBackups.Started) -> messages.BackupResult:
-    request = messages.WaitBackupRequest(subject_id=started.subject_id, run_id=started.run.id)
+def _wait(
+    cluster: Cluster, asked: str, started: messages.StartedBackups.Started, until_s: float
+) -> messages.BackupResult:
+    request = messages.WaitBackupRequest(volume=started.subject_id, run_id=started.run.id)
     redraws, heard_s = sys.stderr.isatty(), time.monotonic()
     shown_s = heard_s
     try:
@@ -152,6 +165,10 @@ def _wait(cluster: Cluster, asked: str, started: messages.StartedBackups.Started
                 continue
             if state.HasField("result"):
                 return state.result
+            if time.monotonic() > until_s:
+                raise CommandFailed(
+                    asked, f"it is not done yet and continues: fairway volume why {started.name}", EXIT_TIMED_OUT
+                )
             heard_s, line = time.monotonic(), f"{started.name}: {_progress(state.progress)}"
             if redraws:
                 print(f"\r\x1b[K{line}", end="", file=sys.stderr, flush=True)
@@ -165,7 +182,10 @@ def _wait(cluster: Cluster, asked: str, started: messages.StartedBackups.Started
 
 def _is_passing(error: object) -> bool:
     """As when the leader changes."""
-    return isinstance(error, grpc.Call) and error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+    return isinstance(error, grpc.Call) and error.code() in (
+        grpc.StatusCode.UNAVAILABLE,
+        grpc.StatusCode.DEADLINE_EXCEEDED,
+    )
 
 
 def _progress(progress: messages.BackupProgress) -> str:

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, TypeVar
 
 import grpc
 import trio
-from proto.data_backups_pb2 import BackupAccess, BackupSnapshot, BackupTarget
 
 from daemon.access.call import Call
 from daemon.access.writes import check_action
@@ -25,6 +24,7 @@ from daemon.state.draft import Draft
 from daemon.state.history import predates_tenant
 from daemon.state.tenants import tenant_of
 from proto import data_backups_pb2 as messages
+from proto.data_backups_pb2 import BackupAccess, BackupSnapshot, BackupTarget
 from proto.objects_pb2 import NODE_STATE_READY, Meta, Node, Volume
 from raft.schema import without_secrets
 from raft.store import Store
@@ -103,16 +103,17 @@ class ControlDataBackups:
 
     async def wait_backup(self, request: messages.WaitBackupRequest, call: Call) -> messages.BackupJobState:
         store = await call.current_store()
+        subject = runs_plan.find_subject(store, request.volume) or find_volume(store, request.volume)
+        run_id = request.run_id or status_of(subject).run.id or status_of(subject).last.id
         with trio.move_on_after(WAIT_S):
             while True:
-                subject = runs_plan.find_subject(store, request.subject_id)
-                status = status_of(subject) if subject is not None else messages.BackupStatus()
-                if request.run_id and status.last.id == request.run_id:
+                status = status_of(runs_plan.find_subject(store, subject.meta.id) or Volume())
+                if status.last.id == run_id:
                     return messages.BackupJobState(result=status.last.result)
-                if not request.run_id or status.run.id != request.run_id:
+                if status.run.id != run_id:
                     raise Refused("the cluster no longer knows this backup or restore", Kind.NOT_FOUND)
                 await store.changed(store.revision)
-        return messages.BackupJobState(progress=self._keeper.progress(request.run_id))
+        return messages.BackupJobState(progress=self._keeper.progress(run_id))
 
     async def verify_backups(self, request: messages.VerifyBackupsRequest, call: Call, send: Send) -> None:
         target = find_target(await call.current_store(), request.target)

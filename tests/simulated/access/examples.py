@@ -28,11 +28,13 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert, Silence
 from proto.control_pb2 import ReadUsageReply
 from proto.control_pb2_grpc import ControlStub
+from proto.data_backups_pb2 import BackupSnapshot, BackupTarget
 from proto.doctor_pb2 import PathObservation
 from proto.host_pb2 import ReadPolicyCountsReply
 from proto.http_pb2 import ReadTrafficReply
 from proto.rules.metadata import REFUSAL_CODE, TENANT
 from tests.simulated.access.accounts import add_tenant, put
+from tests.simulated.backups import add_target
 from tests.simulated.world import simulation
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.containerd.images import IMAGE, write_archive
@@ -122,6 +124,10 @@ def examples(app: str, archive: bytes = b"") -> dict[str, tuple[Needs, dict[str,
         "ImportVolume": {"start": {"app": app, "volume": "new"}},
         "ExportVolume": {"volume": data, "live": True},
         "ExplainVolume": {"volume": data},
+        "BackUpVolume": {"volume": data, "target": "offsite"},
+        "ListBackups": {"volume": data},
+        "RestoreVolume": {"volume": data, "name": f"{app}/restored"},
+        "WaitBackup": {"volume": data},
         "TracePath": path,
         "TestPolicy": path,
         "CreateSilence": {"target": web, "duration_ms": 60_000},
@@ -239,6 +245,12 @@ def populate(cluster: Cluster, tenant: str, apps: dict[str, str], first_port: in
         meta = objects.Meta(id=new_id(), name="restart-loop", tenant=tenant)
         put(cluster, Alert(meta=meta, app=app, state=Alert.STATE_RESOLVED, log_lines=[mark], resolved_unix_ms=2**62))
     cluster.poll(lambda: _is_settled(cluster, tenant, 2 * len(apps)), f"the apps of {tenant} run")
+    known = [name for each in cluster.store.table(BackupTarget) for name in each.tenants]
+    stored = add_target(cluster, "offsite", "--replace", *(f"--for-tenant={each}" for each in (*known, tenant)))
+    for volume in [each for each in cluster.store.table(objects.Volume) if each.meta.tenant == tenant and each.app]:
+        made = BackupSnapshot(id=new_id(), tenant=tenant, volume=f"{volume.app}/data", unix_ms=2**42)
+        made.cluster_id = cluster.wait_leader().daemon.parts.identity.cluster_id
+        stored.snapshots[made.id] = made, {}
 
 
 def _is_settled(cluster: Cluster, tenant: str, count: int) -> bool:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
+from tests.simulated.world.restic import Stored
 from tests.simulated.world.simulation import Simulation
 from tests.simulated.world.web import SimulatedWeb
 
@@ -22,6 +24,7 @@ class Links:
         self.on_change: list[Callable[[], None]] = []
         self.dropped_ports: set[int] = set()
         self.web = SimulatedWeb()
+        self.repositories: defaultdict[str, Stored] = defaultdict(Stored)
         self._simulation = simulation
         self._random = simulation.random("links")
         self._cut: set[tuple[str, str]] = set()

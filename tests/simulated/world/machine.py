@@ -18,12 +18,14 @@ from daemon.rpc.peers import Peers
 from daemon.upgrade.versions import Versions
 from net.probes.socket import OnNote
 from net.proxy.model import ProxySettings
+from proto.data_backups_pb2 import BackupAccess
 from raft.member import Member, Peer, RaftSettings
 from tests.simulated.world.containerd.runtime import SimulatedRuntime
 from tests.simulated.world.disks.parts import FakeHolds, FakeLocalVolumes, FakeMemoryFiles, FakePools, FakeRenewalThread
 from tests.simulated.world.kernel.floating import SimulatedFloatingAddresses
 from tests.simulated.world.kernel.network import SimulatedNetwork
 from tests.simulated.world.kernel.programs import SimulatedPrograms
+from tests.simulated.world.restic import FakeRepository
 from tests.simulated.world.simulation import Process
 from tests.simulated.world.web import SimulatedWeb
 from tests.simulated.world.wires import DaemonWires, DirectPortal
@@ -81,6 +83,10 @@ class SimulatedMachine:
 
     def disks(self, holds: FakeHolds, reports: Reports) -> FakePools:
         return FakePools(self._host.disks, holds, reports)
+
+    def repository(self, access: BackupAccess) -> FakeRepository:
+        stored = self._host.links.repositories[access.repository]
+        return FakeRepository(stored, access, lambda: self.clock.unix_ns() // 1_000_000)
 
     def renewal_thread(self) -> FakeRenewalThread:
         return FakeRenewalThread(self._host.simulation, self._process)

@@ -1,0 +1,246 @@
+"""Backups of volumes: schedules, retention, faults, restores, and who may have them."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from daemon.data_backup import targets
+from proto.data_backups_pb2 import BackupStatus
+from tests.simulated.access.accounts import add_account, add_tenant, grant
+from tests.simulated.alerts import Watch
+from tests.simulated.backups import PASSWORD, access, add_target
+from tests.simulated.volumes import Data, compose, image, stored_volumes
+from tests.simulated.world import disks
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.containerd.images import IMAGE, write_archive
+from tests.simulated.world.host import Host
+
+EACH_MINUTE = {"to": "offsite", "schedule": "* * * * *", "keep": {"last": 2}}
+
+
+@pytest.fixture(autouse=True)
+def _cheap(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(targets, "_host_password", lambda *given: hashlib.sha256(str(given).encode()).hexdigest())
+    monkeypatch.setattr(disks.writers, "WRITE_S", 5.0)
+
+
+@pytest.fixture
+def one(make_cluster: Callable[..., Cluster]) -> Cluster:
+    return make_cluster(hosts=1)
+
+
+def deployed(cluster: Cluster, backup: Any = None, volume: Any = None, on: Host | None = None, **own: Any) -> Data:
+    """The app `db`. `own`: x-fairway of its service."""
+    volume = volume or {}
+    volume = {**volume, "x-fairway": {**volume.get("x-fairway", {}), "backup": backup or {"to": "offsite"}}}
+    placed = {"deploy": {"placement": {"constraints": [f"node.hostname == {on.name}"]}}} if on else {}
+    cluster.load_image()
+    cluster.deploy(compose("db", {"data": volume}, **{"x-fairway": own}, **placed), "--settle", "0s")
+    return Data(cluster, "db/data.1" if own.get("stateful") else "db/data")
+
+
+def refused(cluster: Cluster, *arguments: str) -> str:
+    done = cluster.fairway(*arguments, ok=False)
+    assert done.returncode, done.stdout
+    return done.stderr
+
+
+def status(data: Data) -> BackupStatus:
+    return data.volume.backup_status
+
+
+def stop(cluster: Cluster) -> None:
+    cluster.fairway("scale", "db/s=0")
+    cluster.poll(lambda: not any(each.address for each in cluster.tasks("db/s")), "its task is gone")
+
+
+def test_a_restore_overwrites_only_when_told_and_a_broken_one_changes_nothing(one: Cluster) -> None:
+    stored, data = add_target(one), deployed(one)
+    assert "live copy" in one.fairway("volume", "backup", "db/data").stdout
+    then = len(data.records())
+    one.sleep(11)
+    assert "in use by db/s" in refused(one, "volume", "restore", "db/data", "--replace")
+    one.fairway("volume", "restore", "db/data", "--as", "old")
+    assert 0 < len(old := Data(one, "old").records()) <= then
+    stop(one)
+    newest = data.records()
+    assert "use --replace" in refused(one, "volume", "restore", "db/data")
+    assert "from that time or before" in refused(one, "volume", "restore", "db/data", "--at", "1h")
+    one.simulation.later(1, lambda: setattr(stored, "failure", "restic: connection reset"))
+    assert "connection reset" in refused(one, "volume", "restore", "db/data", "--replace")
+    assert data.records() == newest and not status(data).awaited
+    stored.failure = ""
+    one.fairway("volume", "restore", "db/data", "--replace")
+    assert data.records() == old
+    one.fairway("rm", "db", "--volumes", "--yes")
+    one.wait_stored(lambda: "db/data" not in stored_volumes(one), "the volume is gone")
+    one.fairway("volume", "restore", "db/data")
+    assert Data(one, "db/data").records() == old
+
+
+@pytest.mark.release
+def test_retention_follows_a_volume_and_leaves_all_else_alone(cluster: Cluster) -> None:
+    stored, data = add_target(cluster), deployed(cluster, EACH_MINUTE, image("btrfs"))
+    cluster.fairway("volume", "backup", "db/data")
+    foreign, files = stored.snapshots[status(data).good.snapshot.id]
+    assert foreign.kind == "snapshot"
+    for number, change in enumerate(({"cluster_id": "other"}, {"series": "other"})):
+        other = type(foreign)(**{"volume": "x", "cluster_id": foreign.cluster_id, "series": foreign.series, **change})
+        other.id = f"foreign-{number}"
+        stored.snapshots = {other.id: (other, files), **stored.snapshots}
+    stored.transfer_s = 600
+    cluster.wait_stored(lambda: status(data).run.node_id, "the schedule begins a backup", 70)
+    stored.transfer_s = 2
+    assert cluster.fairway("volume", "move", "db/data", data.other().name) and not status(data).failure
+    cluster.poll(lambda: stored.made == 3 and stored.prunes, "two more are made, and one is pruned", 200, every_s=1)
+    assert len(stored.of("db/data")) == len(stored.of("x")) == 2 and foreign.id not in stored.snapshots
+    assert not data.volume.snapshots
+
+
+@pytest.mark.release
+def test_a_backup_outlasts_its_leader_and_a_power_cut_raises_an_alert(cluster: Cluster) -> None:
+    stored, watch = add_target(cluster), Watch(cluster)
+    data = deployed(cluster, EACH_MINUTE | {"schedule": "0 3 1 1 *"}, on=cluster.followers()[0])
+    stored.transfer_s = 10
+    leader = cluster.leader()
+    cluster.simulation.later(2, leader.kill_daemon)
+    cluster.fairway("volume", "backup", "db/data", host=data.home)
+    assert stored.made == 1
+    cluster.make_whole()
+    cluster.fairway("volume", "backup", "db/data", "--detach")
+    cluster.sleep(2)
+    data.home.cut_power()
+    watch.fires("backup-failed", "db/data")
+    cluster.make_whole()
+    cluster.poll(lambda: stored.made == 2 and not status(data).failure, "it is tried again", 300, every_s=1)
+
+
+def test_commands_run_around_a_backup_whatever_happens(one: Cluster) -> None:
+    stored = add_target(one)
+    data = deployed(one, backup={"to": "offsite"})
+    hooks = {"before": "touch /tmp/frozen", "after": "rm /tmp/frozen"}
+    (task,) = one.serving("db/s")
+
+    def use(**more: str) -> None:
+        volumes = {"data": {"x-fairway": {"backup": {"to": "offsite"}}}}
+        one.deploy(compose("db", volumes, **{"x-fairway": {"backup": hooks | more}}), "--settle", "0s")
+
+    def frozen() -> bool:
+        return one.container(task).read("/tmp/frozen") is not None
+
+    use(dump="sh -c 'echo half; exit 3'", load="true")
+    assert "the dump command ended with exit code 3" in refused(one, "volume", "backup", "db/data")
+    use(dump="true", load="true")
+    assert "printed nothing" in refused(one, "volume", "backup", "db/data")
+    assert not stored.made and not frozen()
+    use(dump="echo whole", load="true")
+    one.fairway("volume", "backup", "db/data")
+    assert "before it had read the whole backup" in refused(one, "volume", "restore", "db/data", "--replace")
+    use()
+    stored.transfer_s = 600
+    for interrupt in (lambda: one.fairway("volume", "backup", "db/data", "--cancel"), data.home.kill_daemon):
+        one.fairway("volume", "backup", "db/data", "--detach")
+        one.sleep(2)
+        assert frozen()
+        interrupt()
+        one.make_whole()
+        one.wait_stored(lambda: not status(data).HasField("run"), "it has ended")
+        one.sleep(1)
+        assert not frozen()
+    assert "interrupted" in status(data).failure and stored.made == 1
+    assert [each.meta.id for each in one.serving("db/s")] == [task.meta.id]
+
+
+def test_a_backup_waits_for_a_lock_and_refuses_a_volume_that_has_become_empty(one: Cluster) -> None:
+    stored, data = add_target(one), deployed(one, EACH_MINUTE)
+    stop(one)
+    stored.locked = True
+    one.simulation.later(5, lambda: setattr(stored, "locked", False))
+    one.fairway("volume", "backup", "db/data")
+    made = stored.made
+    (data.home.config.storage.volumes_folder / data.id / "data" / "records").unlink()
+    one.wait_stored(lambda: "is empty" in status(data).failure, "the schedule refuses", 70)
+    assert stored.made == made
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("volume", [{}, image("btrfs", copies=1)], ids=["folder", "copies"])
+def test_after_a_disaster_nothing_starts_empty_and_everything_comes_back(cluster: Cluster, volume: Any) -> None:
+    stored, data = add_target(cluster), deployed(cluster, EACH_MINUTE, volume, stateful=True)
+    cluster.fairway("scale", "db/s=2")
+    cluster.deploy(compose("bare", {"data": {}}), "--settle", "0s")
+    cluster.fairway("backup", "cluster", "--to", "offsite")
+    cluster.fairway("volume", "backup", "db/data")
+    first, old = data.records()[0], list(cluster.hosts)
+    assert PASSWORD.encode() not in b"".join(each for _, files in stored.snapshots.values() for each in files.values())
+    for host in old:
+        host.cut_power()
+    before, fresh = set(stored.snapshots), cluster.new_host()
+    cluster.sleep(1)
+    cluster.fairway("restore", *access(cluster), "--yes", host=fresh)
+    assert "may be on host-1" in refused(cluster, "volume", "restore", "db/data.1")
+    for host in old:
+        cluster.fairway("node", "rm", "--force", host.name)
+    cluster.sleep(70)
+    assert not fresh.disks.written and set(stored.snapshots) == before
+    done = cluster.fairway("volume", "restore", "--all", ok=False)
+    assert "fairway volume reset bare/data" in done.stderr and done.stdout.count("Restored db/data.") == 2
+    cluster.wait_serving("db/s", 2)
+    assert data.records()[0] == first and not cluster.serving("bare/s")
+    cluster.fairway("volume", "reset", "bare/data")
+    cluster.wait_serving("bare/s", 1)
+    for _ in range(3):
+        cluster.fairway("volume", "backup", "db/data.1")
+    cluster.sleep(1)
+    assert before <= set(stored.snapshots), "the cluster that made them may still exist"
+
+
+def test_a_volume_whose_host_is_removed_waits_and_a_reset_keeps_its_backups(cluster: Cluster) -> None:
+    stored, data = add_target(cluster), deployed(cluster, {"to": "offsite", "keep": {"last": 1}})
+    cluster.fairway("volume", "backup", "db/data")
+    good, home = status(data).good.snapshot.id, data.home
+    home.cut_power()
+    cluster.sleep(10)
+    assert "volume restore --all" in cluster.fairway("node", "rm", "--force", home.name).stdout
+    cluster.sleep(10)
+    assert not cluster.serving("db/s") and "fairway volume restore db/data" in cluster.fairway("ps").stdout
+    cluster.fairway("volume", "reset", "db/data")
+    cluster.wait_serving("db/s", 1)
+    for _ in range(2):
+        cluster.fairway("volume", "backup", "db/data")
+    cluster.poll(lambda: len(stored.snapshots) == 2, "one of the new backups is forgotten")
+    assert good in stored.snapshots
+
+
+def test_tenants_reach_only_their_own_backups(one: Cluster) -> None:
+    for tenant in ("red", "blue"):
+        add_tenant(one, tenant)
+    add_target(one)
+    add_target(one, "shared", "--for-tenant", "red", "--for-tenant", "blue")
+    one.fairway("image", "load", str(write_archive(one.folder / "image.tar", IMAGE, "red")), "--tenant", "red")
+    red, blue = (add_account(one, each, grant("admin", each)) for each in ("red", "blue"))
+    other_app = add_account(one, "other", grant("admin", "red", "other"))
+
+    def app(target: str) -> str:
+        return compose("db", {"data": {"x-fairway": {"backup": {"to": target}}}})
+
+    assert "no backup target 'offsite' for tenant red" in one.deploy(app("offsite"), "--tenant", "red", ok=False).stderr
+    one.deploy(app("shared"), "--tenant", "red", "--settle", "0s")
+    red.fairway("volume", "backup", "db/data")
+    (snapshot,) = red.json("volume", "backups", "db/data")
+    assert blue.json("volume", "backups", "db/data", "--from", "shared") == []
+    for holder, arguments in (
+        (blue, ("volume", "restore", "db/data", "--from", "shared", "--backup", snapshot["id"])),
+        (other_app, ("volume", "restore", "db/data", "--from", "shared", "--as", "other/data")),
+        (red, ("volume", "backups", "db/data", "--cluster", "simulated")),
+        (red, ("backup", "ls", "shared")),
+        (red, ("backup", "target", "create", "own", *access(one, "own"))),
+    ):
+        assert holder.fairway(*arguments, ok=False).returncode == 1, arguments
+    assert [*stored_volumes(one)] == ["db/data"]
+    assert "is used by" in refused(one, "backup", "target", "rm", "shared")
+    assert PASSWORD not in one.fairway("backup", "target", "ls", "-o", "json").stdout + one.fairway("audit").stdout

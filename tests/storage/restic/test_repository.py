@@ -1,0 +1,251 @@
+"""The real restic. Tests that take `repository` also run against the fake of the simulated cluster."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import socket
+import stat
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from copy import deepcopy
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from lab.debian_packages import library_folders, unpacked
+from proto.backup_policy_pb2 import BackupRetention
+from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot
+from storage.restic.process import ResticFailure, Write
+from storage.restic.repository import Repository
+from tests.simulated.contracts.signatures import assert_same_signatures
+from tests.simulated.world.restic import FakeRepository, Stored
+from tests.system.openssh import PACKAGES
+
+pytestmark = [pytest.mark.root, pytest.mark.release]
+
+PASSWORD = "pass 'word\" $HOME #ä,\\"
+LABELS = BackupSnapshot(kind="live", cluster_id="c", cluster_name="prod", tenant="t", volume="a/data", series="s")
+CAPABILITY = struct.pack("<5I", 0x02000001, 1 << 10, 0, 0, 0)
+ACL = struct.pack("<I" + "HHI" * 5, 2, *(1, 6, 0), *(2, 4, 77), *(4, 4, 0), *(0x10, 4, 0), *(0x20, 0, 0))
+
+
+def quiet(*_: int) -> None:
+    pass
+
+
+def opened(folder: Path, **more: Any) -> Repository:
+    return Repository(
+        BackupAccess(**{"repository": str(folder / "repo"), "password": PASSWORD, **more}), folder / "work"
+    )
+
+
+@pytest.fixture(scope="module")
+def empty(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("empty")
+    trio.run(opened(folder).initialise)
+    return folder / "repo"
+
+
+@pytest.fixture
+def real(tmp_path: Path, empty: Path) -> Repository:
+    shutil.copytree(empty, tmp_path / "repo")
+    return opened(tmp_path)
+
+
+@pytest.fixture(params=["real", "fake"])
+def repository(request: pytest.FixtureRequest) -> Repository:
+    fake = FakeRepository(
+        Stored([PASSWORD], transfer_s=0), BackupAccess(password=PASSWORD), lambda: int(time.time() * 1000)
+    )
+    return request.getfixturevalue("real") if request.param == "real" else fake
+
+
+@pytest.fixture
+def data(tmp_path: Path) -> Path:
+    (folder := tmp_path / "volume/data").mkdir(parents=True)
+    (folder / "file").write_text("content")
+    return folder
+
+
+def back_up(repository: Repository, data: Path, series: str = "s") -> BackupResult:
+    labels = deepcopy(LABELS)
+    labels.series = series
+    return trio.run(repository.back_up_folder, data, labels, "Europe/Berlin", quiet)
+
+
+def described(top: Path) -> dict[str, object]:
+    def one(path: Path) -> object:
+        info, link = path.lstat(), path.is_symlink()
+        attributes = {} if link else {name: os.getxattr(path, name) for name in os.listxattr(path)}
+        content = path.readlink() if link else hash(path.read_bytes()) if path.is_file() else info.st_rdev
+        return info.st_mode, info.st_uid, info.st_gid, info.st_nlink, info.st_mtime_ns, attributes, content
+
+    return {str(each.relative_to(top)): one(each) for each in (top, *top.rglob("*")) if not each.is_socket()}
+
+
+def test_the_fake_has_every_method() -> None:
+    assert_same_signatures(FakeRepository, Repository)
+
+
+def test_everything_about_files_is_kept(real: Repository, data: Path, tmp_path: Path) -> None:
+    for name in ("sparse", "capable", os.fsdecode(b"latin-\xe4\n*")):
+        with (data / name).open("wb") as file:
+            file.seek(20 << 20)
+            file.write(b"end")
+        os.chown(data / name, 70, 71)
+    os.setxattr(data / "capable", "security.capability", CAPABILITY)
+    (data / "sparse").chmod(0o6755)
+    for name, value in (("user.note", b"\0\xff"), ("trusted.x", b"y"), ("system.posix_acl_access", ACL)):
+        os.setxattr(data / "file", name, value)
+    (data / "closed").mkdir()
+    (data / "closed/linked").hardlink_to(data / "sparse")
+    (data / "closed").chmod(0o555)
+    (data / "outside").symlink_to("/etc/hostname")
+    (data / "folder").symlink_to("closed")
+    os.mkfifo(data / "fifo")
+    os.mknod(data / "null", stat.S_IFCHR | 0o666, os.makedev(1, 3))
+    os.mknod(data / "a-socket", stat.S_IFSOCK | 0o666)
+    os.chown(data, 999, 999)
+    made = back_up(real, data)
+    assert not made.error and not made.warnings
+    trio.run(real.restore, made.snapshot.id, tmp_path / "restored", quiet)
+    assert described(tmp_path / "restored/data") == described(data)
+    assert (tmp_path / "restored/data/sparse").stat().st_blocks * 512 < 2 << 20
+    assert back_up(real, data).added_bytes < 10_000
+
+
+def test_a_restore_from_a_damaged_repository_fails(real: Repository, data: Path, tmp_path: Path) -> None:
+    (data / "large").write_bytes(os.urandom(1 << 20))
+    made = back_up(real, data)
+    pack = max((tmp_path / "repo/data").glob("*/*"), key=lambda each: each.stat().st_size)
+    pack.write_bytes(bytes(pack.stat().st_size))
+    with pytest.raises(ResticFailure):
+        trio.run(real.restore, made.snapshot.id, tmp_path / "restored", quiet)
+    with pytest.raises(ResticFailure):
+        trio.run(real.check, 100)
+
+
+def test_files_that_come_and_go_do_not_fail_a_backup(real: Repository, data: Path) -> None:
+    churn = "while :; do mkdir d; touch $(seq -f d/%g 300) $(seq 300); rm -r d $(seq 300); done"
+    with subprocess.Popen(["sh", "-c", churn], cwd=data, start_new_session=True) as writer:
+        try:
+            assert [back_up(real, data).error for _ in range(4)] == [""] * 4
+        finally:
+            os.killpg(writer.pid, signal.SIGKILL)
+
+
+def test_a_stream_that_breaks_off_leaves_no_snapshot(repository: Repository, tmp_path: Path) -> None:
+    async def feed(write: Write) -> None:
+        await write(bytes(4 << 20))
+        raise LookupError
+
+    with pytest.raises(LookupError):
+        trio.run(repository.back_up_stream, "dump", feed, LABELS, "", quiet)
+    assert not trio.run(repository.snapshots) and not [*tmp_path.glob("repo/locks/*")]
+
+
+def test_nor_does_one_whose_daemon_is_killed(real: Repository, tmp_path: Path) -> None:
+    script = f"""if True:
+        import os, pathlib, trio
+        from {__name__} import LABELS, opened, quiet
+        async def feed(write):
+            await write(bytes(4 << 20))
+            os.kill(os.getpid(), 9)
+        trio.run(opened(pathlib.Path({str(tmp_path)!r})).back_up_stream, "dump", feed, LABELS, "", quiet)"""
+    assert subprocess.run([sys.executable, "-c", script], check=False).returncode == -signal.SIGKILL
+
+    def runs(process: Path) -> bool:
+        with contextlib.suppress(OSError):
+            return (process / "cwd").readlink() == tmp_path / "work"
+        return False
+
+    deadline_s = time.monotonic() + 30
+    while any(map(runs, Path("/proc").glob("[0-9]*"))):
+        assert time.monotonic() < deadline_s, "restic outlives its daemon"
+        time.sleep(0.05)
+    assert not trio.run(real.snapshots)
+
+
+def test_retention_counts_only_the_whole_snapshots_of_one_series(repository: Repository, data: Path) -> None:
+    for series in ("s", "other", "s", "s"):
+        back_up(repository, data, series)
+    first, other, second, third = trio.run(repository.snapshots)
+    assert (first.volume, first.tenant, first.cluster_name, other.series) == ("a/data", "t", "prod", "other")
+    trio.run(repository.mark_incomplete, third)
+    assert trio.run(repository.expired, "s", BackupRetention(last=1)) == [first.id]
+    trio.run(repository.forget, [first.id])
+    trio.run(repository.prune)
+    left = trio.run(repository.snapshots)
+    assert [each.id for each in left[:2]] == [other.id, second.id] and left[2].incomplete
+
+
+def test_an_exclusive_lock_that_a_crash_has_left_is_removed(real: Repository, data: Path, tmp_path: Path) -> None:
+    made = back_up(real, data)
+    variables = {"RESTIC_REPOSITORY": str(tmp_path / "repo"), "RESTIC_PASSWORD": PASSWORD, "PATH": os.environ["PATH"]}
+    with subprocess.Popen(["restic", "--no-cache", "prune"], env=variables, stdout=subprocess.DEVNULL) as pruning:
+        while not any(len(each.name) == 64 for each in tmp_path.glob("repo/locks/*")):
+            assert pruning.poll() is None
+            time.sleep(0.005)
+        pruning.kill()
+    with pytest.raises(ResticFailure) as failure:
+        back_up(real, data)
+    assert failure.value.locked
+    trio.run(real.restore, made.snapshot.id, tmp_path / "restored", quiet)
+    trio.run(real.unlock)
+    assert back_up(real, data).snapshot.id
+
+
+def test_restic_gets_no_secret_as_an_argument_and_follows_no_link(tmp_path: Path, data: Path, monkeypatch: Any) -> None:
+    (data / "link").symlink_to(tmp_path)
+    summary = dict.fromkeys(("data_added", "total_files_processed", "total_bytes_processed"), 0)
+    (tmp_path / "restic").write_text(f"""#!/bin/sh
+        echo "$@" >{tmp_path}/arguments; test -e data/file && ! test -e data/link/restic && ! touch data/new || exit 1
+        echo '{json.dumps({"message_type": "summary", "snapshot_id": "1", **summary})}'""")
+    (tmp_path / "restic").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    back_up(opened(tmp_path, repository="rest:http://me:hunter2@127.0.0.1/", environment={"AWS_KEY": "hunter2"}), data)
+    assert "hunter2" not in (said := (tmp_path / "arguments").read_text()) and PASSWORD not in said
+
+
+@pytest.fixture
+def sftp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, str]]:
+    """Fields of an access to OpenSSH's server on loopback."""
+    tree = unpacked("openssh", PACKAGES)
+    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{tree}/usr/bin")
+    for name in ("host", "client"):
+        subprocess.run(["ssh-keygen", "-qN", "", "-t", "ed25519", "-f", tmp_path / name], check=True)
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    (tmp_path / "passwd").write_text("root:*:0:0::/:/bin/sh\nsshd:*:900:900::/:/bin/false\n")
+    (tmp_path / "config").write_text(
+        f"ListenAddress 127.0.0.1:{port}\nHostKey {tmp_path}/host\nAuthorizedKeysFile {tmp_path}/client.pub\n"
+        "StrictModes no\nPidFile none\nSubsystem sftp internal-sftp\n"
+    )
+    script = "mount -t tmpfs run /run; mkdir /run/sshd; mount --bind passwd /etc/passwd; exec $0 -Def $PWD/config"
+    variables = {**os.environ, "LD_LIBRARY_PATH": ":".join(map(str, library_folders(tree)))}
+    command = ["unshare", "--mount", "sh", "-ec", script, tree / "usr/sbin/sshd"]
+    with subprocess.Popen(command, cwd=tmp_path, env=variables, stderr=subprocess.PIPE) as server:
+        try:
+            assert b"listening" in server.stderr.readline()
+            yield {
+                "repository": f"sftp://root@127.0.0.1:{port}/{tmp_path}/repo",
+                "ssh_key": (tmp_path / "client").read_text(),
+                "known_hosts": f"[127.0.0.1]:{port} {(tmp_path / 'host.pub').read_text()}",
+            }
+        finally:
+            server.kill()
+
+
+def test_sftp_with_a_key_and_known_hosts(real: Repository, sftp: dict[str, str], tmp_path: Path, data: Path) -> None:
+    assert back_up(opened(tmp_path, **sftp), data).files == len(trio.run(real.snapshots)) == 1
+    with pytest.raises(ResticFailure, match="Host key verification failed"):
+        back_up(opened(tmp_path, **sftp | {"known_hosts": "# none"}), data)
