@@ -144,7 +144,13 @@ VOLUME = Table(
         rule=_check_volume_options,
     ),
     Field("labels", "labels", Pairs(), "As in Docker"),
-    Field("x-fairway", "storage", backups.VolumeKeys(), "See [storage](storage.md#options)", rule=_check_storage),
+    Field(
+        "x-fairway",
+        "storage",
+        backups.VolumeKeys(),
+        "See [storage](storage.md#options) and [backups](data-backups.md)",
+        rule=_check_storage,
+    ),
     backups.POLICY_OF_VOLUME,
 )
 
