@@ -23,7 +23,7 @@ from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import users_of
 from daemon.state.volumes import bind, check_unused
 from proto.data_backups_pb2 import BackupRun, BackupSnapshot, RestoreVolumeRequest, StartedBackups
-from proto.objects_pb2 import Image, Node, Task, Volume
+from proto.objects_pb2 import NODE_STATE_READY, Image, Node, Task, Volume
 from proto.volume_data_pb2 import VolumeTarget
 from spec.volumes.backups import DUMP
 from spec.volumes.storage import Can, full_name
@@ -66,7 +66,20 @@ def choose(snapshots: Sequence[BackupSnapshot], volume: Volume, request: Restore
 
 def lacks_data(volume: Volume) -> bool:
     status = volume.backup_status
-    return not volume.removing and (status.awaited or status.loading or volume.HasField("search"))
+    sought = volume.HasField("search") and bool(volume.node_id)  # after a restore, also those without data are sought
+    return not volume.removing and (status.awaited or status.loading or sought)
+
+
+def is_orphaned(volume: Volume, nodes: Mapping[str, Node]) -> bool:
+    """Its host was removed, and its lease has yet to run out."""
+    return bool(volume.node_id) and volume.node_id not in nodes and not volume.removing
+
+
+def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:
+    """Whether it is about to turn out if its data are lost."""
+    asked = (each for each, node in nodes.items() if node.state == NODE_STATE_READY)
+    unanswered = volume.HasField("search") and any(each not in volume.search.finds for each in asked)
+    return unanswered or is_orphaned(volume, nodes)
 
 
 def plan_restore(draft: Draft, wanted: Wanted, request: RestoreVolumeRequest) -> StartedBackups.Started:
@@ -95,6 +108,9 @@ def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) 
         raise Refused(words, Kind.NOT_POSSIBLE)
     if is_changing(volume):
         raise Refused(f"volume {name} {CHANGING}", Kind.NOT_POSSIBLE)
+    if is_orphaned(volume, nodes) and not volume.HasField("search"):
+        words = f"volume {name} is still claimed by a removed host; try again when its lease has run out"
+        raise Refused(words, Kind.NOT_POSSIBLE)
     if not volume.HasField("search") or replace:
         return
     finds = volume.search.finds

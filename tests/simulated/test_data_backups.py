@@ -185,10 +185,11 @@ def test_after_a_disaster_nothing_starts_empty_and_everything_comes_back(cluster
     assert "may be on host-1" in refused(cluster, "volume", "restore", "db/data.1")
     for host in old:
         cluster.fairway("node", "rm", "--force", host.name)
-    cluster.sleep(70)
+    cluster.sleep(0 if volume else 70)  # at once, the leases of volumes with copies have not run out
     assert not fresh.disks.written and set(stored.snapshots) == before
     done = cluster.fairway("volume", "restore", "--all", ok=False)
     assert "fairway volume reset bare/data" in done.stderr and done.stdout.count("Restored db/data.") == 2
+    assert done.stderr.count("\n") == 1
     cluster.wait_serving("db/s", 2)
     assert data.records()[0] == first and not cluster.serving("bare/s")
     cluster.fairway("volume", "reset", "bare/data")

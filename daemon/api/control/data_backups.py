@@ -41,6 +41,7 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 
 WAIT_S = 1.0
+DECISION_S_MAX = 30.0
 CHECK_S_MAX = 60.0
 HOSTS_CHECKED_MAX = 50
 LISTINGS_AT_ONCE_MAX = 4
@@ -136,12 +137,7 @@ class ControlDataBackups:
     async def restore_volume(self, request: messages.RestoreVolumeRequest, call: Call) -> messages.StartedBackups:
         from daemon.data_backup import restore_plan  # it needs NumPy, which only a leader loads
 
-        store = await call.current_store()
-        if request.volume:
-            volumes = [*runs_plan.with_slots(store, _named(call, request.volume))]
-        else:
-            lacking = (each for each in store.table(Volume) if restore_plan.lacks_data(each))
-            volumes = sorted((each for each in lacking if not runs_plan.is_running(each)), key=full_name)
+        volumes = await _to_restore(call, request.volume)
         if (request.name or request.snapshot) and (len(volumes) != 1 or not request.volume):
             names = names_text([*map(full_name, volumes)], "volumes")
             raise Refused(f"--as and --backup are for one volume{f'; name one of {names}' if volumes else ''}")
@@ -184,6 +180,23 @@ class ControlDataBackups:
         for each in found:
             each.target = target.meta.name
         return found
+
+
+async def _to_restore(call: Call, named: str) -> list[Volume]:
+    """Right after hosts were removed or have joined, it takes a moment until it is known which data are lost."""
+    from daemon.data_backup.restore_plan import is_orphaned, is_undecided, lacks_data
+
+    store, until_s = await call.current_store(), trio.current_time() + DECISION_S_MAX
+    while True:
+        nodes = store.table(Node).by_id()
+        if named:
+            volumes = [*runs_plan.with_slots(store, _named(call, named))]
+        else:
+            lacking = (each for each in store.table(Volume) if lacks_data(each) or is_orphaned(each, nodes))
+            volumes = sorted((each for each in lacking if not runs_plan.is_running(each)), key=full_name)
+        if trio.current_time() > until_s or not any(is_undecided(each, nodes) for each in volumes):
+            return volumes
+        await trio.sleep(WAIT_S)
 
 
 def _named(call: Call, text: str) -> Volume:
