@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import tempfile
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -33,13 +34,12 @@ def _seconds(run: Callable[[], object]) -> float:
 
 
 def measure(_sides: Sequence[str]) -> Report:
-    """Needs about 4 GB on the disk of the lab."""
+    """Needs 2 GB on the disk of the lab, and as much in the temporary folder."""
     first: dict[str, list[float]] = {"fairway": [], "restic": []}
     again: dict[str, list[float]] = {"fairway": [], "restic": []}
-    with FairwaySide(base_root()) as side:
-        top = side.lab.paths.state / "bench"
+    with tempfile.TemporaryDirectory(prefix="fairway-bench-") as folder, FairwaySide(base_root()) as side:
+        top = Path(folder)
         repository, password = top / "repository", top / "password"
-        top.mkdir()
         password.write_text(PASSWORD)
         (top / "empty").mkdir()
         side.fairway("volume", "create", "data")

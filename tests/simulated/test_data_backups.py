@@ -167,8 +167,9 @@ def test_a_backup_waits_for_a_lock_and_refuses_a_volume_that_has_become_empty(on
     assert stored.made == made
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("volume", [{}, image("btrfs", copies=1)], ids=["folder", "copies"])
+@pytest.mark.parametrize(
+    "volume", [pytest.param({}, marks=pytest.mark.release), image("btrfs", copies=1)], ids=["folder", "copies"]
+)
 def test_after_a_disaster_nothing_starts_empty_and_everything_comes_back(cluster: Cluster, volume: Any) -> None:
     stored, data = add_target(cluster), deployed(cluster, EACH_MINUTE, volume, stateful=True)
     cluster.fairway("scale", "db/s=2")
@@ -200,6 +201,7 @@ def test_after_a_disaster_nothing_starts_empty_and_everything_comes_back(cluster
     assert before <= set(stored.snapshots), "the cluster that made them may still exist"
 
 
+@pytest.mark.release
 def test_a_volume_whose_host_is_removed_waits_and_a_reset_keeps_its_backups(cluster: Cluster) -> None:
     stored, data = add_target(cluster), deployed(cluster, {"to": "offsite", "keep": {"last": 1}})
     cluster.fairway("volume", "backup", "db/data")
