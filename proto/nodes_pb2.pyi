@@ -230,6 +230,7 @@ class Cluster(_message.Message):
     AUDIT_AGE_MS_MAX_FIELD_NUMBER: _builtins.int
     AUDIT_BYTES_MAX_FIELD_NUMBER: _builtins.int
     WEB_PAGE_FIELD_NUMBER: _builtins.int
+    SITES_FIELD_NUMBER: _builtins.int
     ca_certificate_pem: _builtins.bytes
     """of the CA that signs"""
     ca_private_key_sealed: _builtins.bytes
@@ -274,6 +275,10 @@ class Cluster(_message.Message):
     def web_page(self) -> Global___WebPage:
         """absent: it has no route; needs feature level 7"""
 
+    @_builtins.property
+    def sites(self) -> Global___Sites:
+        """present once a host has a public address: zones are sites then; needs feature level 8"""
+
     def __init__(
         self,
         *,
@@ -296,14 +301,35 @@ class Cluster(_message.Message):
         audit_age_ms_max: _builtins.int = ...,
         audit_bytes_max: _builtins.int = ...,
         web_page: Global___WebPage | None = ...,
+        sites: Global___Sites | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "meta", b"meta", "network", b"network", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "rotation", b"rotation", "web_page", b"web_page"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "meta", b"meta", "network", b"network", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "rotation", b"rotation", "sites", b"sites", "web_page", b"web_page"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_age_ms_max", b"audit_age_ms_max", "audit_bytes_max", b"audit_bytes_max", "authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "revocation_key_sealed", b"revocation_key_sealed", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "strict", b"strict", "web_page", b"web_page"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_age_ms_max", b"audit_age_ms_max", "audit_bytes_max", b"audit_bytes_max", "authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "revocation_key_sealed", b"revocation_key_sealed", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "sites", b"sites", "strict", b"strict", "web_page", b"web_page"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Cluster: _TypeAlias = Cluster  # noqa: Y015
+
+@_typing.final
+class Sites(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RELAY_NODE_ID_FIELD_NUMBER: _builtins.int
+    relay_node_id: _builtins.str
+    """the public host between hosts that have no public address; empty: there is none"""
+    def __init__(
+        self,
+        *,
+        relay_node_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["relay_node_id", b"relay_node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Sites: _TypeAlias = Sites  # noqa: Y015
 
 @_typing.final
 class WebPage(_message.Message):
@@ -598,6 +624,9 @@ class Node(_message.Message):
     ROLE_FIELD_NUMBER: _builtins.int
     AVAILABILITY_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
+    PUBLIC_ADDRESS_FIELD_NUMBER: _builtins.int
+    PUBLIC_PORT_FIELD_NUMBER: _builtins.int
+    SITE_KEY_FIELD_NUMBER: _builtins.int
     API_PORT_FIELD_NUMBER: _builtins.int
     RAFT_PORT_FIELD_NUMBER: _builtins.int
     PUBLIC_KEY_SHA256_FIELD_NUMBER: _builtins.int
@@ -622,7 +651,13 @@ class Node(_message.Message):
     role: Global___NodeRole.ValueType
     availability: Global___Availability.ValueType
     address: _builtins.str
-    """underlay IP address that the other hosts reach it by"""
+    """IP address on its own interface; proto/rules/paths.py says who reaches it there"""
+    public_address: _builtins.str
+    """IP address at which other sites reach it; empty: it has none; needs feature level 8"""
+    public_port: _builtins.int
+    """UDP port of its site tunnel at that address; 0: the tunnel's own"""
+    site_key: _builtins.bytes
+    """public key of its site tunnel: 32 bytes, Curve25519"""
     api_port: _builtins.int
     """gRPC, mutual TLS"""
     raft_port: _builtins.int
@@ -685,6 +720,9 @@ class Node(_message.Message):
         role: Global___NodeRole.ValueType = ...,
         availability: Global___Availability.ValueType = ...,
         address: _builtins.str = ...,
+        public_address: _builtins.str = ...,
+        public_port: _builtins.int = ...,
+        site_key: _builtins.bytes = ...,
         api_port: _builtins.int = ...,
         raft_port: _builtins.int = ...,
         public_key_sha256: _builtins.bytes = ...,
@@ -709,7 +747,7 @@ class Node(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "raft_port", b"raft_port", "reserved_for", b"reserved_for", "role", b"role", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

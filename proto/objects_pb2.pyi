@@ -114,6 +114,7 @@ from proto.nodes_pb2 import NodeNetwork as NodeNetwork
 from proto.nodes_pb2 import NodeRole as NodeRole
 from proto.nodes_pb2 import NodeState as NodeState
 from proto.nodes_pb2 import Overload as Overload
+from proto.nodes_pb2 import Sites as Sites
 from proto.nodes_pb2 import Tenant as Tenant
 from proto.nodes_pb2 import WebPage as WebPage
 from proto.nodes_pb2 import WireGuardKey as WireGuardKey

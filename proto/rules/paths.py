@@ -1,0 +1,58 @@
+"""By which path, and at which address, one host reaches another. Pure.
+
+A cluster is *stretched* once a host has a public address. Each zone is a site then: its hosts use each other's private
+addresses, and all that they send to other sites goes through a WireGuard tunnel, to an address inside of it. Two sites
+may use the same private range, so a private address means nothing outside of its zone.
+"""
+
+from __future__ import annotations
+
+import enum
+from functools import cache
+from ipaddress import ip_address
+
+from proto import objects_pb2 as objects
+
+ZONE_LABEL = "zone"
+# The second half of the benchmarks' addresses (RFC 2544), and a ULA (RFC 4193): never seen outside of the tunnel.
+SITE_POOL, SITE_POOL_IPV6 = "198.19.0.0/16", "fdfa:6972:7761:7901::/112"
+
+
+class Path(enum.Enum):
+    DIRECT = "direct"  # to the private address
+    PUBLIC = "public"  # through the tunnel, to the other host's public address
+    DIALLED_IN = "dialled in"  # through the tunnel that the other host keeps open
+    RELAYED = "relayed"  # through the tunnels that both keep open to the relay
+
+
+def is_stretched(cluster: objects.Cluster | None) -> bool:
+    return cluster is not None and cluster.HasField("sites")
+
+
+def zone_of(node: objects.Node) -> str:
+    return node.meta.labels.get(ZONE_LABEL, "")
+
+
+def path_between(here: objects.Node, there: objects.Node, stretched: bool) -> Path:
+    if not stretched or zone_of(here) == zone_of(there):
+        return Path.DIRECT
+    if there.public_address:
+        return Path.PUBLIC
+    return Path.DIALLED_IN if here.public_address else Path.RELAYED
+
+
+def address_from(here: objects.Node | None, there: objects.Node, stretched: bool) -> str:
+    """At which `here` reaches `there`. With None, at which the world outside does: empty if it does not."""
+    if here is None:
+        return there.public_address if stretched else there.address
+    return there.address if path_between(here, there, stretched) is Path.DIRECT else site_address(there)
+
+
+def site_address(node: objects.Node) -> str:
+    """Inside of the tunnel. It is of the private address's family, since a VXLAN device sends by one family only."""
+    return _site_address(node.network.ordinal, ipv6=":" in node.address)
+
+
+@cache  # one for each ordinal
+def _site_address(ordinal: int, *, ipv6: bool) -> str:
+    return str(ip_address((SITE_POOL_IPV6 if ipv6 else SITE_POOL).partition("/")[0]) + ordinal)
