@@ -229,6 +229,7 @@ class Cluster(_message.Message):
     REVOCATION_KEY_SEALED_FIELD_NUMBER: _builtins.int
     AUDIT_AGE_MS_MAX_FIELD_NUMBER: _builtins.int
     AUDIT_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    REGION_FIELD_NUMBER: _builtins.int
     WEB_PAGE_FIELD_NUMBER: _builtins.int
     SITES_FIELD_NUMBER: _builtins.int
     ca_certificate_pem: _builtins.bytes
@@ -251,6 +252,8 @@ class Cluster(_message.Message):
     """0: the default of spec/audit.py"""
     audit_bytes_max: _builtins.int
     """the same"""
+    region: _builtins.str
+    """its name among its peers; empty: none was given; needs feature level 8"""
     @_builtins.property
     def meta(self) -> Global___Meta: ...
     @_builtins.property
@@ -300,12 +303,13 @@ class Cluster(_message.Message):
         revocation_key_sealed: _builtins.bytes = ...,
         audit_age_ms_max: _builtins.int = ...,
         audit_bytes_max: _builtins.int = ...,
+        region: _builtins.str = ...,
         web_page: Global___WebPage | None = ...,
         sites: Global___Sites | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "meta", b"meta", "network", b"network", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "rotation", b"rotation", "sites", b"sites", "web_page", b"web_page"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_age_ms_max", b"audit_age_ms_max", "audit_bytes_max", b"audit_bytes_max", "authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "revocation_key_sealed", b"revocation_key_sealed", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "sites", b"sites", "strict", b"strict", "web_page", b"web_page"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_age_ms_max", b"audit_age_ms_max", "audit_bytes_max", b"audit_bytes_max", "authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "region", b"region", "revocation_key_sealed", b"revocation_key_sealed", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "sites", b"sites", "strict", b"strict", "web_page", b"web_page"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -24,9 +24,10 @@ from proto.key_sets_pb2 import KeySet
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
 from proto.oidc_pb2 import OidcProvider, OidcRule
 from proto.packages_pb2 import Signer
+from proto.regions_pb2 import Region
 from proto.route_ca_pb2 import RouteAuthority
 from proto.webhooks_pb2 import Notice, Webhook
-from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, MONITORING_LEVEL, WORKLOADS_LEVEL
+from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, MONITORING_LEVEL, SITES_LEVEL, WORKLOADS_LEVEL
 
 Key = Hashable
 KeysOf = Callable[[Any], tuple[Key, ...]]
@@ -296,6 +297,15 @@ KINDS: tuple[Kind, ...] = (
         unique={"name": _name},
         level=ACCESS_LEVEL,
         secret=("sealed_key", "sealed_next_key"),
+    ),
+    Kind(
+        Region,
+        "regions",
+        Owner.CLUSTER,
+        unique={"name": _name, "cluster": lambda region: region.cluster_id, "account": lambda each: each.account_id},
+        level=SITES_LEVEL,
+        secret=("sealed_tickets",),
+        told=(CREATED, REMOVED),
     ),
     Kind(Alert, "alerts", Owner.TENANT, level=MONITORING_LEVEL, or_cluster=True),
     Kind(Silence, "silences", Owner.TENANT, level=MONITORING_LEVEL, told=(CREATED, REMOVED), or_cluster=True),

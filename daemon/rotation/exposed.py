@@ -39,6 +39,7 @@ SEALED = {
         "OIDC client secrets and session keys",
         "run `fairway auth provider update NAME --new-link`, with a new client secret",
     ),
+    "regions": ("credentials for other regions", "run `fairway region rm` on both sides, and pair them again"),
     "route_authorities": (
         "CA of routes",
         "`fairway route rotate-ca`, then give clients the new certificate",

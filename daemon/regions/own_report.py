@@ -1,0 +1,50 @@
+"""What this region tells its peers. Pure."""
+
+from __future__ import annotations
+
+from daemon.identity.authority import cluster_of
+from daemon.known_peers import has_voter_role
+from daemon.state.routes import serves_ingress
+from proto import objects_pb2 as objects
+from proto.accounts_api_pb2 import VoterAddress
+from proto.formats import tickets
+from proto.formats.authorities import bundle_of
+from proto.regions_pb2 import RegionReport
+from proto.rules.paths import address_from, is_stretched
+from proto.rules.regions import GATEWAYS_MAX, INGRESS_ADDRESSES_MAX
+from raft.store import Store
+
+
+def own_report(store: Store, peer_name: str) -> RegionReport:
+    """Each change of it is a write in that peer."""
+    cluster, ingress = cluster_of(store), _ingress_addresses(store)
+    return RegionReport(
+        name=cluster.region,
+        cluster_id=cluster.meta.id,
+        ca_pem=bundle_of(cluster),
+        voters=public_voters(store),
+        gateway_addresses=ingress[:GATEWAYS_MAX],
+        ingress_addresses=ingress[:INGRESS_ADDRESSES_MAX],
+    )
+
+
+def public_voters(store: Store) -> list[VoterAddress]:
+    """As seen from outside the cluster; first those that have a vote."""
+    stretched = is_stretched(cluster_of(store))
+    nodes = sorted(store.table(objects.Node).where(has_voter_role), key=lambda node: (not node.voter, node.meta.name))
+    found = [
+        VoterAddress(host=address, api_port=node.api_port, join_port=node.join_port)
+        for node in nodes
+        if node.join_port and (address := address_from(None, node, stretched))
+    ]
+    return found[: tickets.ADDRESSES_MAX]
+
+
+def _ingress_addresses(store: Store) -> list[str]:
+    stretched = is_stretched(cluster_of(store))
+    nodes = store.table(objects.Node).where(_is_healthy_ingress)
+    return sorted({address_from(None, node, stretched) for node in nodes} - {""})
+
+
+def _is_healthy_ingress(node: objects.Node) -> bool:
+    return serves_ingress(node) and node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT)

@@ -1,0 +1,21 @@
+"""Names and bounds of regions. Pure."""
+
+from __future__ import annotations
+
+import re
+
+PEERS_MAX = 32
+REPORT_BYTES_MAX = 512 << 10
+GATEWAYS_MAX = 32
+INGRESS_ADDRESSES_MAX = 64
+
+_NAME = re.compile(r"[a-z](?:[a-z0-9-]{0,30}[a-z0-9])?")
+# A region's name ends the names of its services, and `all` stands for every region.
+_RESERVED = ("all", "local", "localhost", "internal", "fairway", "arpa", "com", "net", "org")
+
+
+def region_name_problem(name: str) -> str:
+    """Empty for a valid name."""
+    if not _NAME.fullmatch(name):
+        return "use at most 32 lower-case letters, digits and '-', beginning with a letter and not ending in '-'"
+    return "that word is reserved" if name in _RESERVED else ""
