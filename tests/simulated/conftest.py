@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.simulated.world.cluster import STORY_LINES_MAX, Cluster, simulated_cluster
+from tests.simulated.world.regions import World, simulated_world
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -37,6 +38,21 @@ def make_cluster(seed: int, tmp_path: Path) -> Iterator[Callable[..., Cluster]]:
         yield make
         for cluster in made:  # pytest shows it where the test has failed
             print(f"SEEDS={seed} replays this", *cluster.story()[-STORY_LINES_MAX:], sep="\n")  # noqa: T201
+
+
+@pytest.fixture
+def make_world(seed: int, tmp_path: Path) -> Iterator[Callable[..., World]]:
+    """`make_world(eu=3, us=1)`: clusters with so many hosts, not yet paired. Once a test."""
+    with contextlib.ExitStack() as stack:
+        made: list[World] = []
+
+        def make(**hosts: int) -> World:
+            made.append(stack.enter_context(simulated_world(seed, tmp_path, hosts)))
+            return made[0]
+
+        yield make
+        for world in made:
+            print(f"SEEDS={seed} replays this", *world.story()[-STORY_LINES_MAX:], sep="\n")  # noqa: T201
 
 
 @pytest.fixture

@@ -32,14 +32,22 @@ class Cluster:
     """Made by `simulated_cluster`. Hosts are named host-1, host-2 and so on; `cluster["host-2"]` is one."""
 
     def __init__(
-        self, simulation: Simulation, folder: Path, log: list[tuple[float, str, str]], **settings: object
+        self,
+        simulation: Simulation,
+        folder: Path,
+        log: list[tuple[float, str, str]],
+        links: Links | None = None,
+        name: str = "",
+        **settings: object,
     ) -> None:
-        """`settings`: sections of every daemon's configuration."""
+        """`links` and `name`: of one among several clusters, whose hosts are NAME-1 and so on. `settings`: sections of
+        every daemon's configuration."""
+        self.name = name
         self.simulation = simulation
         self.folder = folder
         self.log = log
-        self.links = Links(simulation)
-        self.hosts = self.links.hosts
+        self.links = links or Links(simulation)
+        self.hosts: list[Host] = []
         self.on_host: list[Callable[[Host], None]] = []  # before its daemon starts
         self._settings = settings
         self._history = History(simulation)
@@ -55,7 +63,9 @@ class Cluster:
 
     def new_host(self, **settings: object) -> Host:
         """Its daemon runs and belongs to no cluster."""
-        host = Host(self.simulation, self.links, len(self.hosts) + 1, self.folder, **self._settings | settings)
+        number, name = len(self.links.hosts) + 1, f"{self.name or 'host'}-{len(self.hosts) + 1}"
+        host = Host(self.simulation, self.links, number, self.folder, name, **self._settings | settings)
+        self.hosts.append(host)
         host.on_consensus.append(self._history.follow)
         for added in self.on_host:
             added(host)
@@ -67,7 +77,8 @@ class Cluster:
         host = self.new_host(**settings)
         local = LocalStub(host.wires.local_channel())
         if self._founded is None:
-            request = control.InitialiseRequest(cluster_name="simulated", address=host.address, labels=labels)
+            name = self.name or "simulated"
+            request = control.InitialiseRequest(cluster_name=name, address=host.address, labels=labels)
             self._founded = self.call(local.Initialise, request, wait_for_ready=True)
         else:
             token = self._founded.worker_token if worker else self._founded.voter_token

@@ -48,11 +48,13 @@ class HostClock(clock.Clock):
 class Host:
     """Begins with power and without a daemon. Faults are injected by the test's own code or by `Simulation.later`."""
 
-    def __init__(self, simulation: Simulation, links: Links, number: int, folder: Path, **settings: object) -> None:
+    def __init__(
+        self, simulation: Simulation, links: Links, number: int, folder: Path, name: str = "", **settings: object
+    ) -> None:
         """`settings`: sections of the daemon's configuration."""
         self.simulation = simulation
         self.links = links
-        self.name = f"host-{number}"
+        self.name = name or f"host-{number}"
         self.address = str(FIRST_ADDRESS + number)
         self.folder = folder / self.name
         self.powered = True

@@ -1,0 +1,1 @@
+"""Several clusters, paired as regions."""
