@@ -15,7 +15,7 @@ import os
 import shutil
 import signal
 import subprocess
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -24,23 +24,20 @@ from lab import cgroups, disk, formation, neighbours, switch, trees
 from lab import host as hosts_on
 from lab import record as records
 from lab.layout import (
-    CLIENT_COUNT_MAX,
-    CLUSTER_POOLS,
     DEFAULT_NAME,
     HOST_COUNT_MAX,
     RUN_ROOT,
-    SWITCH_ADDRESS,
     LabError,
     LabPaths,
-    both_addresses,
     checked_name,
-    client_address,
     host_address,
     lab_paths,
 )
 from lab.machine import check_machine, check_state_folder
-from lab.processes import ProcessMark, alive, kill_and_wait, mark
-from lab.record import ClientRecord, HostRecord, LabRecord
+from lab.network import LabNetwork
+from lab.processes import alive, kill_and_wait, mark
+from lab.record import HostRecord, LabRecord
+from lab.sites import DELAY_MS_DEFAULT, DELAY_MS_MAX, FIRST_HOST, Site, check_sites
 
 Progress = Callable[[str], None]
 
@@ -57,14 +54,14 @@ def _build(folder: Path | None) -> str:
     return str(folder.absolute())
 
 
-class Lab:
+class Lab(LabNetwork):
     """A lab that exists. `Lab.make` makes one, `Lab.open` finds one by name; leaving the `with` block of
     either takes it down."""
 
     def __init__(self, record: LabRecord, paths: LabPaths) -> None:
-        self._record = record
-        self._paths = paths
+        super().__init__(record, paths)
         self.formed: formation.FormedCluster | None = None  # known only to who formed the cluster
+        self.regions: dict[str, formation.FormedCluster] = {}  # likewise; `formed` is the first
 
     @classmethod
     def make(
@@ -84,6 +81,9 @@ class Lab:
         systemd: bool = False,
         settings: dict[str, str] | None = None,
         disk_bytes: int = 0,
+        sites: Sequence[Site] = (),
+        delay_ms: int = DELAY_MS_DEFAULT,
+        form: bool = True,
         keep_on_failure: bool = False,
         on_failure: Callable[[Lab], None] | None = None,
         progress: Progress = _silent,
@@ -98,8 +98,16 @@ class Lab:
         neighbours.NEIGHBOURS). `bare`: hosts without Fairway, to install it there; no cluster is formed.
         `systemd`: such hosts, booted by systemd. `settings`: by host, further tables for its fairwayd.toml.
         `disk_bytes`: each host has /var/lib/fairway on a disk of this size, which loses unsynced writes in a power cut.
+        `sites`: they have the hosts, whatever `hosts` says, and each region is a cluster; `delay_ms` is the round trip
+        between two. `form`: False leaves the hosts in no cluster.
         """
         checked_name(name, "lab name")
+        check_sites(sites)
+        if sites and ipv6_underlay:
+            raise LabError("sites have IPv4 only")
+        if not 0 <= delay_ms <= DELAY_MS_MAX:
+            raise LabError(f"the delay between sites is 0 to {DELAY_MS_MAX} ms, not {delay_ms}")
+        hosts = sum(site.hosts for site in sites) if sites else hosts
         if not 1 <= hosts <= HOST_COUNT_MAX:
             raise LabError(f"a lab has 1 to {HOST_COUNT_MAX} hosts, not {hosts}")
         check_machine()
@@ -139,11 +147,11 @@ class Lab:
             records.save(record, paths)
         lab = cls(record, paths)
         try:
-            lab._switch_on()
-            for _ in range(hosts):
-                started = lab.add_host(build)
+            lab._switch_on(sites, delay_ms)
+            for place in [site.name for site in sites for _ in range(site.hosts)] or [""] * hosts:
+                started = lab.add_host(build, place)
                 progress(f"{started} started at {lab.address(started)}")
-            if not daemon_command and not bare:
+            if form and not daemon_command and not bare:
                 lab._form_cluster(progress)
         except BaseException as error:
             if on_failure is not None and isinstance(error, LabError):
@@ -171,30 +179,6 @@ class Lab:
 
     # ---- what is there ---------------------------------------------------------------------------
 
-    @property
-    def name(self) -> str:
-        return self._record.name
-
-    @property
-    def paths(self) -> LabPaths:
-        return self._paths
-
-    def hosts(self) -> list[str]:
-        """Names of all hosts, in the order in which they were made."""
-        self._reload()
-        return list(self._record.hosts)
-
-    def clients(self) -> list[str]:
-        self._reload()
-        return list(self._record.clients)
-
-    def address(self, name: str) -> str:
-        """Underlay address of a host or client."""
-        self._reload()
-        if name in self._record.clients:
-            return self._record.clients[name].address
-        return self._host(name).address
-
     def is_on(self, host: str) -> bool:
         self._reload()
         init = self._host(host).init
@@ -213,15 +197,6 @@ class Lab:
         """ "containerd" and "fairwayd" -> process id on the machine, of those that run."""
         self._reload()
         return hosts_on.process_ids(self._paths, host, self._host(host))
-
-    def partitions(self) -> dict[str, list[str]]:
-        """Bridge -> hosts and clients on it; one bridge, "main", where the network is whole."""
-        self._reload()
-        found: dict[str, list[str]] = {}
-        if self._record.switch is not None and alive(self._record.switch):
-            for port, bridge in switch.ports(self._record.switch).items():
-                found.setdefault(bridge, []).append(port)
-        return found
 
     # ---- running programs ------------------------------------------------------------------------
 
@@ -272,16 +247,19 @@ class Lab:
 
     # ---- changing it -----------------------------------------------------------------------------
 
-    def add_host(self, build: Path | None = None) -> str:
+    def add_host(self, build: Path | None = None, site: str = "") -> str:
         """Starts one more host, which is in no cluster; its name is returned. `build`: see `make`."""
         with self._changing() as record:
             number = max((entry.number for entry in record.hosts.values()), default=0) + 1
             if number > HOST_COUNT_MAX:
                 raise LabError(f"a lab has at most {HOST_COUNT_MAX} hosts")
             name = f"host-{number}"
-            record.hosts[name] = HostRecord(
-                number, host_address(number, ipv6=record.ipv6_underlay), build=_build(build)
-            )
+            address = host_address(number, ipv6=record.ipv6_underlay)
+            if site or record.sites:
+                taken = {entry.address for entry in record.hosts.values() if entry.site == site}
+                on_lan = (f"{self._site(site).lan_prefix}.{FIRST_HOST + n}" for n in range(HOST_COUNT_MAX))
+                address = next(free for free in on_lan if free not in taken)
+            record.hosts[name] = HostRecord(number, address, build=_build(build), site=site)
             hosts_on.prepare_disk(record, self._paths, name)
             record.hosts[name].init = hosts_on.power_on(record, self._paths, name)
             return name
@@ -342,47 +320,8 @@ class Lab:
     def change_address(self, host: str, old: str, new: str) -> None:
         """Replaces a host's IPv4 address as an operator does by hand. `address` still returns the first one."""
         script = f"ip address del {old}/24 dev eth0; ip address add {new}/24 dev eth0"
-        self.run_in(host, ["sh", "-ec", f"{script}; ip route replace default via {SWITCH_ADDRESS}"])
-
-    def partition(self, names: Sequence[str]) -> None:
-        """Cuts these hosts (or clients) from all others; among each other they still talk."""
-        with self._changing() as record:
-            for name in names:
-                if name not in record.clients:
-                    self._host(name)
-            record.partition_count += 1
-            switch.move_ports(self._switch(), list(names), f"cut{record.partition_count}")
-
-    def heal(self) -> None:
-        """Makes the network whole again."""
-        with self._changing() as record:
-            present = switch.ports(self._switch())
-            moved = [port for port, bridge in present.items() if bridge != switch.MAIN_BRIDGE]
-            switch.move_ports(self._switch(), moved, switch.MAIN_BRIDGE)
-            switch.drop_side_bridges(self._switch())
-            record.partition_count = 0
-
-    def client(self, name: str = "client", via: Sequence[str] = ()) -> str:
-        """A namespace on the underlay for load: routes to the cluster's pools through the hosts named in
-        `via` (spread by flow), all hosts where it is empty. Called again it changes the routes."""
-        checked_name(name, "client name")
-        with self._changing() as record:
-            if name in record.hosts or name == switch.MAIN_BRIDGE:
-                raise LabError(f"{name!r} is taken; choose another name for the client")
-            entry = record.clients.get(name)
-            if entry is None or not alive(entry.holder):
-                taken = {other.address for other in record.clients.values()}
-                free = [client_address(n) for n in range(1, CLIENT_COUNT_MAX + 1)]
-                address = entry.address if entry else next((a for a in free if a not in taken), "")
-                if not address:
-                    raise LabError(f"a lab has at most {CLIENT_COUNT_MAX} clients")
-                entry = ClientRecord(address, switch.hold_namespace())
-                record.clients[name] = entry
-                switch.connect(self._switch(), entry.holder, name, address, switch.MAIN_BRIDGE)
-            hops = [both_addresses(self._host(host).address)[0] for host in via or record.hosts]
-            nexthops = f"via {hops[0]}" if len(hops) == 1 else " ".join(f"nexthop via {hop}" for hop in hops)
-            switch.configure(entry.holder, [f"route replace {pool} {nexthops}" for pool in CLUSTER_POOLS])
-            return name
+        _, gateway = self._record.plug(self._host(host).site)
+        self.run_in(host, ["sh", "-ec", f"{script}; ip route replace default via {gateway}"])
 
     def serve_page(self) -> str:
         """Starts `fairway ui`, which runs until the lab goes down. Returns its one-time link."""
@@ -416,7 +355,8 @@ class Lab:
                     hosts_on.end_processes(entry.init)
             for client in record.clients.values():
                 kill_and_wait(client.holder)
-            for process in filter(None, (record.page, record.switch)):
+            routers = [site.router for site in record.sites.values()]
+            for process in filter(None, (record.page, record.delay_line, *routers, record.switch)):
                 kill_and_wait(process)
             for host in record.hosts:
                 disk.unmount(self._paths.disk(host))
@@ -433,35 +373,6 @@ class Lab:
 
     # ---- inside ----------------------------------------------------------------------------------
 
-    def _reload(self) -> None:
-        self._record, self._paths = records.load(self.name)
-
-    @contextlib.contextmanager
-    def _changing(self) -> Iterator[LabRecord]:
-        """The record as it is now, for one change; what was done of it is saved also when it fails."""
-        with records.locked(self.name):
-            self._reload()
-            try:
-                yield self._record
-            finally:
-                records.save(self._record, self._paths)
-
-    def _host(self, name: str) -> HostRecord:
-        entry = self._record.hosts.get(name)
-        if entry is None:
-            raise LabError(f"lab {self.name!r} has no host {name!r}; it has: {', '.join(self._record.hosts) or 'none'}")
-        return entry
-
-    def _switch(self) -> ProcessMark:
-        holder = self._record.switch
-        if holder is None or not alive(holder):
-            raise LabError(f"lab {self.name!r} has lost its switch; take it down and bring it up again")
-        return holder
-
-    def _switch_on(self) -> None:
-        with self._changing() as record:
-            record.switch = switch.make_switch()
-
     def _form_cluster(self, progress: Progress) -> None:
         hosts = self.hosts()
 
@@ -470,7 +381,16 @@ class Lab:
                 if not self.is_on(host):
                     raise LabError(f"host {host} ended: {hosts_on.tail(self._paths.host_state(host) / 'init.log', 5)}")
 
-        places = [formation.Place(host, self.socket(host), self.address(host)) for host in hosts]
-        self.formed = formation.form(self.name, places, check, progress)
+        for region in dict.fromkeys(site.region for site in self.sites() if site.hosts) or [""]:
+            places = [self._place(host) for host in self.hosts(region=region)]
+            formed = formation.form(region or self.name, places, check, progress)
+            self.formed = self.formed or formed
+            if region:
+                self.regions[region] = formed
         with self._changing() as record:
             record.cluster_formed = True
+
+    def _place(self, host: str) -> formation.Place:
+        site = self.site_of(host)
+        where = (site.name, site.kind, self.public_address(host)) if site else ()
+        return formation.Place(host, self.socket(host), self.address(host), *where)

@@ -13,6 +13,7 @@ from lab import host as hosts_on
 from lab import record as records
 from lab.cluster import Lab
 from lab.layout import DEFAULT_NAME, LabError
+from lab.sites import DELAY_MS_DEFAULT, parse_sites
 from lab.switch import MAIN_BRIDGE
 
 _FOLLOW_POLL_SECONDS = 0.1
@@ -25,10 +26,15 @@ def up(arguments: argparse.Namespace) -> int:
     def progress(text: str) -> None:
         print(f"{time.monotonic() - began:6.1f} s  {text}", flush=True)
 
+    if arguments.delay_ms is not None and arguments.sites is None:
+        raise LabError("--delay-ms is the delay between sites: add --sites")
     try:
         lab = Lab.make(
             arguments.name,
-            arguments.hosts,
+            3 if arguments.hosts is None else arguments.hosts,
+            sites=() if arguments.sites is None else parse_sites(arguments.sites),
+            delay_ms=DELAY_MS_DEFAULT if arguments.delay_ms is None else arguments.delay_ms,
+            form=not arguments.no_cluster,
             state_folder=arguments.state_folder,
             build=arguments.build,
             ipv6_underlay=arguments.underlay == "ipv6",
@@ -100,6 +106,9 @@ def status(arguments: argparse.Namespace) -> int:
         on = lab.is_on(host)
         side = sides.get(host, "")
         network = "-" if not on else "whole" if side == MAIN_BRIDGE else f"cut off ({side})"
+        if site := lab.site_of(host):
+            network = f"site {site.name} ({site.kind}, {lab.public_address(host)})"
+            network += ", cut off" if lab.is_cut(site.name) else ""
         daemons = [str(ids.get(program, "-")) for program in ("fairwayd", "containerd")]
         power = "on" if on else "off"
         print(f"{host:12} {lab.address(host):14} {power:6} {daemons[0]:>9} {daemons[1]:>11}  {network}")
@@ -213,16 +222,37 @@ def partition(arguments: argparse.Namespace) -> int:
 
 
 def heal(arguments: argparse.Namespace) -> int:
-    Lab.open(arguments.name).heal()
-    print("every host reaches every other again")
+    Lab.open(arguments.name).heal(arguments.site)
+    print(f"site {arguments.site} is connected again" if arguments.site else "every host reaches every other again")
+    return 0
+
+
+def cut(arguments: argparse.Namespace) -> int:
+    lab = Lab.open(arguments.name)
+    for site in arguments.sites:
+        lab.cut(site)
+        print(f"site {site} is cut off; end it: fairway lab heal{_option(lab.name)} {site}")
+    return 0
+
+
+def renumber(arguments: argparse.Namespace) -> int:
+    print(f"the router of {arguments.site} now has the address {Lab.open(arguments.name).renumber(arguments.site)}")
+    return 0
+
+
+def mtu(arguments: argparse.Namespace) -> int:
+    Lab.open(arguments.name).set_mtu(arguments.bytes, arguments.site, silent=arguments.silent)
+    print(f"the MTU {f'to and from {arguments.site}' if arguments.site else 'between sites'} is {arguments.bytes}")
     return 0
 
 
 def client(arguments: argparse.Namespace) -> int:
     lab = Lab.open(arguments.name)
-    name = lab.client(arguments.client, arguments.via)
-    through = ", ".join(arguments.via) or "all hosts"
-    print(f"client {name} is at {lab.address(name)}; the cluster's addresses lie behind {through}")
+    name = lab.client(arguments.client, arguments.via, arguments.site)
+    site = lab.site_of(name)
+    through = ", ".join(arguments.via) or (f"the hosts of {site.name}" if site else "all hosts")
+    reach = "it is on the internet" if lab.sites() and not site else f"the cluster's addresses lie behind {through}"
+    print(f"client {name} is at {lab.address(name)}; {reach}")
     print(f"use it: fairway lab exec{_option(lab.name)} {name} -- COMMAND")
     return 0
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -10,6 +11,7 @@ from pathlib import Path
 import grpc
 
 from lab.layout import UNDERLAY_CIDR, LabError
+from lab.sites import HOME, PUBLIC
 from proto import control_pb2, control_pb2_grpc, objects_pb2
 
 VOTER_COUNT_MAX = 5
@@ -37,6 +39,9 @@ class Place:
     host: str
     socket: Path
     address: str
+    zone: str = ""  # its site, in a lab that has sites
+    kind: str = PUBLIC
+    public_address: str = ""  # that other sites see
 
 
 def form(
@@ -46,15 +51,21 @@ def form(
 
     `check` raises LabError where a host has ended; `progress` takes a sentence after each step.
     """
-    first, others = places[0], places[1:]
+    first, *others = sorted(places, key=lambda place: place.kind == HOME)
+    one_site = all(place.zone == first.zone for place in others)
+    lan = str(ipaddress.ip_interface(f"{first.address}/24").network) if first.zone else UNDERLAY_CIDR
+    network = objects_pb2.NetworkSettings(trusted_cidrs=[lan] if one_site else [])
     for place in places:
         wait_for_daemon(place.socket, place.host, check)
     progress("fairwayd answers on every host")
-    formed, voter_token, worker_token = initialise(first.socket, cluster, first.host, first.address)
+    formed, voter_token, worker_token = initialise(
+        first.socket, cluster, first.host, first.address, network, first.zone
+    )
     progress(f"{first.host} made the cluster")
     for position, place in enumerate(others, start=2):
-        voter = position <= VOTER_COUNT_MAX
-        join(place.socket, place.host, place.address, first.address, voter_token if voter else worker_token)
+        voter = position <= VOTER_COUNT_MAX and (one_site or place.kind != HOME)
+        token = voter_token if voter else worker_token
+        join(place.socket, place.host, place.address, first.address, token, place.zone)
         progress(f"{place.host} joined{'' if voter else ' as a worker'}")
     wait_until_ready(first.socket, len(places))
     progress(f"all {len(places)} hosts are ready" if others else "it is ready")
@@ -78,7 +89,12 @@ def wait_for_daemon(socket: Path, host: str, check: Callable[[], None]) -> contr
 
 
 def initialise(
-    socket: Path, cluster: str, host: str, address: str, network: objects_pb2.NetworkSettings | None = None
+    socket: Path,
+    cluster: str,
+    host: str,
+    address: str,
+    network: objects_pb2.NetworkSettings | None = None,
+    zone: str = "",
 ) -> tuple[FormedCluster, str, str]:
     """`fairway init` on the first host; also the tokens for voters and for workers. Without `network`, the underlay
     is trusted."""
@@ -87,6 +103,7 @@ def initialise(
         node_name=host,
         address=address,
         network=network or objects_pb2.NetworkSettings(trusted_cidrs=[UNDERLAY_CIDR]),
+        labels=_labels(zone),
     )
     with grpc.insecure_channel(f"unix:{socket}") as channel:
         try:
@@ -103,10 +120,10 @@ def initialise(
     return formed, reply.voter_token, reply.worker_token
 
 
-def join(socket: Path, host: str, address: str, first_address: str, token: str) -> None:
+def join(socket: Path, host: str, address: str, first_address: str, token: str, zone: str = "") -> None:
     """`fairway join` on another host. One that is refused for want of a majority is tried again."""
     request = control_pb2.JoinClusterRequest(
-        address=first_address, token=token, node_name=host, advertise_address=address
+        address=first_address, token=token, node_name=host, advertise_address=address, labels=_labels(zone)
     )
     deadline = time.monotonic() + CALL_TIMEOUT_SECONDS
     with grpc.insecure_channel(f"unix:{socket}") as channel:
@@ -140,6 +157,10 @@ def wait_until_ready(socket: Path, host_count: int, timeout_seconds: float = REA
                 )
             time.sleep(_POLL_SECONDS)
     raise LabError(f"{host_count} hosts were not ready within {timeout_seconds:.0f} s; the cluster says: {words}")
+
+
+def _labels(zone: str) -> dict[str, str]:
+    return {"zone": zone} if zone else {}
 
 
 def _words(error: grpc.RpcError) -> str:

@@ -68,7 +68,8 @@ def prepare_disk(record: LabRecord, paths: LabPaths, host: str) -> None:
 def power_on(record: LabRecord, paths: LabPaths, host: str) -> ProcessMark:
     """Starts the host's first process and wires it to the switch; its daemons start after that."""
     entry = record.hosts[host]
-    if record.switch is None or not alive(record.switch):
+    plug, gateway = record.plug(entry.site)
+    if plug is None or not alive(plug):
         raise LabError(
             f"lab {record.name!r} has lost its switch (was the machine restarted?): "
             f"take it down with `fairway lab down --name {record.name}` and bring it up again"
@@ -94,7 +95,7 @@ def power_on(record: LabRecord, paths: LabPaths, host: str) -> ProcessMark:
             raise LabError(f"host {host} could not be started: {tail(state / 'init.log', 5)}")
         init = mark(int(line))
         try:
-            switch.connect(record.switch, init, host, entry.address, switch.MAIN_BRIDGE)
+            switch.connect(plug, init, host, entry.address, gateway)
             launcher.stdin.write(b"go\n")
         except BaseException:
             kill_and_wait(init)
@@ -190,8 +191,9 @@ def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
         entry.power_cuts += 1
         end_processes(entry.init, lambda: disk.stop(paths.disk(host), commit_journal=entry.power_cuts % 2 == 1))
         disk.restart(paths.disk(host))
-    if record.switch is not None and alive(record.switch):
-        switch.disconnect(record.switch, host)
+    plug, _ = record.plug(entry.site)
+    if plug is not None and alive(plug):
+        switch.disconnect(plug, host)
     left = cgroups.remove(cgroups.cgroup_parent(record.name, host))
     if left:
         raise LabError(f"host {host} is off, but these control groups could not be removed: {', '.join(left)}")

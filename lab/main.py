@@ -13,6 +13,7 @@ from lab import commands
 from lab import record as records
 from lab.layout import DEFAULT_NAME, HOST_COUNT_MAX, LabError
 from lab.neighbours import NEIGHBOURS
+from lab.sites import DELAY_MS_DEFAULT, KINDS, SYNTAX
 from lab.trees import RELEASES
 
 _EXEC_USAGE = "fairway lab exec [--name LAB] HOST|CLIENT -- COMMAND..."
@@ -37,7 +38,17 @@ def build_parser() -> argparse.ArgumentParser:
         return made
 
     up = verb("up", "make a lab and a cluster on it", commands.up)
-    up.add_argument("--hosts", type=int, default=3, metavar="N", help=f"1 to {HOST_COUNT_MAX}; default 3")
+    size = up.add_mutually_exclusive_group()
+    size.add_argument("--hosts", type=int, metavar="N", help=f"1 to {HOST_COUNT_MAX}; default 3")
+    size.add_argument(
+        "--sites",
+        metavar="SITE,...",
+        help=f"put the hosts behind routers. A site is {SYNTAX}, such as rented=public:2; kinds: {', '.join(KINDS)}",
+    )
+    up.add_argument(
+        "--delay-ms", type=int, metavar="MS", help=f"round trip between two sites; default {DELAY_MS_DEFAULT}"
+    )
+    up.add_argument("--no-cluster", action="store_true", help="start the hosts, and leave them in no cluster")
     up.add_argument("--state-folder", type=Path, metavar="FOLDER", help="what the hosts' disks hold; not on overlayfs")
     up.add_argument("--cpu-millis", type=int, default=4000, help="that each host says it has")
     up.add_argument("--memory-mib", type=int, default=4096, help="that each host says it has")
@@ -93,10 +104,18 @@ def build_parser() -> argparse.ArgumentParser:
     upgrade.add_argument("--build", type=Path, metavar="FOLDER", help="default: this source tree")
     partition = verb("partition", "cut these hosts from all others", commands.partition)
     partition.add_argument("hosts", nargs="+", metavar="HOST")
-    verb("heal", "make the network whole again", commands.heal)
+    verb("cut", "cut these sites off the internet", commands.cut).add_argument("sites", nargs="+", metavar="SITE")
+    heal = verb("heal", "make the network whole again", commands.heal)
+    heal.add_argument("site", nargs="?", default="", metavar="SITE", help="only this site's uplink")
+    verb("renumber", "give a home router another public address", commands.renumber).add_argument("site")
+    mtu = verb("mtu", "set the MTU between sites", commands.mtu)
+    mtu.add_argument("bytes", type=int)
+    mtu.add_argument("--site", default="", help="only of this site's uplink")
+    mtu.add_argument("--silent", action="store_true", help="drop larger packets without an ICMP message")
     client = verb("client", "a further namespace on the underlay, for load", commands.client)
     client.add_argument("client", nargs="?", default="client", metavar="CLIENT")
     client.add_argument("--via", action="append", default=[], metavar="HOST", help="default: all hosts")
+    client.add_argument("--site", default="", help="on this site's LAN; default: on the internet between the sites")
     down = verb("down", "remove everything of a lab", commands.down)
     down.add_argument("--all", action="store_true", help="all labs of this machine")
     return parser

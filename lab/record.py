@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from lab.layout import RUN_ROOT, LabError, LabPaths
+from lab.layout import RUN_ROOT, SWITCH_ADDRESS, LabError, LabPaths
 from lab.processes import ProcessMark
+from lab.sites import FIRST_ROUTER_ADDRESS, lan_prefix
 
 LOCK_TIMEOUT_SECONDS = 120.0
 
@@ -24,12 +25,32 @@ class HostRecord:
     init: ProcessMark | None = None  # None: powered off
     build: str = ""  # source tree that its fairwayd runs from; empty: this one
     power_cuts: int = 0
+    site: str = ""
 
 
 @dataclass
 class ClientRecord:
     address: str
     holder: ProcessMark
+    site: str = ""
+
+
+@dataclass
+class SiteRecord:
+    number: int  # from 1
+    kind: str
+    region: str
+    router: ProcessMark  # holds its network namespace
+    router_byte: int = FIRST_ROUTER_ADDRESS  # the last of the router's outer address
+    cut: bool = False
+
+    @property
+    def lan_prefix(self) -> str:
+        return lan_prefix(self.kind, self.number)
+
+    @property
+    def gateway(self) -> str:
+        return f"{self.lan_prefix}.1"
 
 
 @dataclass
@@ -55,6 +76,13 @@ class LabRecord:
     systemd: bool = False  # is the first process of bare hosts
     settings: dict[str, str] = field(default_factory=dict)  # by host: the end of its fairwayd.toml
     disk_bytes: int = 0  # of each host's own disk (disk.py); 0: hosts write to the machine's
+    sites: dict[str, SiteRecord] = field(default_factory=dict)  # none: all hosts are on the switch
+    delay_line: ProcessMark | None = None
+
+    def plug(self, site: str) -> tuple[ProcessMark | None, str]:
+        """The namespace that hosts and clients of a site (empty: of none) are wired to, and their gateway."""
+        found = self.sites.get(site)
+        return (found.router, found.gateway) if found else (self.switch, SWITCH_ADDRESS)
 
 
 def boot_id() -> str:
@@ -84,12 +112,17 @@ def load(name: str) -> tuple[LabRecord, LabPaths]:
         host: HostRecord(**{**entry, "init": _mark(entry["init"])}) for host, entry in value["hosts"].items()
     }
     record.clients = {
-        client: ClientRecord(entry["address"], ProcessMark(**entry["holder"]))
+        client: ClientRecord(entry["address"], ProcessMark(**entry["holder"]), entry.get("site", ""))
         for client, entry in value["clients"].items()
     }
+    record.sites = {
+        site: SiteRecord(**{**entry, "router": _mark(entry["router"])})
+        for site, entry in value.get("sites", {}).items()
+    }
+    record.delay_line = _mark(value.get("delay_line"))
     if record.boot_id != boot_id():
-        record.switch = record.page = None
-        record.clients = {}
+        record.switch = record.page = record.delay_line = None
+        record.clients, record.sites = {}, {}
         for host_record in record.hosts.values():
             host_record.init = None
     return record, LabPaths(RUN_ROOT / name, Path(record.state_folder))

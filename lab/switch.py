@@ -7,8 +7,9 @@ arrive, as when a cable between two switches breaks.
 
 from __future__ import annotations
 
+import contextlib
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from lab.layout import (
@@ -18,7 +19,7 @@ from lab.layout import (
     LabError,
     both_addresses,
 )
-from lab.processes import ProcessMark, mark
+from lab.processes import ProcessMark, kill_and_wait, mark
 
 MAIN_BRIDGE = "main"
 _COMMAND_TIMEOUT_SECONDS = 20
@@ -34,37 +35,42 @@ def in_network(holder: ProcessMark, argv: Sequence[str]) -> list[str]:
 
 def configure(holder: ProcessMark, lines: Sequence[str]) -> None:
     """Runs `ip -batch` with these lines in the namespace of `holder`; raises LabError with ip's words."""
-    done = subprocess.run(
-        in_network(holder, ["ip", "-batch", "-"]),
-        input="\n".join(lines) + "\n",
-        capture_output=True,
-        text=True,
-        timeout=_COMMAND_TIMEOUT_SECONDS,
-        check=False,
-    )
-    if done.returncode != 0:
-        raise LabError(f"the lab's network could not be set up: {done.stderr.strip()} (in: {'; '.join(lines)})")
+    output(holder, ["ip", "-batch", "-"], "\n".join(lines) + "\n")
 
 
 def hold_namespace() -> ProcessMark:
     """Starts a process that holds a new network namespace, and waits until it is there."""
-    own = _network_of("self")
+    command = ["unshare", "--net", "--", "sh", "-c", "echo ready; exec sleep infinity"]
+    holder = start_lasting(command, "no network namespace could be made")
+    with ended_on_failure(holder):
+        if _network_of(str(holder.pid)) == _network_of("self"):
+            raise LabError("no network namespace could be made: unshare left its program in the machine's own")
+    return holder
+
+
+def start_lasting(command: Sequence[str], failure: str) -> ProcessMark:
+    """Starts a process that outlives this one, and waits for its first line. `failure` begins the LabError."""
     process = subprocess.Popen(
-        ["unshare", "--net", "--", "sh", "-c", "echo ready; exec sleep infinity"],
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        start_new_session=True,
+        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True
     )
     assert process.stdout is not None and process.stderr is not None
     with process.stdout, process.stderr:
-        ready = process.stdout.readline()
-        if not ready or _network_of(str(process.pid)) == own:
+        if not process.stdout.readline():
             process.kill()
-            raise LabError(f"no network namespace could be made: {process.stderr.read().decode().strip()}")
+            raise LabError(f"{failure}: {process.stderr.read().decode().strip()}")
     # It is left to live on; its end is seen by its mark, and no warning about it is wanted.
     process.returncode = 0
     return mark(process.pid)
+
+
+@contextlib.contextmanager
+def ended_on_failure(process: ProcessMark) -> Iterator[None]:
+    """For a process that is not in the lab's record yet."""
+    try:
+        yield
+    except BaseException:
+        kill_and_wait(process)
+        raise
 
 
 def _network_of(pid: str) -> str:
@@ -85,40 +91,37 @@ def make_switch() -> ProcessMark:
             "route add unreachable ::/0",
         ],
     )
-    _output(holder, ["sh", "-c", "echo 1 | tee /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding"])
+    output(holder, ["sh", "-c", "echo 1 | tee /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding"])
     return holder
 
 
-def connect(switch: ProcessMark, end: ProcessMark, name: str, address: str, bridge: str) -> None:
+def connect(switch: ProcessMark, end: ProcessMark, name: str, address: str, gateway: str = SWITCH_ADDRESS) -> None:
     """Wires eth0 of `end`'s namespace to port `name` of the switch; an older cable of the name goes first.
 
     Its MAC address comes with the IP address, as a host has the same network card after a power cut: with another one,
     who talked to it before would send into the void for up to eight seconds (ARP: DELAY, then three probes).
+    With another `gateway`, `switch` is the router of a site, which has no IPv6.
     """
+    if gateway == SWITCH_ADDRESS:
+        ipv4, addresses = both_addresses(address)[0], _addresses(address, "eth0")
+        routes = [f"route add ::/0 via {both_addresses(SWITCH_ADDRESS)[1]} dev eth0"]
+    else:
+        ipv4, addresses, routes = address, [f"address add {address}/{UNDERLAY_PREFIX_BITS} dev eth0"], []
     disconnect(switch, name)
     configure(
         switch,
         [
-            f"link add {name} type veth peer name eth0 address {_mac(address)} netns {end.pid}",
-            f"link set {name} master {bridge}",
+            f"link add {name} type veth peer name eth0 address {_mac(ipv4)} netns {end.pid}",
+            f"link set {name} master {MAIN_BRIDGE}",
             f"link set {name} up",
         ],
     )
-    configure(
-        end,
-        [
-            "link set lo up",
-            *_addresses(address, "eth0"),
-            "link set eth0 up",
-            f"route add default via {SWITCH_ADDRESS}",
-            f"route add ::/0 via {both_addresses(SWITCH_ADDRESS)[1]} dev eth0",
-        ],
-    )
+    configure(end, ["link set lo up", *addresses, "link set eth0 up", f"route add default via {gateway}", *routes])
 
 
 def _mac(address: str) -> str:
     """A locally administered one."""
-    return "02:fa:" + ":".join(f"{int(part):02x}" for part in both_addresses(address)[0].split("."))
+    return "02:fa:" + ":".join(f"{int(part):02x}" for part in address.split("."))
 
 
 def _addresses(address: str, device: str) -> list[str]:
@@ -141,12 +144,13 @@ def disconnect(switch: ProcessMark, name: str) -> None:
 
 def ports(switch: ProcessMark) -> dict[str, str]:
     """Port name -> bridge it is on."""
-    listing = _output(switch, ["ip", "-o", "link", "show", "type", "veth"])
+    listing = output(switch, ["ip", "-o", "link", "show", "type", "veth"])
     found: dict[str, str] = {}
     for line in listing.splitlines():
         words = line.split()
         name = words[1].rstrip(":").partition("@")[0]
-        found[name] = words[words.index("master") + 1] if "master" in words else ""
+        if "master" in words:  # the uplinks of sites are on no bridge
+            found[name] = words[words.index("master") + 1]
     return found
 
 
@@ -168,10 +172,17 @@ def drop_side_bridges(switch: ProcessMark) -> None:
 
 
 def _bridges(switch: ProcessMark) -> list[str]:
-    listing = _output(switch, ["ip", "-o", "link", "show", "type", "bridge"])
+    listing = output(switch, ["ip", "-o", "link", "show", "type", "bridge"])
     return [line.split()[1].rstrip(":") for line in listing.splitlines()]
 
 
-def _output(holder: ProcessMark, argv: Sequence[str]) -> str:
+def output(holder: ProcessMark, argv: Sequence[str], given: str = "") -> str:
+    """What a program prints in the namespace of `holder`, with `given` as its input. Raises LabError."""
     command = in_network(holder, argv)
-    return subprocess.run(command, capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_SECONDS, check=True).stdout
+    done = subprocess.run(
+        command, input=given, capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_SECONDS, check=False
+    )
+    if done.returncode != 0:
+        asked = "; ".join(given.splitlines()) or " ".join(argv)
+        raise LabError(f"the lab's network could not be set up: {done.stderr.strip()} (in: {asked})")
+    return done.stdout

@@ -1,4 +1,4 @@
-"""Linux calls that Python 3.11 does not have: unshare(2), mount(2), umount2(2) and pivot_root(2)."""
+"""Linux calls that Python 3.11 does not have: unshare(2), setns(2), mount(2), umount2(2) and pivot_root(2)."""
 
 from __future__ import annotations
 
@@ -32,6 +32,12 @@ def _checked(result: int, what: str) -> None:
 def unshare(flags: int) -> None:
     """Leaves the caller's namespaces named in `flags` for new ones; OSError as unshare(2)."""
     _checked(_libc.unshare(ctypes.c_int(flags)), "unshare")
+
+
+def enter_network(pid: int) -> None:
+    """Moves the calling thread into the network namespace of a process."""
+    with open(f"/proc/{pid}/ns/net") as namespace:  # noqa: PTH123
+        _checked(_libc.setns(namespace.fileno(), ctypes.c_int(NEW_NET)), "setns")
 
 
 def mount(source: str, target: str, kind: str = "", flags: int = 0, options: str = "") -> None:

@@ -15,6 +15,7 @@ import pytest
 
 from lab import cgroups
 from lab.cluster import Lab
+from lab.sites import parse_sites
 from tests.system.cluster import APP, Cluster
 
 REPLICAS = 6
@@ -101,8 +102,14 @@ def _steady_for_module() -> None:
         made.make_whole()
 
 
-def make_lab(hosts: int, timing: str = SLOW_RESTARTS, settings: dict[str, str] | None = None, **options: Any) -> Lab:
-    """A lab whose daemons keep up on a busy machine. `timing`: the keys of `[timing]`. The rest is as in `Lab.make`."""
+def make_lab(
+    hosts: int = 3, timing: str = SLOW_RESTARTS, settings: dict[str, str] | None = None, sites: str = "", **options: Any
+) -> Lab:
+    """A lab whose daemons keep up on a busy machine. `timing`: the keys of `[timing]`. `sites`: as for `lab up`. The
+    rest is as in `Lab.make`."""
+    if sites:
+        options["sites"] = parse_sites(sites)
+        hosts = sum(site.hosts for site in options["sites"])
     name, names = unique_name(), [f"host-{number + 1}" for number in range(hosts)]
     tables = {host: f"[timing]\n{timing}{(settings or {}).get(host, '')}" for host in names}
     cgroups.weigh(name, CPU_WEIGHT_PER_HOST * hosts)

@@ -1,0 +1,94 @@
+"""Records the IPv4 packets that leave the sites of a lab, as the internet between them sees them."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import socket
+import struct
+import threading
+from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+
+from lab import system_calls
+from lab.layout import LabError
+from lab.processes import ProcessMark
+
+CAPTURED_BYTES_MAX = 512 << 20
+_BUFFER_BYTES = 64 << 20
+_QUIET_SECONDS = 0.05
+_ETH_P_IP, _SO_RCVBUFFORCE, _SOL_PACKET, _PACKET_STATISTICS = 0x0800, 33, 263, 6
+_SO_ATTACH_FILTER, _BPF_RETURN = 26, 0x06
+_PROTOCOLS = {1: "icmp", 6: "tcp", 17: "udp"}
+
+
+@dataclass(frozen=True)
+class Packet:
+    site: str  # that it left
+    source: str  # after NAT
+    destination: str
+    protocol: str  # "tcp", "udp", "icmp", "fragment" (all but the first of a packet), or a number
+    source_port: int
+    destination_port: int
+    payload: bytes  # what follows the TCP or UDP header; else the IP header
+
+
+def parse(site: str, data: bytes) -> Packet:
+    """Of an IPv4 packet."""
+    body = data[(data[0] & 0xF) * 4 :]
+    later_fragment = int.from_bytes(data[6:8]) & 0x1FFF
+    protocol = "fragment" if later_fragment else _PROTOCOLS.get(data[9], str(data[9]))
+    ports = (0, 0)
+    if protocol in ("tcp", "udp"):
+        ports = struct.unpack_from("!HH", body)
+        body = body[(body[12] >> 4) * 4 if protocol == "tcp" else 8 :]
+    return Packet(site, socket.inet_ntoa(data[12:16]), socket.inet_ntoa(data[16:20]), protocol, *ports, body)
+
+
+@contextlib.contextmanager
+def capture(core: ProcessMark, links: Mapping[str, str]) -> Iterator[list[Packet]]:
+    """The list fills while the block runs. `links`: device -> site. LabError at the end if any packet was missed."""
+    packets: list[Packet] = []
+    ending = threading.Event()
+
+    def read(tap: socket.socket) -> None:
+        size = 0
+        while size < CAPTURED_BYTES_MAX:
+            try:
+                data, (device, *_) = tap.recvfrom(1 << 17)
+            except TimeoutError:
+                if ending.is_set():
+                    return
+                continue
+            if device in links:
+                packets.append(parse(links[device], data))
+                size += len(data)
+        raise LabError(f"a capture holds at most {CAPTURED_BYTES_MAX >> 20} MiB")
+
+    with ThreadPoolExecutor(1) as thread, thread.submit(_open_tap, core).result() as tap:
+        reading = thread.submit(read, tap)
+        try:
+            yield packets
+        finally:
+            _stop_taking(tap)
+            ending.set()
+            reading.exception()  # waits
+        reading.result()
+        _, missed = struct.unpack("II", tap.getsockopt(_SOL_PACKET, _PACKET_STATISTICS, 8))
+        if missed:
+            raise LabError(f"the capture missed {missed} packets")
+
+
+def _open_tap(core: ProcessMark) -> socket.socket:
+    system_calls.enter_network(core.pid)
+    tap = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ETH_P_IP))
+    tap.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
+    tap.settimeout(_QUIET_SECONDS)
+    return tap
+
+
+def _stop_taking(tap: socket.socket) -> None:
+    """A filter that lets nothing more in, so that the reader gets to the end of the queue."""
+    program = ctypes.create_string_buffer(struct.pack("HBBI", _BPF_RETURN, 0, 0, 0))
+    tap.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", 1, ctypes.addressof(program)))

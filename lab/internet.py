@@ -1,0 +1,156 @@
+"""The network between the sites of a lab: a router for each site, wired to the switch, which is their internet.
+
+A router is a network namespace with the site's LAN as a bridge, so hosts are plugged into it as into the switch. A
+packet is delayed once, by half the round trip, when it leaves its site.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from lab import delay_line, switch
+from lab.layout import LabError
+from lab.processes import ProcessMark
+from lab.record import SiteRecord
+from lab.sites import HOME, NAT, public_prefix
+
+MTU_BYTES_MIN, MTU_BYTES_MAX = 576, 1500
+_UPLINK = "wan"  # in a router
+_DELAY_DEVICE, _DELAY_TABLE = "delay", 100
+_DELAY_QUEUE_PACKETS = 10000
+# A packet comes back from the delay line by another device than its sender is behind.
+_ROUTING = "cd /proc/sys/net/ipv4; echo 1 > ip_forward; echo 0 | tee conf/*/rp_filter conf/*/send_redirects"
+
+
+def link_name(site: SiteRecord) -> str:
+    """The internet's end of the site's uplink."""
+    return f"site.{site.number}"  # no host or client can have this name
+
+
+def wire(core: ProcessMark, site: SiteRecord) -> None:
+    """Makes a router of the site's empty namespace, and plugs it into `core`."""
+    link, block = link_name(site), f"{public_prefix(site.number)}.0/24"
+    transit = public_prefix(site.number) if site.kind == HOME else f"198.19.{site.number}"
+    switch.configure(
+        core,
+        [
+            f"link add {link} type veth peer name {_UPLINK} netns {site.router.pid}",
+            f"address add {transit}.1/24 dev {link}",
+            f"link set {link} up",
+            *([] if site.kind == HOME else [f"route add {block} via {transit}.{site.router_byte}"]),
+        ],
+    )
+    switch.configure(
+        site.router,
+        [
+            "link set lo up",
+            f"link add {switch.MAIN_BRIDGE} address 02:fb:00:00:00:{site.number:02x} type bridge forward_delay 0",
+            f"address add {site.gateway}/24 dev {switch.MAIN_BRIDGE}",
+            f"link set {switch.MAIN_BRIDGE} up",
+            f"address add {transit}.{site.router_byte}/24 dev {_UPLINK}",
+            f"link set {_UPLINK} up",
+            f"route add default via {transit}.1",
+        ],
+    )
+    for holder in (core, site.router):
+        switch.output(holder, ["sh", "-ec", _ROUTING])
+    if rules := _translation(site):
+        _nft(site.router, rules)
+
+
+def _translation(site: SiteRecord) -> str:
+    lan, block = f"{site.lan_prefix}.0/24", f"{public_prefix(site.number)}.0/24"
+    if site.kind == NAT:
+        return f"""table ip router {{
+            chain inbound {{
+                type nat hook prerouting priority dstnat
+                iifname {_UPLINK} dnat ip prefix to ip daddr map {{ {block} : {lan} }}
+            }}
+            chain outbound {{
+                type nat hook postrouting priority srcnat
+                oifname {_UPLINK} snat ip prefix to ip saddr map {{ {lan} : {block} }}
+            }}
+        }}"""
+    if site.kind == HOME:
+        return f"""table ip router {{
+            chain inbound {{
+                type filter hook prerouting priority filter
+                iifname {_UPLINK} ct state != {{ established, related }} drop
+            }}
+            chain outbound {{
+                type nat hook postrouting priority srcnat
+                oifname {_UPLINK} masquerade
+            }}
+        }}"""
+    return ""
+
+
+def delay(core: ProcessMark, sites: list[SiteRecord], round_trip_ms: int) -> ProcessMark | None:
+    """Delays what leaves these sites. Returns the process that does so, where the kernel has no netem."""
+    netem = f"tc qdisc add dev {_UPLINK} root netem delay {round_trip_ms * 500}us limit {_DELAY_QUEUE_PACKETS}".split()
+    try:
+        switch.output(sites[0].router, netem)
+    except LabError:
+        return _start_delay_line(core, sites, round_trip_ms / 2000)
+    for site in sites[1:]:
+        switch.output(site.router, netem)
+    return None
+
+
+def _start_delay_line(core: ProcessMark, sites: list[SiteRecord], seconds: float) -> ProcessMark:
+    program = [sys.executable, "-I", "-S", delay_line.__file__, _DELAY_DEVICE, str(seconds)]
+    process = switch.start_lasting(switch.in_network(core, program), "the delay between sites could not be set up")
+    with switch.ended_on_failure(process):
+        switch.configure(
+            core,
+            [
+                f"link set {_DELAY_DEVICE} txqueuelen {_DELAY_QUEUE_PACKETS} up",
+                f"route add default dev {_DELAY_DEVICE} table {_DELAY_TABLE}",
+                *(f"rule add iif {link_name(site)} table {_DELAY_TABLE}" for site in sites),
+            ],
+        )
+    return process
+
+
+def set_cut(core: ProcessMark, site: SiteRecord, cut: bool) -> None:
+    """While a site is cut off, its uplink stays up and drops everything."""
+    link = link_name(site)
+    rules = f"""
+        chain leaving {{ type filter hook prerouting priority raw; iifname "{link}" drop; }}
+        chain arriving {{ type filter hook postrouting priority raw; oifname "{link}" drop; }}
+    """
+    _replace_table(core, f"cut{site.number}", rules if cut else "")
+
+
+def set_mtu(core: ProcessMark, site: SiteRecord, mtu_bytes: int, silent: bool) -> None:
+    """`silent`: neither end of the uplink tells senders that a packet was too large."""
+    # Such a message quotes the packet. Byte 26 is the third of its destination: on the internet, a site's number.
+    for holder, device, about in ((core, link_name(site), f"@th,208,8 {site.number}"), (site.router, _UPLINK, "")):
+        switch.configure(holder, [f"link set {device} mtu {mtu_bytes}"])
+        rules = f"""chain sent {{
+            type filter hook output priority raw
+            icmp type destination-unreachable icmp code frag-needed {about} drop
+        }}"""
+        _replace_table(holder, f"silent{site.number}", rules if silent else "")
+
+
+def renumber(site: SiteRecord, byte: int) -> None:
+    """Gives a home router another public address. The kernel forgets what was masqueraded with the old one."""
+    prefix = public_prefix(site.number)
+    switch.configure(
+        site.router,
+        [
+            f"address del {prefix}.{site.router_byte}/24 dev {_UPLINK}",
+            f"address add {prefix}.{byte}/24 dev {_UPLINK}",
+            f"route replace default via {prefix}.1",
+        ],
+    )
+
+
+def _replace_table(holder: ProcessMark, name: str, chains: str) -> None:
+    fresh = f"table ip {name} {{\n{chains}\n}}" if chains else ""
+    _nft(holder, f"add table ip {name}\ndelete table ip {name}\n{fresh}")
+
+
+def _nft(holder: ProcessMark, rules: str) -> None:
+    switch.output(holder, ["nft", "-f", "-"], rules + "\n")

@@ -1,0 +1,70 @@
+"""The sites of a lab: their kinds, how the command line writes them, and their addresses. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from lab.layout import HOST_COUNT_MAX, LabError, checked_name
+
+PUBLIC = "public"  # hosts have addresses of the lab's internet
+NAT = "nat"  # each host has a private address, and a public one that the router translates 1:1
+HOME = "home"  # hosts share the router's address, and only replies get in
+KINDS = (PUBLIC, NAT, HOME)
+SITE_COUNT_MAX = 20
+DELAY_MS_DEFAULT, DELAY_MS_MAX = 40, 2000  # of a round trip between two sites
+FIRST_HOST, FIRST_CLIENT = 11, 201  # last bytes of addresses in a site
+FIRST_ROUTER_ADDRESS = 2  # last byte of a home router's public address
+SYNTAX = "[REGION/]ZONE=KIND[:HOSTS]"
+_SITE = re.compile(r"(?:(?P<region>[^/=]+)/)?(?P<name>[^/=]+)=(?P<kind>[^:]+)(?::(?P<hosts>[0-9]{1,4}))?")
+
+
+@dataclass(frozen=True)
+class Site:
+    """A LAN behind a router. Its name is the `zone` label of its hosts; the sites of a region are one cluster."""
+
+    name: str
+    kind: str = PUBLIC
+    hosts: int = 1  # at the start
+    region: str = ""
+
+
+def parse_sites(text: str) -> list[Site]:
+    """Reads `cloud=nat,rented=public:2` or `eu/fra=public,us/nyc=public`. Raises LabError."""
+    sites = []
+    for word in text.split(","):
+        found = _SITE.fullmatch(word.strip())
+        if found is None:
+            raise LabError(f"{word!r} is not a site: write {SYNTAX}, such as rented=public:2")
+        sites.append(Site(found["name"], found["kind"], int(found["hosts"] or 1), found["region"] or ""))
+    check_sites(sites)
+    return sites
+
+
+def check_sites(sites: Sequence[Site]) -> None:
+    """Raises LabError where no lab can have these."""
+    if len(sites) > SITE_COUNT_MAX:
+        raise LabError(f"a lab has at most {SITE_COUNT_MAX} sites")
+    for site in sites:
+        checked_name(site.name, "site name")
+        if site.region:
+            checked_name(site.region, "region name")
+        if site.kind not in KINDS:
+            raise LabError(f"site {site.name} has the unknown kind {site.kind!r}; the kinds are {', '.join(KINDS)}")
+        if not 0 <= site.hosts <= HOST_COUNT_MAX:
+            raise LabError(f"a site has 0 to {HOST_COUNT_MAX} hosts, not {site.hosts}")
+        if sum(other.name == site.name for other in sites) > 1:
+            raise LabError(f"two sites are named {site.name}")
+    if len({bool(site.region) for site in sites}) > 1:
+        raise LabError("name a region for every site, or for none")
+
+
+def public_prefix(number: int) -> str:
+    """The first three bytes of a site's addresses on the lab's internet, which is the benchmark range of RFC 2544."""
+    return f"198.18.{number}"
+
+
+def lan_prefix(kind: str, number: int) -> str:
+    """The first three bytes of the addresses inside a site. All homes have the same, as real ones do."""
+    return {PUBLIC: public_prefix(number), NAT: f"10.99.{number}", HOME: "192.168.1"}[kind]
