@@ -16,6 +16,7 @@ from lab.sites import HOME, NAT, public_prefix
 
 MTU_BYTES_MIN, MTU_BYTES_MAX = 576, 1500
 _UPLINK = "wan"  # in a router
+_TRANSIT_FIRST = 100  # uplinks have the blocks from this one on
 _DELAY_DEVICE, _DELAY_TABLE = "delay", 100
 _DELAY_QUEUE_PACKETS = 10000
 # A packet comes back from the delay line by another device than its sender is behind.
@@ -30,7 +31,7 @@ def link_name(site: SiteRecord) -> str:
 def wire(core: ProcessMark, site: SiteRecord) -> None:
     """Makes a router of the site's empty namespace, and plugs it into `core`."""
     link, block = link_name(site), f"{public_prefix(site.number)}.0/24"
-    transit = public_prefix(site.number) if site.kind == HOME else f"198.19.{site.number}"
+    transit = public_prefix(site.number) if site.kind == HOME else public_prefix(_TRANSIT_FIRST + site.number)
     switch.configure(
         core,
         [
