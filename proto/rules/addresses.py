@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address, ip_network
@@ -12,6 +13,7 @@ IpAddress = IPv4Address | IPv6Address
 API_NAME = "api.fairway"  # in the certificate of every voter: what clients of the API expect
 # AWS, Google, Azure, OpenStack and others; over IPv6 AWS and Google.
 METADATA_SERVICES = ("169.254.169.254", "fd00:ec2::254", "fd20:ce::254")
+_HOST_NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9.-]{0,252})")
 _NAT64 = IPv6Network("64:ff9b::/96")
 
 
@@ -44,6 +46,24 @@ def is_metadata(host: str) -> bool:
 def place_text(host: str, port: int) -> str:
     """host:port, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def split_place(text: str, default_port: int) -> tuple[str, int]:
+    """(host, port) of "host", "host:port", "10.0.0.1:7445", "fd00::1" or "[fd00::1]:7445". Raises ValueError."""
+    text = text.strip()
+    bracketed = re.fullmatch(r"\[([0-9A-Fa-f:.]+)\](?::([0-9]+))?", text)
+    if bracketed:
+        host, port = bracketed[1], bracketed[2]
+    elif text.count(":") > 1:
+        host, port = text, None  # a bare IPv6 address
+    else:
+        host, separator, rest = text.partition(":")
+        port = rest if separator else None
+    number = int(port) if port and port.isascii() and port.isdecimal() else None
+    well_formed = _HOST_NAME.fullmatch(host) or re.fullmatch(r"[0-9A-Fa-f:.]+", host)
+    if not well_formed or (port is not None and (number is None or not 0 < number < 65_536)):
+        raise ValueError(f"{text!r} is not an address: write HOST, HOST:PORT or [IPV6]:PORT")
+    return host, number if number is not None else default_port
 
 
 def pools_of(settings: Any) -> tuple[str, ...]:

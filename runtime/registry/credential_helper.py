@@ -7,13 +7,10 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
-import signal
-import subprocess
-from pathlib import Path
 
 import trio
 
+from proto.process.program_output import output_of
 from runtime.errors import AccessDenied
 from runtime.images.names import DEFAULT_REGISTRY
 
@@ -27,7 +24,7 @@ async def login_from(program: str, registry: str) -> tuple[str, str]:
     server = _DOCKER_HUB if registry == DEFAULT_REGISTRY else registry
     try:
         with trio.fail_after(RUN_S_MAX):
-            return _login_in(await _output_of(program, server))
+            return _login_in(await output_of([program, "get"], server.encode(), OUTPUT_BYTES_MAX))
     except trio.TooSlowError:
         problem = f"did not finish within {RUN_S_MAX:g} s"
     except OSError as error:
@@ -38,40 +35,6 @@ async def login_from(program: str, registry: str) -> tuple[str, str]:
         f"the credential helper of registry {registry} {problem}: "
         f"check on every voter that `echo {server} | {program} get` works for root"
     )
-
-
-async def _output_of(program: str, server: str) -> bytes:
-    """Raises OSError, ValueError."""
-    process = await trio.lowlevel.open_process(
-        [program, "get"],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,
-        env={**os.environ, "HOME": str(Path.home())},  # helpers keep their settings there, and systemd sets none
-        cwd="/",
-        start_new_session=True,
-    )
-    assert process.stdio is not None
-    output = b""
-    try:
-        async with process.stdio as pipes:
-            with contextlib.suppress(trio.BrokenResourceError):  # it need not read
-                await pipes.send_all(server.encode())
-            await pipes.send_eof()
-            async for chunk in pipes:
-                output += chunk
-                if len(output) > OUTPUT_BYTES_MAX:
-                    raise ValueError(f"printed more than {OUTPUT_BYTES_MAX} bytes")
-        status = await process.wait()
-    except BaseException:
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
-        with trio.move_on_after(RUN_S_MAX, shield=True):
-            await process.wait()
-        raise
-    if status:
-        raise ValueError(f"ended with exit status {status}")
-    return output
 
 
 def _login_in(output: bytes) -> tuple[str, str]:
