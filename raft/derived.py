@@ -6,7 +6,9 @@ watchers get, so it is also right within `Store.rehearsal`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Callable, Iterable, Iterator
+from operator import itemgetter
 from typing import Any, Generic, Protocol, TypeVar
 
 from google.protobuf.message import Message
@@ -14,6 +16,7 @@ from google.protobuf.message import Message
 from raft.schema import Key
 
 M = TypeVar("M", bound=Message)
+R = TypeVar("R", bound=tuple[Any, ...])
 
 
 class Derived(Protocol):
@@ -50,6 +53,51 @@ class Groups:
                     del self.ids[key]
         for key in self._keys_of(after) if after is not None else ():
             self.ids.setdefault(key, {})[identifier] = None
+
+
+class SortedRows(Generic[R]):
+    """Tuples in their order. Those that come before the first reading, as a whole table does, are sorted at once."""
+
+    def __init__(self) -> None:
+        self._rows: list[R] = []
+        self._sorted = False
+
+    @property
+    def rows(self) -> list[R]:
+        """Never alter it."""
+        if not self._sorted:
+            self._rows.sort()
+            self._sorted = True
+        return self._rows
+
+    def add(self, row: R) -> None:
+        if self._sorted:
+            insort(self._rows, row)
+        else:
+            self._rows.append(row)
+
+    def remove(self, beginning: tuple[Any, ...]) -> None:
+        """The one row that begins like this."""
+        del self.rows[bisect_left(self.rows, beginning)]
+
+
+class Ordered:
+    """Ids in the order of a key."""
+
+    def __init__(self, key_of: Callable[[Any], str]) -> None:
+        self._key_of = key_of
+        self._ids = SortedRows[tuple[str, str]]()  # each after its key
+
+    def change(self, identifier: str, before: Any, after: Any) -> None:
+        was, now = (None if each is None else (self._key_of(each), identifier) for each in (before, after))
+        if was is not None and was != now:
+            self._ids.remove(was)
+        if now is not None and was != now:
+            self._ids.add(now)
+
+    def after(self, key: str) -> Iterator[str]:
+        rows = self._ids.rows
+        return (rows[at][1] for at in range(bisect_right(rows, key, key=itemgetter(0)), len(rows)))
 
 
 class Matching:

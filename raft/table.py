@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar, cast
 
 from google.protobuf.message import Message
 
-from raft.derived import Changed, Derived, Groups, Matching
+from raft.derived import Changed, Derived, Groups, Matching, Ordered
 from raft.schema import Key, Kind
 
 M = TypeVar("M", bound=Message)
@@ -104,6 +104,10 @@ class Table(Generic[M]):
     def group_keys(self, keys_of: Callable[[M], Iterable[Key]]) -> list[Key]:
         """Those under which `grouped` finds something."""
         return list(self.derived(Groups, keys_of).ids)
+
+    def after(self, key_of: Callable[[M], str], key: str) -> Iterator[M]:
+        """Those with a greater key, in its order, at the cost of those that are read. Read them before any change."""
+        return map(self._objects.__getitem__, self.derived(Ordered, key_of).after(key))
 
     def derived(self, make: Callable[..., D], *arguments: Hashable) -> D:
         """`make(*arguments)`, told of every object as it is now. The first call walks the table."""

@@ -86,6 +86,9 @@ class _TableView(Table[M]):
     def group_keys(self, keys_of: Callable[[M], Iterable[Key]]) -> list[Key]:
         return [key for key in self._table.group_keys(keys_of) if self.grouped(keys_of, key)]
 
+    def after(self, key_of: Callable[[M], str], key: str) -> Iterator[M]:
+        return (each for each in map(self._show, self._table.after(key_of, key)) if each is not None)
+
     def _one(self, stored: M | None) -> M | None:
         return None if stored is None else self._show(stored)
 

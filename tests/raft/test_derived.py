@@ -23,6 +23,10 @@ def networks(task: Task) -> list[str]:
     return list(task.networks)
 
 
+def slot(task: Task) -> str:
+    return str(task.slot)
+
+
 def written(store: Store, draw: random.Random) -> TransactionBuilder:
     builder = TransactionBuilder()
     for number in draw.sample(range(30), draw.randint(1, 6)):
@@ -40,6 +44,8 @@ def check(store: Store) -> None:
     assert table.where(odd) == list(filter(odd, table))
     assert table.grouped(networks, "a") == [task for task in table if "a" in task.networks]
     assert set(table.group_keys(networks)) == {name for task in table for name in task.networks}
+    in_order = sorted(table, key=lambda task: (task.slot, task.meta.id))
+    assert list(table.after(slot, "1")) == [task for task in in_order if task.slot > 1]
     assert table.by_id() == {task.meta.id: task for task in table}
 
 

@@ -90,6 +90,8 @@ def test_lists_are_the_same_in_pages_and_can_be_summarised(cluster: Cluster, mon
     assert cluster.fairway("ps", "site").stdout.count(" host-") == 6
     page = cluster.call(cluster.control().ListTasks, control.ListTasksRequest(limit=5))
     assert len(page.tasks) == 5 and page.next
+    rest = cluster.call(cluster.control().ListTasks, control.ListTasksRequest(after=page.next))
+    assert len(rest.tasks) == 3 and not rest.next and all(task.meta.id > page.next for task in rest.tasks)
 
     summary = cluster.fairway("ps", "--summary").stdout
     assert (

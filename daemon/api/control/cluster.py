@@ -74,12 +74,10 @@ class ControlCluster:
         store = await call.current_store()
         sessions = call.leading().sessions
         leader_id = call.member.status().leader_id or ""
-        nodes = [lookup.find_node(store, request.node)] if request.node else list(store.table(objects.Node))
-        nodes = sorted((node for node in nodes if node.meta.name > request.after), key=lambda node: node.meta.name)
-        page = nodes[: request.limit or None]
+        page, following = views.page_of_nodes(store, request)
         return control.ListNodesReply(
             nodes=[views.node_view(store, node, leader_id, sessions.silent_ms(node.meta.id)) for node in page],
-            next=page[-1].meta.name if len(page) < len(nodes) else "",
+            next=following,
         )
 
     async def update_node(self, request: control.UpdateNodeRequest, call: Call) -> control.UpdateNodeReply:

@@ -35,7 +35,8 @@ class ControlTasks:
     """Logs and processes run on any voter, the others on the leader."""
 
     async def list_tasks(self, request: control.ListTasksRequest, call: Call) -> control.ListTasksReply:
-        return (views.page_of_tasks if request.limit else views.list_tasks)(await call.current_store(), request)
+        answer = views.page_of_tasks if views.is_paged(request) else views.list_tasks
+        return answer(await call.current_store(), request)
 
     async def why(self, request: why_pb2.WhyRequest, call: Call) -> why_pb2.WhyReply:
         from daemon.orchestration.placement.explain import why  # loads the scheduler, as being the leader does

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from bisect import bisect
 from collections.abc import Iterable
 from itertools import islice
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from daemon import lookup
 from daemon.errors import Refused
@@ -19,6 +18,8 @@ from proto import objects_pb2 as objects
 from proto.rules.task_listings import task_order
 from raft.store import Store
 from raft.view import whole
+
+M = TypeVar("M")
 
 
 def service_view(store: Store, service: objects.Service) -> control.ServiceView:
@@ -77,19 +78,45 @@ def list_tasks(store: Store, request: control.ListTasksRequest) -> control.ListT
     )
 
 
+def is_paged(request: control.ListTasksRequest) -> bool:
+    return bool(request.limit or request.after)
+
+
 def page_of_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
     """The same in the order of their ids, in which no change makes a later page skip or repeat a task."""
     _, tasks = _listed(store, request)
     if request.node or request.service or request.app:
-        tasks = sorted((task for task in tasks if task.meta.id > request.after), key=lambda task: task.meta.id)
-    found = list(islice(tasks, request.limit + 1))
-    page = found[: request.limit]
+        tasks = sorted((task for task in tasks if task.meta.id > request.after), key=_id)
+    page, more = _page(tasks, request.limit)
     return control.ListTasksReply(
         tasks=page,
         revision=store.revision,
         nodes=[objects.Node(meta=node.meta) for node in _nodes_of(store, page)],
-        next=page[-1].meta.id if len(found) > len(page) else "",
+        next=page[-1].meta.id if more else "",
     )
+
+
+def page_of_nodes(store: Store, request: control.ListNodesRequest) -> tuple[list[objects.Node], str]:
+    """In the order of their names, and `next`. Raises Refused."""
+    if request.node:
+        node = lookup.find_node(store, request.node)
+        return [node] if node.meta.name > request.after else [], ""
+    page, more = _page(store.table(objects.Node).after(_name, request.after), request.limit)
+    return page, page[-1].meta.name if more else ""
+
+
+def _page(rows: Iterable[M], limit: int) -> tuple[list[M], bool]:
+    """And whether more follow. `limit` 0: all."""
+    found = list(islice(rows, limit + 1 if limit else None))
+    return found[: limit or None], len(found) > limit > 0
+
+
+def _id(task: objects.Task) -> str:
+    return task.meta.id
+
+
+def _name(node: objects.Node) -> str:
+    return node.meta.name
 
 
 def _nodes_of(store: Store, tasks: Iterable[objects.Task]) -> list[objects.Node]:
@@ -123,10 +150,7 @@ def _candidates(
     if request.app:  # also those that have outlasted their service
         keys = [key for key in whole(store).table(objects.Task).index_keys("app") if cast(Any, key)[1] == request.app]
         return [task for key in keys for task in table.by("app", key)]
-    if request.limit:
-        task_ids = sorted(whole(store).table(objects.Task).by_id())
-        return filter(None, map(table.get, task_ids[bisect(task_ids, request.after) :]))
-    return table
+    return table.after(_id, request.after) if is_paged(request) else table
 
 
 def _asked_for(store: Store, request: control.ListTasksRequest) -> tuple[list[objects.Service], set[str] | None]:
