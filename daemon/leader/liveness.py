@@ -99,7 +99,7 @@ class Liveness:
             return 0
         self._stop_watching(node_ids, limits)
         pause_s = min(len(suspects) * PAUSE_S_PER_SUSPECT, PAUSE_S_MAX)
-        return max(calm_s(store, signs, limits, clock()), CLOSE_LOOK_S, pause_s)
+        return max(calm_s(store, signs, limits, clock(), self._watched), CLOSE_LOOK_S, pause_s)
 
     def _suspects(self, limits: Limits) -> list[Node]:
         nodes, signs, now_s = self._writer.store.table(Node), self._signs, self._clock()

@@ -26,6 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from itertools import filterfalse
 
 from daemon.rpc.pulses import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
 from daemon.state.task_steps import lose_with_host, waits_for
@@ -188,14 +189,14 @@ def is_at_rest(store: Store, node: objects.Node, signs: Signs, limits: Limits, n
     return not signs.in_session(node.meta.id) or signs.silent_s(node.meta.id, now_s) > signs.down_s(node, limits)
 
 
-def calm_s(store: Store, signs: Signs, limits: Limits, now_s: float) -> float:
+def calm_s(store: Store, signs: Signs, limits: Limits, now_s: float, watched: Iterable[str] | None = None) -> float:
     """For how long no host with the configured heartbeat can be `falling_silent`; 0 unless every host is ready and in
-    session."""
-    nodes, slower = store.table(objects.Node), signs.heartbeats_s
-    heard_s = {node_id: signs.last_heard_s.get(node_id, float("-inf")) for node_id in nodes.by_id()}
-    if nodes.where(is_not_ready) or min(heard_s.values(), default=now_s) < signs.started_s:
+    session. `watched`: ids of nodes, among them all that are not in session."""
+    nodes, heard_s = store.table(objects.Node), signs.last_heard_s
+    if nodes.where(is_not_ready) or not all(map(signs.in_session, nodes.by_id() if watched is None else watched)):
         return 0.0
-    earliest_s = min((at_s for node_id, at_s in heard_s.items() if not slower.get(node_id)), default=now_s)
+    quick = filterfalse(signs.heartbeats_s.get, heard_s)  # no Python runs for the others
+    earliest_s = min((heard_s[node_id] for node_id in quick if node_id in nodes), default=now_s)
     return max(limits.down_s / 2 - (now_s - earliest_s), 0.0)
 
 
