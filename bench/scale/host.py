@@ -18,6 +18,7 @@ from bench.scale.instructions import read_instruction
 from daemon.agent.reports import Reports
 from daemon.agent.session.connection import Leader, LeaderConnection
 from daemon.agent.session.lines import Line, RemoteLine
+from daemon.agent.withdrawals import Withdrawals
 from daemon.config.sections import Config
 from daemon.host.description import fairway_version
 from daemon.host.parts import follow_digests
@@ -177,8 +178,7 @@ class Host:
         if instruction.HasField("state"):
             self._apply(instruction.state)
         for task_id, (service_id, revision) in list(self._stopping.items()):
-            of_service = instruction.service_revisions.get(service_id, 0)
-            if revision <= max(instruction.cluster_network_revision, of_service):
+            if Withdrawals.told_by(instruction).cover(service_id, revision):
                 self._set(task_id, objects.TASK_STATE_EXITED)
 
     def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:

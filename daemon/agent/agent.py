@@ -28,6 +28,7 @@ from daemon.agent.task_runner import TaskHost, TaskRunner
 from daemon.agent.volume_agent import VolumeAgent
 from daemon.errors import Kind, Refused
 from daemon.host.saved_view import SavedView
+from daemon.agent.withdrawals import Withdrawals
 from daemon.host.view import HostView
 from daemon.process.watchdog import watched
 from proto import objects_pb2 as objects
@@ -93,8 +94,7 @@ class Agent:
         self._gone: deque[str] = deque(maxlen=GONE_REMEMBERED_MAX)  # ids, which are never used again
         self._saved_counts = False
         self._told_s = trio.current_time()  # when the view was last told
-        self._cluster_network_revision = 0
-        self._service_revisions: dict[str, int] = {}
+        self._withdrawals = Withdrawals()
         self._withdrawals_changed = trio.Event()
         self._unsaved = trio.Event()
         self._nursery: trio.Nursery | None = None
@@ -130,9 +130,8 @@ class Agent:
                 self._reports.confirm(instruction.state.revision)
             self._view_changed(ALL_KINDS | kinds if instruction.state.complete else kinds)
             self._unsaved.set()
-        revisions = instruction.cluster_network_revision, dict(instruction.service_revisions)
-        if revisions != (self._cluster_network_revision, self._service_revisions):
-            self._cluster_network_revision, self._service_revisions = revisions
+        if (withdrawals := Withdrawals.told_by(instruction)) != self._withdrawals:
+            self._withdrawals = withdrawals
             self._note_withdrawals()
 
     def _refuse_older(self, state: HostState) -> None:
@@ -160,10 +159,9 @@ class Agent:
         """Whether no balancer of a host that is up sends new connections to the task."""
         if self._leaving:
             return True  # the others have dropped this host, and none of them tells it anything any more
-        revision = self.view.withdrawn_at(task_id)
         runner = self._runners.get(task_id)
-        of_service = self._service_revisions.get(runner.task.service_id, 0) if runner is not None else 0
-        return revision is not None and max(self._cluster_network_revision, of_service) >= revision
+        service_id = runner.task.service_id if runner is not None else ""
+        return self._withdrawals.cover(service_id, self.view.withdrawn_at(task_id))
 
     def withdrawals_changed(self) -> trio.Event:
         """Set when `withdrawn` may answer otherwise than before."""

@@ -12,6 +12,7 @@ import trio
 import trio.testing
 
 from daemon.agent.reports import Reports
+from daemon.agent.withdrawals import Withdrawals
 from daemon.errors import Refused
 from daemon.host.view import HostView
 from daemon.leader.distribution.outboxes import HOLD_S_MAX
@@ -123,9 +124,7 @@ class Host:
         return [item.endpoint for _, item in self.view.items_of("endpoint")]
 
     def may_stop(self, task: objects.Task) -> bool:
-        revision = self.view.withdrawn_at(task.meta.id)
-        settled = max(self.last.cluster_network_revision, self.last.service_revisions.get(task.service_id, 0))
-        return revision is not None and settled >= revision
+        return Withdrawals.told_by(self.last).cover(task.service_id, self.view.withdrawn_at(task.meta.id))
 
 
 class ReleasedHost(Host):

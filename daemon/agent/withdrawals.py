@@ -1,0 +1,24 @@
+"""How far the other hosts have applied the withdrawals of this host's tasks, as the leader has last said. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from proto.host_pb2 import HostInstruction
+
+
+@dataclass(frozen=True)
+class Withdrawals:
+    """Revisions: of all its tasks, and by id of the services that are further."""
+
+    of_all: int = 0
+    of_services: Mapping[str, int] = field(default_factory=dict)
+
+    @classmethod
+    def told_by(cls, instruction: HostInstruction) -> Withdrawals:
+        return cls(instruction.cluster_network_revision, dict(instruction.service_revisions))
+
+    def cover(self, service_id: str, withdrawn_at: int | None) -> bool:
+        """Whether no balancer of a host that is up sends to a task; see `HostView.withdrawn_at`."""
+        return withdrawn_at is not None and max(self.of_all, self.of_services.get(service_id, 0)) >= withdrawn_at
