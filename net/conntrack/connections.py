@@ -19,7 +19,7 @@ UDP = socket.IPPROTO_UDP
 # Both walk the kernel's hash table, but a listing also locks every empty bucket: 0.7 against 8 ms with 262,144 of them.
 FILTER_ENTRIES = 100  # a deletion by a filter takes as long as this many more connections in a listing
 LISTING_ENTRIES = 1000  # and so does a listing without any
-LISTED_ENTRIES_MAX = 20_000  # each is compared with every address
+LISTED_ENTRIES_MAX = 20_000  # a listing is held in memory
 _FILTER = 25
 _IPV4_SOURCE = 1
 _FILTER_SOURCE, _FILTER_PROTOCOL = 1 << 0, 1 << 3

@@ -6,6 +6,7 @@ Formats: the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h` and `
 from __future__ import annotations
 
 import errno
+import re
 import socket
 import struct
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -20,6 +21,11 @@ _ORIGINAL, REPLY, _PROTOCOL_INFO, _MARK, _ID, _ZONE = 1, 2, 4, 8, 12, 18
 TUPLE_IP, TUPLE_PROTOCOL = 1, 2
 PROTOCOL_NUMBER, _SOURCE_PORT = 1, 2
 _INFO_TCP, _TCP_STATE, _TCP_ESTABLISHED = 1, 1, 3
+# What follows the header of such an attribute.
+_IPV4_SOURCES, _IPV6_SOURCES = (
+    re.compile(re.escape(attribute(kind, bytes(size))[:-size]) + b"(?=(.{%d}))" % size, re.DOTALL)
+    for kind, size in ((1, 4), (3, 16))
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +74,11 @@ def read_entries(answers: Iterable[Answer]) -> Iterator[Entry]:
         )
 
 
+def _sources(answer: Answer) -> list[bytes]:
+    """The addresses that ask and answer; by chance also other bytes."""
+    return (_IPV4_SOURCES if answer.body[0] == socket.AF_INET else _IPV6_SOURCES).findall(answer.body)
+
+
 def forget_where(unwanted: Callable[[Entry], bool], *, ipv6: bool) -> list[str]:
     """Forgets these connections, some 20 µs for each of the host's; what the kernel refused, in words."""
     with Netlink(PROTOCOL_NETFILTER) as netlink:
@@ -77,11 +88,11 @@ def forget_where(unwanted: Callable[[Entry], bool], *, ipv6: bool) -> list[str]:
 def forget_listed(
     netlink: Netlink, family: int, unwanted: Callable[[Entry], bool], addresses: Collection[bytes] = ()
 ) -> list[str]:
-    """As `forget_where`. With `addresses`, connections that have none of them are skipped without being parsed."""
+    """As `forget_where`. With `addresses`, connections that none of them asks or answers are not parsed."""
     try:
         listed: Iterable[Answer] = netlink.dump(listing(family))
-        if addresses:
-            listed = (each for each in listed if any(address in each.body for address in addresses))
+        if wanted := set(addresses):
+            listed = (each for each in listed if not wanted.isdisjoint(_sources(each)))
         refused = netlink.ask_all([each.delete for each in read_entries(listed) if unwanted(each)])
     except KernelRefused as error:
         return [str(error)]
