@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import socket
 from collections.abc import Iterator
@@ -9,9 +10,12 @@ from collections.abc import Iterator
 import trio
 
 from net.errors import KernelRefused
+from net.netlink.socket import SO_RCVBUFFORCE
 
 _DATAGRAMS_MAX = 1024  # read in one go; the rest after the next wait
 _DATAGRAM_BYTES_MAX = 1 << 16
+# The kernel also tells of our own changes. What does not fit counts as somebody else's, and costs a full check.
+_RECEIVE_BUFFER_BYTES = 8 << 20
 
 
 class Notifications:
@@ -25,6 +29,8 @@ class Notifications:
             self._socket = socket.socket(socket.AF_NETLINK, kind, protocol)
         except OSError as error:
             raise KernelRefused(asked, error.errno or errno.EIO) from error
+        with contextlib.suppress(PermissionError):  # in a user namespace
+            self._socket.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)
         try:
             self._socket.bind((0, groups))
         except OSError as error:

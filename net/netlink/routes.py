@@ -142,6 +142,11 @@ def list_routes(family: socket.AddressFamily) -> Request:
     return Request(GETROUTE, 0, header, "list routes")
 
 
+def is_to_one_address(answer: Answer) -> bool:
+    """Of a route, far quicker than `read_route`."""
+    return answer.body[1] == (32 if answer.body[0] == socket.AF_INET else 128)
+
+
 def read_route(answer: Answer) -> Route | None:
     family, length, _, _, table, protocol, _, kind, _ = _ROUTE_HEADER.unpack_from(answer.body)
     if family not in _NOWHERE or protocol != PROTOCOL:

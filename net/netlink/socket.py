@@ -30,7 +30,7 @@ _TYPE_ERROR, _TYPE_DONE = 2, 3
 _FLAG_CAPPED, _FLAG_ACK_TLVS, _FLAG_DUMP_INTERRUPTED = 0x100, 0x200, 0x10
 _SOL_NETLINK = 270
 _NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_STRICT = 10, 11, 12
-_SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
+_SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33
 _BUFFER_BYTES = 16 << 20
 _RECEIVE_BYTES = 1 << 18
 _ANSWER_SECONDS_MAX = 10.0
@@ -105,7 +105,7 @@ class Netlink:
             self._socket.settimeout(_ANSWER_SECONDS_MAX)
             for option in (_NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_STRICT):
                 self._socket.setsockopt(_SOL_NETLINK, option, 1)
-            for option in (_SO_SNDBUFFORCE, _SO_RCVBUFFORCE):
+            for option in (_SO_SNDBUFFORCE, SO_RCVBUFFORCE):
                 self._socket.setsockopt(socket.SOL_SOCKET, option, _BUFFER_BYTES)
         except OSError as error:
             self._socket.close()

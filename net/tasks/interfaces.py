@@ -158,12 +158,8 @@ class TaskInterfaces:
         return [links.read_link(answer) for answer in self._netlink.dump(links.list_links())]
 
     def _task_routes(self, family: socket.AddressFamily) -> list[Route]:
-        found = (routes.read_route(answer) for answer in self._netlink.dump(routes.list_routes(family)))
-        return [
-            route
-            for route in found
-            if route is not None and route.table == TABLE_MAIN and route.destination.endswith(("/32", "/128"))
-        ]
+        listed = filter(routes.is_to_one_address, self._netlink.dump(routes.list_routes(family)))
+        return [route for route in map(routes.read_route, listed) if route is not None and route.table == TABLE_MAIN]
 
     def _is_up(self, name: str) -> bool:
         answer = self._netlink.get(links.get_link(name))
