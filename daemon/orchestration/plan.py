@@ -38,7 +38,7 @@ from raft.transaction import TransactionBuilder
 @dataclass(frozen=True)
 class Plan:
     """`wake_at_unix_ms`: when to look again though nothing changed (back-off, settling); None: never.
-    `more`: the bound on one transaction was reached; look again at once."""
+    `more`: the bound on one pass was reached; look again at once."""
 
     builder: TransactionBuilder
     wake_at_unix_ms: int | None
@@ -69,12 +69,13 @@ def plan(store: Store, now_unix_ms: int, new_id: Callable[[], str], scope: Scope
         remove_volumes(draft)
     waiting.apps = remove_empty_apps(draft, apps) | remove_unused_networks(draft, apps)
     waiting.files = remove_unused_files(draft, files)
+    unplaced = False
     if scope.last:
-        place_pending(draft, nodes)
+        unplaced = place_pending(draft, nodes)
         place_floating_addresses(draft, nodes)
     wakes = [draft.wake_at_unix_ms, *(each.wake_at_unix_ms for each in planned.values())]
     wake_at_unix_ms = min((each for each in wakes if each is not None), default=None)
-    return Plan(draft.builder(), wake_at_unix_ms, draft.full, planned, waiting, draft.wake_at_unix_ms)
+    return Plan(draft.builder(), wake_at_unix_ms, draft.full or unplaced, planned, waiting, draft.wake_at_unix_ms)
 
 
 def _turn(store: Store, service_id: str) -> tuple[bool, int, str]:

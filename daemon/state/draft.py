@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
-from itertools import chain
+from itertools import chain, starmap
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
@@ -24,6 +24,7 @@ from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
 from raft.view import whole
 
 M = TypeVar("M", bound=Message)
+Keyed = tuple[tuple[str, str], objects.Task]  # after its key in the plan
 
 CHANGES_MAX = 1_000  # objects that one pass changes; what is left is the next pass's
 WHOLE_BYTES_MAX = PLAN_BYTES_MAX * 3 // 2  # of changes that are made together or not at all
@@ -39,7 +40,8 @@ class Draft:
         self.leases = LeasePool(store)
         self.wake_at_unix_ms: int | None = None
         self._changed: dict[tuple[str, str], Message | None] = {}
-        self._tasks: dict[str, dict[int, list[tuple[tuple[str, str], objects.Task]]]] = {}  # by service and slot
+        self._stored: dict[tuple[str, int | None], list[Keyed]] = {}  # tasks by service and slot; None: all slots
+        self._created: dict[tuple[str, int | None], list[Keyed]] = {}  # the same
         self._unweighed: list[tuple[str, str]] = []
         self._bytes = 0
         self._newest_unix_ms: dict[str, int] = {}
@@ -116,7 +118,8 @@ class Draft:
         self._changed[key] = fresh
         self._unweighed.append(key)
         if isinstance(fresh, objects.Task):
-            self._slots_of(fresh.service_id).setdefault(fresh.slot, []).append((key, fresh))
+            for slot in (fresh.slot, None):
+                self._created.setdefault((fresh.service_id, slot), []).append((key, fresh))
         return fresh
 
     def update(self, changed: Message) -> None:
@@ -142,9 +145,10 @@ class Draft:
 
     def tasks_of(self, service_id: str, slots: Iterable[int] | None = None) -> list[objects.Task]:
         """All tasks of a service, or of these slots of it, as the plan leaves them so far, in no order."""
-        by_slot, latest = self._slots_of(service_id), self._changed.get
-        rows = by_slot.values() if slots is None else (by_slot.get(slot, ()) for slot in slots)
-        found: list[Any] = [latest(key, task) for row in rows for key, task in row]
+        found: list[Any] = []
+        for slot in (None,) if slots is None else slots:
+            for row in (self._stored_tasks(service_id, slot), self._created.get((service_id, slot), ())):
+                found += starmap(self._changed.get, row)
         return [task for task in found if task is not None]
 
     def tasks(self) -> Iterator[objects.Task]:
@@ -192,10 +196,18 @@ class Draft:
         self._bytes -= newest
         return self._bytes + newest
 
-    def _slots_of(self, service_id: str) -> dict[int, list[tuple[tuple[str, str], objects.Task]]]:
-        by_slot = self._tasks.get(service_id)
-        if by_slot is None:
-            by_slot, table = self._tasks.setdefault(service_id, {}), self.store.table(objects.Task)
-            for task_id, task in zip(table.ids_by("service", service_id), table.by("service", service_id), strict=True):
-                by_slot.setdefault(task.slot, []).append((("Task", task_id), task))
-        return by_slot
+    def _stored_tasks(self, service_id: str, slot: int | None) -> list[Keyed]:
+        row = self._stored.get((service_id, slot))
+        if row is None:
+            table = self.store.table(objects.Task)
+            if slot is None:
+                keys = (("Task", task_id) for task_id in table.ids_by("service", service_id))
+                row = list(zip(keys, table.by("service", service_id), strict=True))
+            else:
+                row = [(("Task", task.meta.id), task) for task in table.grouped(_slot, (service_id, slot))]
+            self._stored[service_id, slot] = row
+        return row
+
+
+def _slot(task: objects.Task) -> tuple[tuple[str, int]]:
+    return ((task.service_id, task.slot),)

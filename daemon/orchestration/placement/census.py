@@ -107,6 +107,10 @@ class Census:
         stored = (task for service_id in ids for task in self._table.by("service", service_id))
         return self._laid_over(stored, lambda task: task.service_id in ids)
 
+    def on_hosts(self, service_id: str) -> list[Task]:
+        """Those of the service's tasks that have a host."""
+        return self._laid_over(self._table.grouped(_placed, service_id), lambda task: service_id in _placed(task))
+
     @cached_property
     def scheduler(self) -> Scheduler:
         hosts = self._table.derived(Ledger).hosts(self._nodes)
@@ -154,7 +158,7 @@ class Census:
         names = (name_in_app(task, affinity.service) for affinity in task.spec.placement.affinities)
         ids += [other.meta.id for name in names if (other := self._store.table(Service).unique("name", name))]
         ids += [each.service_id for each in table.grouped(_keeps_away, name_in_app(task, task.service))]
-        found = [each for one in ids if self._is_new(one) for each in table.by("service", one)]
+        found = [each for one in ids if self._is_new(one) for each in table.grouped(_placed, one)]
         for port in host_ports(task.spec):
             found += table.grouped(_ports, port[:2]) if self._is_new(port[:2]) else ()
         if task.spec.resources.devices and self._is_new(_has_devices):
@@ -176,6 +180,10 @@ def _taken_by(task: Task) -> Taken:
         return 0, 0, int(not gone(task)), 0
     resources = task.spec.resources
     return resources.cpu_reserved_millis, resources.memory_reserved_bytes, 1, 1
+
+
+def _placed(task: Task) -> tuple[str, ...]:
+    return (task.service_id,) if task.node_id else ()
 
 
 def _keeps_away(task: Task) -> list[Name]:

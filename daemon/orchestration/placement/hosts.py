@@ -135,6 +135,16 @@ class Hosts:
 
         return self._table.once(constraint, make)
 
+    def without(self, image: objects.Image) -> Numbers | None:
+        """By host: 1 where it lacks the image; None where no host is known to have it, or all are. Never alter it."""
+
+        def make() -> tuple[objects.Image, Numbers | None]:  # the image is kept, so that no other gets its identity
+            absent = np.ones(self.count, dtype=np.int64)
+            absent[[self.index[each] for each in image.node_ids if each in self.index]] = 0
+            return image, absent if 0 < absent.sum() < self.count else None
+
+        return self._table.once(("image", id(image)), make)[1] if image.node_ids else None
+
     def groups(self, keys: tuple[str, ...]) -> tuple[Numbers, int]:
         """Hosts with the same values of all `keys` (of constraints) have the same number; and how many there are."""
         column, values = self.column(keys, lambda node: tuple(values_of(key, node) for key in keys))

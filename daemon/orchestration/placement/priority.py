@@ -5,10 +5,8 @@ What counts is what the service says now, not when a task of it was made: anothe
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from itertools import count
 
 from daemon.state.tasks import age_key
 from proto import objects_pb2 as objects
@@ -65,24 +63,7 @@ class Precedences:
             self._lowest = min((self.of_service(service).priority for service in self._services), default=0)
         return self._lowest
 
-    def units(self, pending: Iterable[objects.Task]) -> list[Unit]:
-        """In the order in which they are placed: the highest priority first; then tenants take turns, each with its
-        oldest."""
-        groups: dict[tuple[str, ...], list[objects.Task]] = {}
-        for task in sorted(pending, key=age_key):
-            group = self.of(task).group
-            key = (task.meta.tenant, task.app, group) if group else (task.meta.id,)
-            groups.setdefault(key, []).append(task)
-        units = [self._unit(tasks) for tasks in groups.values()]
-        turns: defaultdict[tuple[int, str], Iterator[int]] = defaultdict(count)
-
-        def place(unit: Unit) -> tuple[int, int]:
-            priority = unit.precedence.priority
-            return -priority, next(turns[priority, unit.tasks[0].meta.tenant])
-
-        return sorted(units, key=place)
-
-    def _unit(self, tasks: list[objects.Task]) -> Unit:
+    def unit(self, tasks: list[objects.Task]) -> Unit:
         if len(tasks) > 1:
             tasks.sort(key=_size_key)  # what needs most has the choice
         return Unit(tasks, self.of(tasks[0]))

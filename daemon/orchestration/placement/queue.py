@@ -10,10 +10,12 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import chain
 
 from daemon.errors import Refused
 from daemon.orchestration.placement.candidate import assign, begins_afresh, candidate_of, ignores_slots, unplaced
 from daemon.orchestration.placement.census import Census
+from daemon.orchestration.placement.pending import Queue
 from daemon.orchestration.placement.preemption import Preemption, Room, Spare
 from daemon.orchestration.placement.priority import Precedences, Unit
 from daemon.orchestration.placement.scheduler import Candidate, Placement, Scheduler
@@ -25,7 +27,7 @@ from daemon.state.migration import moves
 from daemon.state.reasons import Hindrances
 from daemon.state.services import takes_tasks
 from daemon.state.task_steps import stop_task
-from daemon.state.tasks import assigned, ended, gone, pending, serving, wanted
+from daemon.state.tasks import assigned, ended, gone, serving, wanted
 from daemon.state.tenants import name_for
 from proto import objects_pb2 as objects
 from spec.placement import GROUP_TASKS_MAX
@@ -37,34 +39,62 @@ STARTING_MS_MAX = 60_000  # what takes longer holds up nobody else
 TURN_MS = 1_000
 VICTIMS_PER_PASS_MAX = 64  # beyond, no further unit preempts in this plan
 UNITS_AHEAD_MAX = 200  # that are counted to answer a question
+PASS_WEIGHT_MAX = 400  # the unit is a new reason for a task, some 30 µs
+TASK_WEIGHT = 4  # of one that is placed
+HOSTS_PER_WEIGHT = 200  # all hosts are ranked once for each service
+_NOT_YET = f"waits for its turn: {STARTING_A_HOST_MAX} tasks are already starting on each host"
 
 
-def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
-    """Assigns what can be assigned; what cannot carries the reason in `status.message`."""
+def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> bool:
+    """Assigns what can be assigned; what cannot carries the reason in `status.message`. Returns whether it has left
+    some to the next pass. Tries that change nothing do not count, or they could keep the others waiting for ever."""
     if draft.full:
-        return
+        return False
     turns = Turns(draft, nodes)
-    if not turns.units:
-        return
-    starts_max = STARTING_A_HOST_MAX * int(turns.scheduler.hosts.amounts("takes tasks", takes_tasks).sum())
-    starting = Counter(
-        task.meta.tenant
-        for task in turns.census.where(_starting)
-        if task.meta.updated_unix_ms + STARTING_MS_MAX > draft.now_unix_ms
-    )
-    for unit in turns.units:
-        tenant = unit.tasks[0].meta.tenant
+    if turns.first is None:
+        return False
+    starts, weight, service_ids = _Starts(draft, turns), 0, set()
+    for unit in turns.in_turn():
+        if weight >= PASS_WEIGHT_MAX:
+            return True
         if draft.full or (len(unit.tasks) > 1 and not draft.has_room(_size_bytes(unit))):
             draft.wake_at(draft.now_unix_ms)
-            return
-        if starting.total() >= starts_max > 0 and starting[tenant] >= starts_max * STARTING_SHARE_MIN:
+            break
+        first = unit.tasks[0]
+        if starts.allow(first.meta.tenant):
+            found = turns.attempt(unit)
+            turns.pass_over_refused(first)
+        else:
             draft.wake_at(draft.now_unix_ms + TURN_MS)
-            words = f"waits for its turn: {STARTING_A_HOST_MAX} tasks are already starting on each host"
-            Attempt(reasons=_reasons(unit, unit.tasks[0], words)).into(draft, turns.precedences)
-            continue
-        found = turns.attempt(unit)
-        found.into(draft, turns.precedences)
-        starting[tenant] += len(found.placed)
+            found = Attempt(reasons=_reasons(unit, first, _NOT_YET))
+            turns.queue.pass_over(first.service_id, lambda each: each.reason == (_NOT_YET, ()))
+        starts.count(first.meta.tenant, len(found.placed))
+        if found.into(draft, turns.precedences):
+            weight += len(unit.tasks) * (TASK_WEIGHT if found.placed else 1)
+            weight += 0 if first.service_id in service_ids else TASK_WEIGHT + len(nodes) // HOSTS_PER_WEIGHT
+            service_ids.add(first.service_id)
+    return False
+
+
+class _Starts:
+    """How many tasks of each tenant are starting. The stored ones are counted only where the limit is in reach."""
+
+    def __init__(self, draft: Draft, turns: Turns) -> None:
+        self._draft = draft
+        self._max = STARTING_A_HOST_MAX * int(turns.scheduler.hosts.amounts("takes tasks", takes_tasks).sum())
+        self._uncounted = turns.census.where(_starting)
+        self._counts: Counter[str] = Counter()
+
+    def allow(self, tenant: str) -> bool:
+        if not self._max or self._counts.total() + len(self._uncounted) < self._max:
+            return True
+        since_unix_ms = self._draft.now_unix_ms - STARTING_MS_MAX
+        self._counts.update(task.meta.tenant for task in self._uncounted if task.meta.updated_unix_ms > since_unix_ms)
+        self._uncounted = []
+        return self._counts.total() < self._max or self._counts[tenant] < self._max * STARTING_SHARE_MIN
+
+    def count(self, tenant: str, tasks: int) -> None:
+        self._counts[tenant] += tasks
 
 
 @dataclass
@@ -78,8 +108,9 @@ class Attempt:
     hindrances: Hindrances = ()  # what of the reasons planners act on
     devices: dict[str, Sequence[objects.AllottedDevice]] = field(default_factory=dict)  # by task id
 
-    def into(self, draft: Draft, precedences: Precedences) -> None:
-        """Makes it part of the plan."""
+    def into(self, draft: Draft, precedences: Precedences) -> bool:
+        """Makes it part of the plan; whether that changes anything."""
+        changes = not (self.rooms or self.reasons) or any(room.victims for room in self.rooms)
         for room in self.rooms:
             for victim in room.victims:
                 _preempt(draft, victim, room.task, precedences)
@@ -92,6 +123,8 @@ class Attempt:
                 continue
             status = draft.edit(task).status
             status.message, status.hindrances[:] = reason, self.hindrances
+            changes = True
+        return changes
 
 
 class Turns:
@@ -102,15 +135,24 @@ class Turns:
         self._nodes = nodes
         self.census = Census(draft, nodes)
         self.precedences = Precedences(self._service, self._one_of_each_priority(), draft.store.table(objects.Tenant))
-        due = (task for task in self.census.where(pending) if _due(draft, task))
-        waiting = [task for task in due if self._service(task.service_id) is not None]
-        self.units = self.precedences.units(waiting)
-        self._quotas = self.census.quotas(waiting)
+        self.queue = Queue(draft, self.precedences, self._service)
+        self._units = self.queue.units()
+        self.first = next(self._units, None)
+        self._quotas = self.census.quotas(self.queue.samples if self.first is not None else ())
+        self._passed_over: dict[str, tuple[object, ...]] = {}  # by service: the version and the reason
         self._held: dict[str, tuple[str | None, frozenset[int]]] = {}  # by service: why, and versions that have begun
         # By version of a service: when a task was refused, and why. So are its others, until something is placed.
         self._refused: dict[tuple[str, int, str], tuple[tuple[int, int, int], str, Hindrances]] = {}
         self._ahead = 0  # units that `take_ahead` has counted
         self._nowhere: set[tuple[object, ...]] = set()  # what no room can be made for in this plan
+
+    def in_turn(self) -> Iterator[Unit]:
+        """Once, and in place of `units`."""
+        return chain([self.first] if self.first is not None else [], self._units)
+
+    @cached_property
+    def units(self) -> list[Unit]:
+        return list(self.in_turn())
 
     @property
     def scheduler(self) -> Scheduler:
@@ -127,7 +169,8 @@ class Turns:
 
     def _in_the_way(self) -> Iterator[objects.Task]:
         """Tasks that end anyway, and those of a lower priority than the first unit's."""
-        table, highest = self._draft.store.table(objects.Service), self.units[0].precedence.priority
+        assert self.first is not None
+        table, highest = self._draft.store.table(objects.Service), self.first.precedence.priority
         lower: dict[str, None] = {}
         for key in table.group_keys(_priority):
             services = table.grouped(_priority, key)
@@ -168,6 +211,19 @@ class Turns:
             found.reasons[room.task.meta.id] = _waits(room)
         return found
 
+    def pass_over_refused(self, task: objects.Task) -> None:
+        """If the task's version has just been refused, those of its further tasks that say so already are not tried."""
+        service_id, version = task.service_id, (task.generation, task.image_digest)
+        known = self._refused.get((service_id, *version))
+        if known is None or known[0] != self._mark() or self._passed_over.get(service_id) == (version, known[1:]):
+            return
+        self._passed_over[service_id] = version, known[1:]
+        reason = known[1], tuple(known[2])
+        held = {each.slot for each in self.census.on_hosts(service_id) if not gone(each)}
+        self.queue.pass_over(
+            service_id, lambda each: each.version == version and each.reason == reason and each.slot not in held
+        )
+
     def take_ahead(self, priority: int) -> None:
         """Counts what the units of a higher priority take, as far as there are not too many of them."""
         while self._ahead < min(len(self.units), UNITS_AHEAD_MAX):
@@ -203,8 +259,9 @@ class Turns:
         if service is None:
             return "its service is removed"
         if service.meta.id not in self._held:
-            begun = begun_versions(self._draft.tasks_of(service.meta.id))
-            self._held[service.meta.id] = held_back(self._draft, service), begun
+            held = held_back(self._draft, service)
+            tasks = self._draft.tasks_of(service.meta.id) if held is not None else ()
+            self._held[service.meta.id] = held, begun_versions(tasks)
         held, begun = self._held[service.meta.id]
         held = None if task.generation in begun else held
         candidate = held if held is not None else candidate_of(self._draft, service, task, self._nodes)
@@ -283,13 +340,6 @@ def _starting(task: objects.Task) -> bool:
 
 def _ending(task: objects.Task) -> bool:
     return not gone(task) and (ended(task) or not wanted(task))
-
-
-def _due(draft: Draft, task: objects.Task) -> bool:
-    if task.not_before_unix_ms > draft.now_unix_ms:
-        draft.wake_at(task.not_before_unix_ms)
-        return False
-    return True
 
 
 def _preempt(draft: Draft, victim: objects.Task, task: objects.Task, precedences: Precedences) -> None:

@@ -266,11 +266,7 @@ class Scheduler:
             allowed = np.ones(self.hosts.count, dtype=np.bool_)
             for one in filters:
                 allowed &= ~one.refuses
-            holders = [self.hosts.index[each] for each in candidate.image.node_ids if each in self.hosts.index]
-            absent = np.ones(self.hosts.count, dtype=np.int64)
-            absent[holders] = 0
-            told = 0 < len(holders) < self.hosts.count
-            known = self._fixed[key] = Fixed(filters, allowed, absent if told else None)
+            known = self._fixed[key] = Fixed(filters, allowed, self.hosts.without(candidate.image))
         return known
 
     def _filters(self, task: objects.Task, fixed: Fixed) -> list[Filter]:
