@@ -147,10 +147,9 @@ class _Office:
             problems.update((each.key, each) for each in found)
             if found or is_watched(subject):
                 self._again.add(subject_id)
-        unheard = self._unheard() if alerts else set()
         for alert in alerts:
             subject = subjects.get(alert.subject_id)
-            if subject is not None and alert.node in unheard and _depends_on_host(alert, around):
+            if subject is not None and self._is_unheard(alert.node) and _depends_on_host(alert, around):
                 problems.setdefault(key_of(alert), Problem(alert.meta.name, subject, excused=True))
         return problems, frozenset(each.subject_id for each in alerts) - subjects.keys()
 
@@ -176,11 +175,10 @@ class _Office:
                 found.setdefault(each.subject_id or node_id, []).append((node_id, each))
         return found
 
-    def _unheard(self) -> set[str]:
-        """Names of the hosts that have not told this leader their symptoms."""
-        told = self.leading.sessions.symptoms
-        nodes = self._store.table(objects.Node).by_id()
-        return {nodes[node_id].meta.name for node_id in nodes.keys() - told.keys()}
+    def _is_unheard(self, name: str) -> bool:
+        """Whether that host has not told this leader its symptoms."""
+        node = self._store.table(objects.Node).unique("name", name)
+        return node is not None and node.meta.id not in self.leading.sessions.symptoms
 
     def _voters(self) -> dict[str, bool]:
         status = self._voter.member.status()

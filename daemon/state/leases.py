@@ -155,7 +155,7 @@ class LeasePool:
 
     def _ordinal(self, what: str, kind: objects.Lease.Kind.ValueType, holder_id: str) -> tuple[objects.Lease, int]:
         if what not in self._last_ordinals:
-            numbers = (int(lease.meta.name.rpartition("/")[2]) for lease in self._leases.by("kind", kind))
+            numbers = (int(name.rpartition("/")[2]) for name in self._leases.ids_by("kind", kind))
             self._last_ordinals[what] = max(numbers, default=0)
         last = self._last_ordinals[what]
         for step in range(ORDINAL_MAX):
@@ -170,7 +170,7 @@ class LeasePool:
         self, kind: objects.Lease.Kind.ValueType, holder_id: str, base: int, size: int, count: int
     ) -> Iterator[int]:
         """Indexes of blocks: first those after the highest that is taken, then the others."""
-        names = [lease.meta.name for lease in self._leases.by("kind", kind)]
+        names = self._leases.ids_by("kind", kind)
         names += [name for name in self._given if name.startswith("block/")]
         highest = max((socket.inet_aton(name.split("/")[1]) for name in names), default=b"")
         last = max(int.from_bytes(highest) - base, 0) // size
