@@ -56,6 +56,7 @@ def main() -> int:
     if arguments.clean:
         return _clean(config)
     interpreter.tune()
+    memory.share_heaps()
     failure = ""
     try:
         grpc_trio.run(_run, config)

@@ -8,6 +8,14 @@ import trio
 
 FIRST_S = 3.0  # after the start, whose imports and first plans leave most behind
 EVERY_S = 60.0
+HEAPS_MAX = 2
+_M_ARENA_MAX = -8  # malloc.h
+
+
+def share_heaps() -> None:
+    """Before threads start. By itself glibc gives each a heap of its own, where what it frees is of no use to others."""
+    if (configure := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
+        configure(_M_ARENA_MAX, HEAPS_MAX)
 
 
 async def give_back() -> None:
