@@ -29,7 +29,7 @@ from cli.transport.targets import Target, choose_target, stored_target
 from proto import control_pb2_grpc
 from proto.contexts_pb2 import GetContextReply
 from proto.rules.addresses import API_NAME, place_text
-from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, TENANT, TOO_FAST
+from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, REGION, REGION_SILENT, TENANT, TOO_FAST
 from proto.tenants_api_pb2 import CheckTenantsRequest
 
 T = TypeVar("T")
@@ -108,6 +108,7 @@ class Cluster:
         self._for_people = for_people
         self._prompts = prompts
         self.tenant = tenant  # that every call asks for; may be ALL_TENANTS
+        self.region = ""  # that every call is passed on to; see cli/regions.py
         self._place = ""  # of the latest connection
         self._given_up: list[str] = []  # places, the latest last
         self._has_alternatives = True  # to the latest connection; not if every place was tried for it
@@ -138,6 +139,7 @@ class Cluster:
             yield self
             return
         with contextlib.closing(Cluster(self.target, for_people=self._for_people, tenant=self.tenant)) as own:
+            own.region = self.region
             own._reload()
             yield own
 
@@ -151,9 +153,15 @@ class Cluster:
             self._reload()
         return self._connect("")
 
+    def sibling(self, target: Target, region: str = "") -> Cluster:
+        """Another connection with the same tenant and settings."""
+        other = Cluster(target, for_people=self._for_people, tenant=self.tenant, prompts=self._prompts)
+        other.region = region
+        return other
+
     def successor(self, *, failed: bool) -> Cluster:
         """A new connection, while the calls on this one go on. After a failure it tries this voter last."""
-        following = Cluster(self.target, for_people=self._for_people, tenant=self.tenant, prompts=self._prompts)
+        following = self.sibling(self.target, self.region)
         following._given_up = self._without_place() if failed else self._given_up
         return following
 
@@ -243,9 +251,10 @@ class Cluster:
             # An older build would ignore the tenant and act in another one.
             _check_tenants(stub, self.tenant)
             self._checked = channel
-        if self.tenant:
+        named = (TENANT, quote(self.tenant, safe="*")), (REGION, self.region)
+        if metadata := tuple(each for each in named if each[1]):
             for name, method in list(vars(stub).items()):
-                setattr(stub, name, partial(method, metadata=((TENANT, quote(self.tenant, safe="*")),)))
+                setattr(stub, name, partial(method, metadata=metadata))
         return stub
 
     def _ask(self, asked: str, repeatable: bool, invoke: Callable[[control_pb2_grpc.ControlStub], T]) -> T:
@@ -269,7 +278,8 @@ class Cluster:
                 return without_colours(reply) if self._for_people else reply
             except grpc.RpcError as error:
                 failure = self._explain(asked, error)
-                if failure.exit_code != EXIT_UNREACHABLE or attempt == attempts - 1 or not self._has_alternatives:
+                is_here = failure.exit_code == EXIT_UNREACHABLE and refusal_code(error) != REGION_SILENT
+                if not is_here or attempt == attempts - 1 or not self._has_alternatives:
                     raise failure from error
                 self.reconnect()
         raise AssertionError("every attempt returns or raises")

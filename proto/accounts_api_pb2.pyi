@@ -55,10 +55,15 @@ class Ticket(_message.Message):
     CA_SHA256_FIELD_NUMBER: _builtins.int
     ACCOUNT_ID_FIELD_NUMBER: _builtins.int
     SECRET_FIELD_NUMBER: _builtins.int
+    REGION_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
     OIDC_FIELD_NUMBER: _builtins.int
     ca_sha256: _builtins.bytes
     account_id: _builtins.str
     secret: _builtins.bytes
+    region: _builtins.str
+    """in the invitation of a region: the name and the cluster of the inviting one"""
+    cluster_id: _builtins.str
     @_builtins.property
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[Global___VoterAddress]: ...
     @_builtins.property
@@ -72,11 +77,13 @@ class Ticket(_message.Message):
         ca_sha256: _builtins.bytes = ...,
         account_id: _builtins.str = ...,
         secret: _builtins.bytes = ...,
+        region: _builtins.str = ...,
+        cluster_id: _builtins.str = ...,
         oidc: _oidc_pb2.OidcLink | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["oidc", b"oidc"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["account_id", b"account_id", "addresses", b"addresses", "ca_sha256", b"ca_sha256", "oidc", b"oidc", "secret", b"secret"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["account_id", b"account_id", "addresses", b"addresses", "ca_sha256", b"ca_sha256", "cluster_id", b"cluster_id", "oidc", b"oidc", "region", b"region", "secret", b"secret"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -101,6 +101,8 @@ class Account(_message.Message):
         """a job that exchanged its OIDC token"""
         KIND_OPERATOR: Account._Kind.ValueType  # 5
         """all certificates of the admin operator/NAME, which need no account to be valid"""
+        KIND_REGION: Account._Kind.ValueType  # 190
+        """a peer (proto/regions.proto), or the invitation of one; needs feature level 8"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     KIND_UNSPECIFIED: Account.Kind.ValueType  # 0
@@ -113,6 +115,8 @@ class Account(_message.Message):
     """a job that exchanged its OIDC token"""
     KIND_OPERATOR: Account.Kind.ValueType  # 5
     """all certificates of the admin operator/NAME, which need no account to be valid"""
+    KIND_REGION: Account.Kind.ValueType  # 190
+    """a peer (proto/regions.proto), or the invitation of one; needs feature level 8"""
 
     META_FIELD_NUMBER: _builtins.int
     KIND_FIELD_NUMBER: _builtins.int

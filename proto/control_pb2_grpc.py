@@ -27,6 +27,7 @@ from proto import objects_pb2 as proto_dot_objects__pb2
 from proto import oidc_api_pb2 as proto_dot_oidc__api__pb2
 from proto import permissions_pb2 as proto_dot_permissions__pb2
 from proto import policy_api_pb2 as proto_dot_policy__api__pb2
+from proto import regions_api_pb2 as proto_dot_regions__api__pb2
 from proto import registries_pb2 as proto_dot_registries__pb2
 from proto import rotation_pb2 as proto_dot_rotation__pb2
 from proto import route_ca_pb2 as proto_dot_route__ca__pb2
@@ -1084,6 +1085,36 @@ class ControlStub:
                 request_serializer=proto_dot_http__pb2.ReadTrafficRequest.SerializeToString,
                 response_deserializer=proto_dot_http__pb2.ReadTrafficReply.FromString,
                 _registered_method=True)
+        self.InviteRegion = channel.unary_unary(
+                '/fairway.v1.Control/InviteRegion',
+                request_serializer=proto_dot_regions__api__pb2.InviteRegionRequest.SerializeToString,
+                response_deserializer=proto_dot_regions__api__pb2.InviteRegionReply.FromString,
+                _registered_method=True)
+        self.JoinRegion = channel.unary_unary(
+                '/fairway.v1.Control/JoinRegion',
+                request_serializer=proto_dot_regions__api__pb2.JoinRegionRequest.SerializeToString,
+                response_deserializer=proto_dot_regions__api__pb2.RegionReply.FromString,
+                _registered_method=True)
+        self.ListRegions = channel.unary_unary(
+                '/fairway.v1.Control/ListRegions',
+                request_serializer=proto_dot_regions__api__pb2.ListRegionsRequest.SerializeToString,
+                response_deserializer=proto_dot_regions__api__pb2.ListRegionsReply.FromString,
+                _registered_method=True)
+        self.UpdateRegion = channel.unary_unary(
+                '/fairway.v1.Control/UpdateRegion',
+                request_serializer=proto_dot_regions__api__pb2.UpdateRegionRequest.SerializeToString,
+                response_deserializer=proto_dot_regions__api__pb2.RegionReply.FromString,
+                _registered_method=True)
+        self.RemoveRegion = channel.unary_unary(
+                '/fairway.v1.Control/RemoveRegion',
+                request_serializer=proto_dot_regions__api__pb2.RemoveRegionRequest.SerializeToString,
+                response_deserializer=proto_dot_regions__api__pb2.RegionReply.FromString,
+                _registered_method=True)
+        self.ExchangeReports = channel.unary_unary(
+                '/fairway.v1.Control/ExchangeReports',
+                request_serializer=proto_dot_regions__api__pb2.ExchangeReportsRequest.SerializeToString,
+                response_deserializer=proto_dot_regions__api__pb2.ExchangeReportsReply.FromString,
+                _registered_method=True)
         self.CreateFile = channel.unary_unary(
                 '/fairway.v1.Control/CreateFile',
                 request_serializer=proto_dot_files__pb2.CreateFileRequest.SerializeToString,
@@ -1811,6 +1842,44 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def InviteRegion(self, request, context):
+        """Other regions. With the metadata `fairway-region`, any method is passed on to that one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def JoinRegion(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListRegions(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateRegion(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveRegion(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ExchangeReports(self, request, context):
+        """For the leaders of other regions.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CreateFile(self, request, context):
         """Secrets and configs. What is in a secret is never told.
         """
@@ -2451,6 +2520,36 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ReadTraffic,
                     request_deserializer=proto_dot_http__pb2.ReadTrafficRequest.FromString,
                     response_serializer=proto_dot_http__pb2.ReadTrafficReply.SerializeToString,
+            ),
+            'InviteRegion': grpc.unary_unary_rpc_method_handler(
+                    servicer.InviteRegion,
+                    request_deserializer=proto_dot_regions__api__pb2.InviteRegionRequest.FromString,
+                    response_serializer=proto_dot_regions__api__pb2.InviteRegionReply.SerializeToString,
+            ),
+            'JoinRegion': grpc.unary_unary_rpc_method_handler(
+                    servicer.JoinRegion,
+                    request_deserializer=proto_dot_regions__api__pb2.JoinRegionRequest.FromString,
+                    response_serializer=proto_dot_regions__api__pb2.RegionReply.SerializeToString,
+            ),
+            'ListRegions': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRegions,
+                    request_deserializer=proto_dot_regions__api__pb2.ListRegionsRequest.FromString,
+                    response_serializer=proto_dot_regions__api__pb2.ListRegionsReply.SerializeToString,
+            ),
+            'UpdateRegion': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateRegion,
+                    request_deserializer=proto_dot_regions__api__pb2.UpdateRegionRequest.FromString,
+                    response_serializer=proto_dot_regions__api__pb2.RegionReply.SerializeToString,
+            ),
+            'RemoveRegion': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveRegion,
+                    request_deserializer=proto_dot_regions__api__pb2.RemoveRegionRequest.FromString,
+                    response_serializer=proto_dot_regions__api__pb2.RegionReply.SerializeToString,
+            ),
+            'ExchangeReports': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExchangeReports,
+                    request_deserializer=proto_dot_regions__api__pb2.ExchangeReportsRequest.FromString,
+                    response_serializer=proto_dot_regions__api__pb2.ExchangeReportsReply.SerializeToString,
             ),
             'CreateFile': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateFile,
@@ -5077,6 +5176,168 @@ class Control:
             '/fairway.v1.Control/ReadTraffic',
             proto_dot_http__pb2.ReadTrafficRequest.SerializeToString,
             proto_dot_http__pb2.ReadTrafficReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def InviteRegion(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/InviteRegion',
+            proto_dot_regions__api__pb2.InviteRegionRequest.SerializeToString,
+            proto_dot_regions__api__pb2.InviteRegionReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def JoinRegion(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/JoinRegion',
+            proto_dot_regions__api__pb2.JoinRegionRequest.SerializeToString,
+            proto_dot_regions__api__pb2.RegionReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListRegions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ListRegions',
+            proto_dot_regions__api__pb2.ListRegionsRequest.SerializeToString,
+            proto_dot_regions__api__pb2.ListRegionsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateRegion(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/UpdateRegion',
+            proto_dot_regions__api__pb2.UpdateRegionRequest.SerializeToString,
+            proto_dot_regions__api__pb2.RegionReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveRegion(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RemoveRegion',
+            proto_dot_regions__api__pb2.RemoveRegionRequest.SerializeToString,
+            proto_dot_regions__api__pb2.RegionReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExchangeReports(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ExchangeReports',
+            proto_dot_regions__api__pb2.ExchangeReportsRequest.SerializeToString,
+            proto_dot_regions__api__pb2.ExchangeReportsReply.FromString,
             options,
             channel_credentials,
             insecure,

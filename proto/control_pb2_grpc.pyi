@@ -32,6 +32,7 @@ from proto import objects_pb2 as _objects_pb2
 from proto import oidc_api_pb2 as _oidc_api_pb2
 from proto import permissions_pb2 as _permissions_pb2
 from proto import policy_api_pb2 as _policy_api_pb2
+from proto import regions_api_pb2 as _regions_api_pb2
 from proto import registries_pb2 as _registries_pb2
 from proto import rotation_pb2 as _rotation_pb2
 from proto import route_ca_pb2 as _route_ca_pb2
@@ -486,6 +487,14 @@ class ControlStub:
     RetryCertificate: _grpc.UnaryUnaryMultiCallable[_http_pb2.RetryCertificateRequest, _http_pb2.RetryCertificateReply]
     SetWebPage: _grpc.UnaryUnaryMultiCallable[_web_page_pb2.SetWebPageRequest, _web_page_pb2.SetWebPageReply]
     ReadTraffic: _grpc.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]
+    InviteRegion: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.InviteRegionRequest, _regions_api_pb2.InviteRegionReply]
+    """Other regions. With the metadata `fairway-region`, any method is passed on to that one."""
+    JoinRegion: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.JoinRegionRequest, _regions_api_pb2.RegionReply]
+    ListRegions: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.ListRegionsRequest, _regions_api_pb2.ListRegionsReply]
+    UpdateRegion: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.UpdateRegionRequest, _regions_api_pb2.RegionReply]
+    RemoveRegion: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.RemoveRegionRequest, _regions_api_pb2.RegionReply]
+    ExchangeReports: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.ExchangeReportsRequest, _regions_api_pb2.ExchangeReportsReply]
+    """For the leaders of other regions."""
     CreateFile: _grpc.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]
     """Secrets and configs. What is in a secret is never told."""
     ListFiles: _grpc.UnaryUnaryMultiCallable[_files_pb2.ListFilesRequest, _files_pb2.ListFilesReply]
@@ -651,6 +660,14 @@ class ControlAsyncStub(ControlStub):
     RetryCertificate: _aio.UnaryUnaryMultiCallable[_http_pb2.RetryCertificateRequest, _http_pb2.RetryCertificateReply]  # type: ignore[assignment]
     SetWebPage: _aio.UnaryUnaryMultiCallable[_web_page_pb2.SetWebPageRequest, _web_page_pb2.SetWebPageReply]  # type: ignore[assignment]
     ReadTraffic: _aio.UnaryUnaryMultiCallable[_http_pb2.ReadTrafficRequest, _http_pb2.ReadTrafficReply]  # type: ignore[assignment]
+    InviteRegion: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.InviteRegionRequest, _regions_api_pb2.InviteRegionReply]  # type: ignore[assignment]
+    """Other regions. With the metadata `fairway-region`, any method is passed on to that one."""
+    JoinRegion: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.JoinRegionRequest, _regions_api_pb2.RegionReply]  # type: ignore[assignment]
+    ListRegions: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.ListRegionsRequest, _regions_api_pb2.ListRegionsReply]  # type: ignore[assignment]
+    UpdateRegion: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.UpdateRegionRequest, _regions_api_pb2.RegionReply]  # type: ignore[assignment]
+    RemoveRegion: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.RemoveRegionRequest, _regions_api_pb2.RegionReply]  # type: ignore[assignment]
+    ExchangeReports: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.ExchangeReportsRequest, _regions_api_pb2.ExchangeReportsReply]  # type: ignore[assignment]
+    """For the leaders of other regions."""
     CreateFile: _aio.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]  # type: ignore[assignment]
     """Secrets and configs. What is in a secret is never told."""
     ListFiles: _aio.UnaryUnaryMultiCallable[_files_pb2.ListFilesRequest, _files_pb2.ListFilesReply]  # type: ignore[assignment]
@@ -1365,6 +1382,50 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _http_pb2.ReadTrafficRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_http_pb2.ReadTrafficReply, _abc.Awaitable[_http_pb2.ReadTrafficReply]]: ...
+
+    @_abc_1.abstractmethod
+    def InviteRegion(
+        self,
+        request: _regions_api_pb2.InviteRegionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_regions_api_pb2.InviteRegionReply, _abc.Awaitable[_regions_api_pb2.InviteRegionReply]]:
+        """Other regions. With the metadata `fairway-region`, any method is passed on to that one."""
+
+    @_abc_1.abstractmethod
+    def JoinRegion(
+        self,
+        request: _regions_api_pb2.JoinRegionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_regions_api_pb2.RegionReply, _abc.Awaitable[_regions_api_pb2.RegionReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListRegions(
+        self,
+        request: _regions_api_pb2.ListRegionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_regions_api_pb2.ListRegionsReply, _abc.Awaitable[_regions_api_pb2.ListRegionsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def UpdateRegion(
+        self,
+        request: _regions_api_pb2.UpdateRegionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_regions_api_pb2.RegionReply, _abc.Awaitable[_regions_api_pb2.RegionReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveRegion(
+        self,
+        request: _regions_api_pb2.RemoveRegionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_regions_api_pb2.RegionReply, _abc.Awaitable[_regions_api_pb2.RegionReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ExchangeReports(
+        self,
+        request: _regions_api_pb2.ExchangeReportsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_regions_api_pb2.ExchangeReportsReply, _abc.Awaitable[_regions_api_pb2.ExchangeReportsReply]]:
+        """For the leaders of other regions."""
 
     @_abc_1.abstractmethod
     def CreateFile(

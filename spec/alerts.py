@@ -27,6 +27,7 @@ ROUTE_FAILING, CERTIFICATE_EXPIRING = "route-failing", "certificate-expiring"
 DISK_FILLING, VOLUME_FILLING, VOLUME_FAILING = "disk-filling", "volume-filling", "volume-failing"
 COPY_LAGGING, BACKUP_OVERDUE = "copy-lagging", "backup-overdue"
 ROLLOUT_STUCK, MAINTENANCE_STUCK = "rollout-stuck", "maintenance-stuck"
+REGION_SILENT = "region-silent"
 
 OF_SERVICES = {
     BELOW_REPLICAS: Timing(120, 30),
@@ -44,6 +45,7 @@ DEFAULT_ALERTS = {
     BACKUP_OVERDUE: Timing(300, 120),
     CERTIFICATE_EXPIRING: Timing(600, 120),
     MAINTENANCE_STUCK: Timing(60, 30),
+    REGION_SILENT: Timing(30, 15),
     VOLUME_FILLING: Timing(120),
     VOLUME_FAILING: Timing(120),
     COPY_LAGGING: Timing(300),

@@ -18,6 +18,7 @@ from cli.catalogue.objects import OBJECT_FAMILIES, OBJECTS
 from cli.catalogue.oidc import OIDC
 from cli.catalogue.permissions import PERMISSIONS
 from cli.catalogue.policies import POLICY
+from cli.catalogue.regions import REGIONS
 from cli.catalogue.routes import ROUTES
 from cli.catalogue.secrets import FILES
 from cli.catalogue.services import SERVICES
@@ -39,7 +40,7 @@ GROUPS = {
         "alert chaos",
     ),
     OTHERS: ("", ""),
-    "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance"),
+    "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance region"),
     "people and access": ("audit", "auth tenant"),
     "consensus and backups": ("restore recover", "raft backup"),
     "client": ("completion version demo lab", "context schema"),
@@ -67,6 +68,7 @@ FAMILIES = {
     "quota": "manage the quotas of tenants",
     "allow": "allow tasks to use host paths, devices and privileges",
     **OBJECT_FAMILIES,
+    "region": "pair this cluster with others",
     "auth": "manage people, tokens and their rights",
     "auth token": "create tokens for programs",
     "auth provider": "manage OpenID Connect providers for logins and pipelines",
@@ -103,5 +105,6 @@ COMMANDS: tuple[Command, ...] = (
     *MAINTENANCE,
     *AUTH,
     *OIDC,
+    *REGIONS,
     *STATE,
 )

@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 
 from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
-from proto.rules.metadata import EXPIRED, REFUSAL_CODE, REFUSED_KEY, REVOKED
+from proto.rules.metadata import EXPIRED, REFUSAL_CODE, REFUSED_KEY, REGION_SILENT, REVOKED
 from spec.problems import Path
 
 
@@ -56,7 +56,7 @@ def explain(asked: str, error: grpc.RpcError) -> CommandFailed:
     if not hasattr(error, "code"):
         return CommandFailed(asked, str(error) or "the call failed")
     code, details = status.code(), status.details() or ""
-    if code == grpc.StatusCode.UNAVAILABLE:
+    if code == grpc.StatusCode.UNAVAILABLE or refusal_code(error) == REGION_SILENT:
         if is_refused_by_tls(status):
             details = (
                 "the host answers, but does not accept this context's certificate, or belongs to another "

@@ -182,12 +182,16 @@ def voters_of(store: Store) -> list[api.VoterAddress]:
     ]
 
 
+def is_valid_address(address: api.VoterAddress) -> bool:
+    return _HOST.fullmatch(address.host) is not None and max(address.api_port, address.join_port) < 1 << 16
+
+
 def cluster_ticket(store: Store, given: Iterable[api.VoterAddress] = ()) -> api.Ticket:
     """How to find and recognise the cluster; `given` are addresses in place of the voters' own."""
     voters = voters_of(store)
     ticket = api.Ticket(ca_sha256=ca_fingerprint(load_certificate(cluster_of(store).ca_certificate_pem)))
     for address in given:
-        if not _HOST.fullmatch(address.host) or max(address.api_port, address.join_port) >= 1 << 16:
+        if not is_valid_address(address):
             raise Refused(f"{address.host[:64]!r} with its ports is not a valid address")
         ticket.addresses.append(next((voter for voter in voters if voter.host == address.host), voters[0]))
         ticket.addresses[-1].MergeFrom(address)

@@ -45,6 +45,7 @@ class Call(VoterContext):
     meter: Meter
     named_tenant: str = ""
     auditor: Auditor | None = None
+    handler: Callable[..., Any] | None = None  # in place of the method's own
 
     @cached_property
     def access(self) -> Access:

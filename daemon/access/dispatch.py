@@ -63,7 +63,7 @@ async def _serve(
         access = call.access
         check_filter(access, request)
         try:
-            reply = await handler(request, call, *(partial(_send, meter, each) for each in send))
+            reply = await (call.handler or handler)(request, call, *(partial(_send, meter, each) for each in send))
         except Refused as refused:
             rights, verb = access.rights, access.verb
             if refused.kind is Kind.NOT_FOUND and access.confined and not rights.has(verb, access.tenant):

@@ -31,6 +31,7 @@ from raft.transaction import TransactionBuilder
 logger = logging.getLogger(__name__)
 
 SHORT_CERTIFICATE_MS = HOUR_MS
+REGION_CERTIFICATE_MS = 30 * DAY_MS  # each exchange is written to the audit log
 EXCHANGES_PER_SECOND_MAX = 20  # of one account; each command that uses a token makes one
 _ACCOUNTS_TALLIED_MAX = 1024
 
@@ -45,6 +46,8 @@ def requested_key(request: ExchangeRequest) -> keys.PublicKey:
 def credential(store: Store, identity: Identity, account: Account, key: keys.PublicKey, now_unix_ms: int) -> Credential:
     """Signs a certificate that never outlasts the account. Only a token's is shorter than its account allows."""
     end_unix_ms = renewed_end_unix_ms(account, now_unix_ms) or account.expires_unix_ms
+    if account.kind == Account.KIND_REGION:
+        end_unix_ms = end_unix_ms or now_unix_ms + REGION_CERTIFICATE_MS
     if account.kind == Account.KIND_TOKEN or not end_unix_ms:
         end_unix_ms = min(filter(None, (end_unix_ms, now_unix_ms + SHORT_CERTIFICATE_MS)))
     cluster, valid_ms = cluster_of(store), end_unix_ms - now_unix_ms

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from daemon.access.admission import Access
-from daemon.access.rights import actor_of
+from daemon.access.rights import actor_in_call
 from daemon.rpc.caller import Caller
 from daemon.state.history import owner_of_event, predates_tenant
 from proto import objects_pb2 as objects
@@ -40,10 +40,10 @@ def filed_under(store: Store, caller: Caller, rule: Rule, asked: str) -> tuple[s
     the caller has no grant, so that nobody writes into the log of another."""
     peer = caller.peer
     account = store.get(Account, peer.name) if peer is not None and caller.has_account else None
-    if account is None:
+    if account is None or peer is None:
         actor, tenants = caller.actor, set() if caller.has_account else {""}
     else:
-        actor, tenants = actor_of(account), {grant.tenant for grant in account.grants}
+        actor, tenants = actor_in_call(account, peer), {grant.tenant for grant in account.grants}
     exists = asked == DEFAULT_TENANT or store.table(objects.Tenant).unique("name", asked) is not None
     if rule.scope is not Scope.CLUSTER and exists and tenants & {"", asked}:
         return actor, asked

@@ -143,8 +143,10 @@ class Limits:
         rate = quota.calls_per_second or CALLS_PER_SECOND_DEFAULT
         streams = quota.streams if quota.HasField("streams") else STREAMS_DEFAULT
         self._sweep()
-        budgets = [self._budget(rights.actor, rate, streams)]
-        if tenant:
+        # A region can name any caller. Its own exchange has a budget apart from theirs.
+        owner = f"everybody from {rights.through}" if rights.through not in ("", rights.actor) else rights.actor
+        budgets = [self._budget(owner, rate, streams)]
+        if tenant and owner != rights.through:
             budgets.append(self._budget(f"tenant {tenant}", rate * TENANT_FACTOR, streams * TENANT_FACTOR))
         meter = Meter(budgets)
         with contextlib.ExitStack() as stack:

@@ -23,6 +23,7 @@ BUSY = "the leader is busy and has not begun this call; try again in a few secon
 ALWAYS_ADMITTED = frozenset(
     {"GetContext", "CheckTenants", "RenewContext", "GetCaller", "GetCluster", "ListNodes", "ListAlerts", "Doctor"}
     | {"RaftStatus", "ReadMetrics", "TransferLeadership", "RevokeAccount", "RevokeToken"}
+    | {"ExchangeReports", "ListRegions", "RemoveRegion"}
 )
 
 

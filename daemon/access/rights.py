@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import base64
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+
+from google.protobuf.message import DecodeError
 
 from daemon.errors import Kind, Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind
 from daemon.ids import id_of
 from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant, Revocation
+from proto.regions_api_pb2 import OnBehalf
 from proto.rules.metadata import EXPIRED, MISSING_RIGHT, REVOKED
 from proto.rules.roles import Verb, least_role, scope_text, verbs_of
 from raft.store import Store
+
+ACTOR_CHARACTERS_MAX = 128  # as another region gives it
 
 
 @dataclass(frozen=True)
@@ -18,6 +25,7 @@ class Rights:
     actor: str  # for people and for Transaction.actor: "user/anna", "token/ci", "operator/admin", "local/root"
     grants: tuple[Grant, ...] = (Grant(role=ROLE_ADMIN),)
     expires_unix_ms: int = 0
+    through: str = ""  # the account of the region that has passed the call on
 
     @property
     def is_admin(self) -> bool:
@@ -47,9 +55,10 @@ class Rights:
     def refusal(self, verb: Verb, tenant: str = "", app: str = "") -> Refused:
         """Names the missing right and the command that grants it."""
         options = f"--role {least_role(verb)}" + f" --tenant {tenant}" * bool(tenant) + f" --app {app}" * bool(app)
+        account = self.through or self.actor.partition("/")[2]
         return Refused(
             f"{self.actor} lacks the right '{verb.value}' in {scope_text(tenant, app)}; "
-            f"an admin grants it with `fairway auth grant {self.actor.partition('/')[2]} {options}`",
+            f"an admin grants it with `fairway auth grant {account} {options}`",
             Kind.DENIED,
             MISSING_RIGHT,
         )
@@ -73,7 +82,40 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
         raise revoked(actor)
     if 0 < account.expires_unix_ms <= now_unix_ms:
         raise Refused(f"{actor} has expired; ask an admin for new credentials", Kind.DENIED, EXPIRED)
-    return Rights(actor, tuple(account.grants), account.expires_unix_ms)
+    if (behalf := _on_behalf(account, peer)) is not None:
+        grants = tuple(_common(account.grants, behalf.grants))
+        return Rights(actor_in_call(account, peer), grants, account.expires_unix_ms, actor)
+    through = actor if account.kind == Account.KIND_REGION else ""
+    return Rights(actor, tuple(account.grants), account.expires_unix_ms, through)
+
+
+def actor_in_call(account: Account, peer: PeerIdentity) -> str:
+    """As `actor_of`, but "region/eu:user/anna" where a region calls for somebody."""
+    behalf = _on_behalf(account, peer)
+    told = "" if behalf is None else ":" + "".join(filter(str.isprintable, behalf.actor[:ACTOR_CHARACTERS_MAX]))
+    return actor_of(account) + told
+
+
+def _on_behalf(account: Account, peer: PeerIdentity) -> OnBehalf | None:
+    """One that cannot be read has no grants."""
+    if account.kind != Account.KIND_REGION or not peer.on_behalf:
+        return None
+    try:
+        return OnBehalf.FromString(base64.b64decode(peer.on_behalf))
+    except (ValueError, DecodeError):
+        return OnBehalf()
+
+
+def _common(ours: Sequence[Grant], theirs: Sequence[Grant]) -> Iterator[Grant]:
+    """What both allow. Roles of later builds allow nothing."""
+    for one in ours:
+        for other in theirs:
+            tenant, app = one.tenant or other.tenant, one.app or other.app
+            if other.tenant in ("", tenant) and other.app in ("", app) and verbs_of(one.role) and verbs_of(other.role):
+                lists = [each.uses for each in (one, other) if each.app]
+                uses = [use for use in (lists[0] if lists else ()) if use in lists[-1]]
+                if tenant or not app:
+                    yield Grant(role=min(one.role, other.role), tenant=tenant, app=app, uses=uses)
 
 
 def revoked(actor: str) -> Refused:
@@ -86,4 +128,6 @@ def revocation_id(peer: PeerIdentity) -> str:
 
 
 def actor_of(account: Account) -> str:
+    if account.kind == Account.KIND_REGION:
+        return account.meta.name
     return f"{Account.Kind.Name(account.kind).removeprefix('KIND_').lower()}/{account.meta.name}"

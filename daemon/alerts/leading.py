@@ -32,6 +32,7 @@ from proto.host_pb2 import LogChunk, ReadLogRequest
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance
 from proto.process import beat, clock
+from proto.regions_pb2 import Region
 from raft.cluster_level import level_of
 from raft.features import MONITORING_LEVEL
 from raft.store import Store
@@ -54,6 +55,7 @@ _SUBJECTS: Mapping[str, Any] = {
     "clusters": objects.Cluster,
     "certificates": Certificate,
     "maintenances": Maintenance,
+    "regions": Region,
 }
 
 

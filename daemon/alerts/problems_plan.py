@@ -14,6 +14,7 @@ from daemon.alerts.problems import Key, Problem
 from daemon.doctor import cluster_findings_plan as doctor
 from daemon.doctor.certificate_findings_plan import certificate_expiry
 from daemon.doctor.maintenance_findings_plan import stuck_maintenance
+from daemon.doctor.region_findings_plan import region_finding
 from daemon.doctor.route_ca_findings_plan import route_ca_expiry
 from daemon.doctor.service_findings_plan import ServiceHealth, Trouble, start_period_ms
 from daemon.host import conditions
@@ -25,6 +26,7 @@ from proto.alerts_pb2 import Symptom
 from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
+from proto.regions_pb2 import Region
 from raft.store import Store
 from spec import alerts as names
 from spec.words import names_text
@@ -109,6 +111,8 @@ def problems_of(subject: Any, around: Surroundings) -> list[Problem]:
             found = _found(names.CERTIFICATE_EXPIRING, subject, certificate_expiry(subject, around.now_unix_ms))
         case Maintenance():
             found = _of_maintenance(subject, around)
+        case Region():
+            found = _found(names.REGION_SILENT, subject, region_finding(subject))
         case _:
             return []
     worst: dict[str, Problem] = {}

@@ -18,14 +18,14 @@ import trio
 
 from daemon.agent.session.connection import Leader
 from daemon.errors import Kind, Refused
-from daemon.rpc.caller import CALLER_KEY, ORIGIN_KEY, Caller, forwarded_actor
+from daemon.rpc.caller import BEHALF_KEY, CALLER_KEY, ORIGIN_KEY, Caller, forwarded_actor
 from daemon.rpc.errors import NO_LEADER
 from daemon.rpc.peers import Peers
 from daemon.rpc.relay import relay
 from daemon.rpc.service import Context, Method, Receive, Send
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest
 from proto.process.grpc_trio import call
-from proto.rules.metadata import TENANT
+from proto.rules.metadata import REGION, TENANT
 
 CALL_TIMEOUT_S = 60.0
 ELECTION_S_MAX = 4.5  # where a majority is up: the first round may end in a split vote
@@ -159,7 +159,7 @@ class Forwarder:
             method,
             receive if streams_in else request,
             send if streams_out else None,
-            metadata=((CALLER_KEY, caller.actor), (TENANT, caller.tenant), (ORIGIN_KEY, caller.origin)),
+            metadata=_metadata(caller),
             timeout=timeout_s,
         )
         if reply is not None:
@@ -183,6 +183,12 @@ class Forwarder:
             if fault or self._lost_s is None or now_s >= self._lost_s + ELECTION_S_MAX:
                 raise Refused(STOPPED.format(fault=fault) if fault else NO_LEADER, Kind.UNAVAILABLE)
             await trio.sleep(LOOK_S)
+
+
+def _metadata(caller: Caller) -> tuple[tuple[str, str], ...]:
+    of_regions = (REGION, caller.region), (BEHALF_KEY, caller.peer.on_behalf if caller.peer is not None else "")
+    usual = (CALLER_KEY, caller.actor), (TENANT, caller.tenant), (ORIGIN_KEY, caller.origin)
+    return *usual, *(each for each in of_regions if each[1])
 
 
 def _was_forwarded(context: Context) -> bool:

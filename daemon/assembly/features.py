@@ -42,6 +42,7 @@ from daemon.api.control.oidc import ControlOidc
 from daemon.api.control.permissions import ControlPermissions
 from daemon.api.control.policies import ControlPolicies
 from daemon.api.control.project_files import ControlShipped
+from daemon.api.control.regions import ControlRegions
 from daemon.api.control.registries import ControlRegistries
 from daemon.api.control.rotation import ControlRotation
 from daemon.api.control.routes import ControlRoutes
@@ -91,6 +92,7 @@ from daemon.maintenance.on_host import HostMaintenance
 from daemon.oidc.exchange import OidcExchange
 from daemon.pulling.blob_sending import BlobSending
 from daemon.pulling.wanted_pulls import WantedPulls
+from daemon.regions.passing import crossing_regions
 from daemon.rotation.catching_up import CatchingUp
 from daemon.rotation.following import Follower
 from daemon.rotation.leading import RotationDriver
@@ -181,6 +183,16 @@ def oidc(parts: Parts) -> Iterator[Feature]:
         web = parts.machine.web()
         exchange = OidcExchange(voter, web, parts.revocations, parts.audit)
         yield Feature(control_handlers=[ControlOidc(web)], exchanges={"oidc": exchange})
+
+
+def regions(parts: Parts) -> Iterator[Feature]:
+    if (exchange := parts.regions) is not None:
+        yield Feature(
+            side_loops={"connections to regions": exchange.links.run},
+            leader_loops=[exchange.loop()],
+            control_handlers=[ControlRegions(exchange)],
+            around_calls=[partial(crossing_regions, exchange.links)],
+        )
 
 
 def joining(parts: Parts) -> Iterator[Feature]:
@@ -441,5 +453,6 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     contexts,
     accounts,
     oidc,
+    regions,  # after accounts, which ends the streams that this passes on
     joining,
 )

@@ -54,6 +54,8 @@ from daemon.observe.event_log import EventLog
 from daemon.observe.metrics import Registry
 from daemon.pulling.intake import Intake
 from daemon.pulling.pulls import ImagePulls
+from daemon.regions.exchange import Exchange as RegionExchange
+from daemon.regions.links import Links
 from daemon.rpc.peers import Peers
 from daemon.rpc.trust import Trust
 from daemon.usage.collector import UsageCollector
@@ -95,6 +97,7 @@ class Parts:
         self.audit = Recorder(voter, machine.system.statvfs) if voter is not None else None
         self.revocations = RevocationMemory(config.host.state_folder, identity.cluster_id, view)
         self.exchanges: dict[str, Exchange] = {}  # of all features, for the join port
+        self.regions = RegionExchange(voter, Links(voter, machine.sockets)) if voter is not None else None
         self.attachments = Attachments()
         self.task_folders = TaskFolders(config.host.run_folder / "tasks", config.host.state_folder / "task-files")
         self.runtime = runtime = machine.runtime()

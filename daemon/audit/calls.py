@@ -152,6 +152,8 @@ class _CallAudit:
         record.details.pop("app.tenant", None)
         if asked not in ("", ALL_TENANTS, tenant) and call.method.rule.scope is not Scope.CLUSTER:
             record.details[ASKED_TENANT] = safe_text(asked)
+        if caller.region:
+            record.details["region"] = safe_text(caller.region)
         record.app = (
             app_named(store, tenant or DEFAULT_TENANT, record.target) if call.method.rule.scope is Scope.TENANT else ""
         )

@@ -50,6 +50,7 @@ CHECKS = (
     "conditions",
     "webhooks",
     "route certificates",
+    "regions",
     "volumes",
     "maintenance",
 )

@@ -15,6 +15,7 @@ from daemon.doctor.finding_words import note
 from daemon.doctor.host_doctor import HostDoctor
 from daemon.doctor.host_findings_plan import CHECKS as HOST_CHECKS
 from daemon.doctor.raft_status import ask_voters
+from daemon.doctor.region_findings_plan import region_findings
 from daemon.doctor.route_ca_findings_plan import route_ca_findings
 from daemon.identity.certificates import load_certificate, validity_unix_ms
 from daemon.ingress.route_ca import describe
@@ -26,6 +27,7 @@ from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance
 from proto.process import clock
 from proto.process.grpc_trio import call
+from proto.regions_pb2 import Region
 from proto.rules.addresses import place_text
 from proto.webhooks_pb2 import Webhook
 
@@ -82,7 +84,7 @@ class Consultation:
             list(store.table(objects.Volume)),
             list(store.table(Maintenance)),
         )
-        found = cluster_findings(facts)
+        found = [*cluster_findings(facts), *region_findings(store.table(Region))]
         if store.table(objects.Cluster):
             found = in_order([*found, *route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)])
         return doctor.DoctorReply(

@@ -53,6 +53,7 @@ class PeerIdentity:
 
     kind: PeerKind
     name: str
+    on_behalf: str = ""  # from a call's metadata, and believed only of a region: OnBehalf in base 64
 
     @property
     def actor(self) -> str:
@@ -76,8 +77,8 @@ class CertificateAuthority:
         key = new_private_key()
         usage = _key_usage(signs_certificates=True)
         builder = (
-            _builder(f"Fairway CA {cluster_id}", key.public_key(), now_unix_ms, CA_LIFETIME_DAYS)
-            .issuer_name(_name(f"Fairway CA {cluster_id}"))
+            _builder(_ca_name(cluster_id), key.public_key(), now_unix_ms, CA_LIFETIME_DAYS)
+            .issuer_name(_name(_ca_name(cluster_id)))
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
             .add_extension(usage, critical=True)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
@@ -158,6 +159,15 @@ class CertificateAuthority:
             .sign(self.key, hashes.SHA256())
         )
         return certificate_pem(certificate)
+
+
+def is_ca_of(certificate: x509.Certificate, cluster_id: str) -> bool:
+    """By its name alone."""
+    return certificate.subject == _name(_ca_name(cluster_id))
+
+
+def _ca_name(cluster_id: str) -> str:
+    return f"Fairway CA {cluster_id}"
 
 
 def is_operator_name(name: str) -> bool:

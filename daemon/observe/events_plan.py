@@ -13,6 +13,7 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule
+from proto.regions_pb2 import Region
 from proto.rotation_pb2 import Rotation
 from raft.schema import CREATED, REMOVED, kind_of_table
 from raft.store import Change, ChangeBatch
@@ -69,6 +70,9 @@ def _words(change: Change) -> list[Words]:
             return _volume(before, after)
         case "clusters" if isinstance(before, objects.Cluster) and isinstance(after, objects.Cluster):
             return _rotation(before.rotation, after.rotation)
+        case "regions" if isinstance(before, Region) and isinstance(after, Region) and before.state != after.state:
+            word = Region.State.Name(after.state).removeprefix("STATE_").lower()
+            return [(word, after.problem, after.state != Region.STATE_ANSWERING)]
         case "task_files" if before is None or after is None:  # a version changes only when it is sealed again
             version = cast(objects.TaskFile, after or before).version
             return [(CREATED if before is None else REMOVED, f"version {version}", False)]

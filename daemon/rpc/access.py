@@ -13,12 +13,21 @@ import grpc.aio
 
 from daemon.errors import Kind, Refused
 from daemon.identity.certificates import PeerIdentity, PeerKind
-from daemon.rpc.caller import ORIGIN_KEY, Caller, caller_of, forwarded_actor, metadata_of, origin_of, require_node
+from daemon.rpc.caller import (
+    BEHALF_KEY,
+    ORIGIN_KEY,
+    Caller,
+    caller_of,
+    forwarded_actor,
+    metadata_of,
+    origin_of,
+    require_node,
+)
 from daemon.rpc.errors import abort, removal
 from daemon.rpc.trust import Trust
 from proto import objects_pb2 as objects
 from proto.rules.callers import HOSTS, LOCAL_ROOT, NOBODY, OPERATORS, VOTERS, Who, rule_of
-from proto.rules.metadata import TENANT
+from proto.rules.metadata import REGION, TENANT
 
 _FOR = {
     LOCAL_ROOT: "this call is for root on the host itself",
@@ -50,11 +59,12 @@ def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Stan
     who, tenant = _who(caller, standing), metadata_of(context, TENANT)
     if who is Who.VOTER and callers & Who.OPERATOR and (actor := forwarded_actor(context)):
         origin = metadata_of(context, ORIGIN_KEY) or _name(caller, standing)
-        return Caller(_passed_on(caller, actor), tenant, origin, open_calls=caller.open_calls)
+        return _with_regions(Caller(_passed_on(caller, actor), tenant, origin, open_calls=caller.open_calls), context)
     if who is Who.OPERATOR and caller.peer is not None and not path.startswith("/fairway.v1.Control/"):
         standing.refuse_revoked(caller.peer)  # daemon/access/ refuses calls of Control, where the audit log sees it
     if who & callers:
-        return replace(caller, tenant=tenant, origin=origin_of(context))
+        caller = replace(caller, tenant=tenant, origin=origin_of(context))
+        return _with_regions(caller, context) if who & OPERATORS else caller
     if who is NOBODY:
         if standing.leads:  # the others may be behind
             raise removal()
@@ -69,6 +79,12 @@ def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Stan
 
 
 _WORDS = {Who.ROOT: "no host", Who.OPERATOR: "an operator", Who.VOTER: "a host", Who.WORKER: "a worker"}
+
+
+def _with_regions(caller: Caller, context: grpc.aio.ServicerContext[Any, Any]) -> Caller:
+    if caller.peer is not None and caller.has_account and (on_behalf := metadata_of(context, BEHALF_KEY)):
+        caller = replace(caller, peer=replace(caller.peer, on_behalf=on_behalf))
+    return replace(caller, region=region) if (region := metadata_of(context, REGION)) else caller
 
 
 def _who(caller: Caller, standing: Standing) -> Who:

@@ -20,6 +20,7 @@ logger = logging.getLogger(__name__)
 CERTIFICATES_CACHED_MAX = 256
 CALLER_KEY = "fairway-caller"  # metadata of a call that a voter passes on to the leader
 ORIGIN_KEY = "fairway-origin"  # the same
+BEHALF_KEY = "fairway-on-behalf"  # of a call that another region passes on
 
 
 @dataclass(frozen=True)
@@ -31,6 +32,7 @@ class Caller:
     origin: str = field(default="", compare=False)  # its address; for a Unix socket, empty or the name of its host
     certificate: x509.Certificate | None = field(default=None, compare=False)  # None where a voter passed the call on
     open_calls: OpenCalls | None = field(default=None, compare=False)  # of its connection's CA
+    region: str = ""  # that it asks for
 
     @property
     def local(self) -> bool:

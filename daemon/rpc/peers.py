@@ -11,7 +11,7 @@ import trio
 
 from proto.host_pb2_grpc import HostStub
 from proto.process.grpc_trio import call
-from proto.rules.addresses import place_text
+from proto.rules.addresses import API_NAME, place_text
 from proto.rules.callers import METHODS
 
 MESSAGE_BYTES_MAX = 64 << 20
@@ -56,6 +56,11 @@ def channel_options(node_id: str) -> list[tuple[str, int | str]]:
     return [*OPTIONS, ("grpc.ssl_target_name_override", f"{node_id}.node.fairway")]
 
 
+def foreign_options(connect_s_max: float) -> list[tuple[str, int | str]]:
+    own = {"grpc.min_reconnect_backoff_ms": round(connect_s_max * 1000), "grpc.ssl_target_name_override": API_NAME}
+    return list({**dict(OPTIONS), **own}.items())  # type: ignore[arg-type]
+
+
 class Peers:
     """Channels by node id; one is replaced where the host's address or our certificate changes."""
 
@@ -91,6 +96,13 @@ class Peers:
     def blocking_channel(self, node_id: str, address: str, port: int) -> grpc.Channel:
         """A new channel for another thread, which closes it. Good for the present `generation`."""
         return grpc.secure_channel(place_text(address, port), self._credentials(), options=channel_options(node_id))
+
+    def foreign_channel(
+        self, where: str, ca_pem: bytes, certificate_pem: bytes, key_pem: bytes, connect_s_max: float
+    ) -> grpc.aio.Channel:
+        """A new channel to the API of another cluster, which the caller closes."""
+        credentials = grpc.ssl_channel_credentials(ca_pem, key_pem, certificate_pem)
+        return grpc.aio.secure_channel(where, credentials, options=foreign_options(connect_s_max))
 
     def host(self, node_id: str, address: str, port: int) -> HostStub:
         """The host-to-host service of a host."""

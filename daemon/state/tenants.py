@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import Any
 
 from proto import objects_pb2 as objects
-from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant
+from proto.accounts_pb2 import ROLE_ADMIN, ROLE_DEVELOPER, Account, Grant
 from proto.oidc_pb2 import OidcRule
 from proto.rules.roles import Verb, verbs_of
 from raft.store import Store
@@ -50,8 +50,15 @@ def grant_hint(tenant: str, option: str, value: object) -> str:
 
 def grants_in(store: Store) -> Iterator[Sequence[Grant]]:
     """Of each account, and of each rule by which an OIDC provider gives accounts."""
-    yield from (account.grants for account in whole(store).table(Account) if not account.revoked_unix_ms)
+    for account in whole(store).table(Account):
+        if not account.revoked_unix_ms:
+            yield as_delegated(account.grants) if account.kind == Account.KIND_REGION else account.grants
     yield from ([rule.grant] for rule in whole(store).table(OidcRule))
+
+
+def as_delegated(grants: Sequence[Grant]) -> list[Grant]:
+    """Of a region: even if it is an admin, it passes on the calls of limited callers."""
+    return [Grant(role=min(each.role, ROLE_DEVELOPER), tenant=each.tenant, app=each.app) for each in grants]
 
 
 def deployed_to(grants: Sequence[Grant]) -> set[str]:

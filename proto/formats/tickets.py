@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 
 from proto.accounts_api_pb2 import Ticket
 
-TOKEN, INVITATION, LOGIN = "token", "invitation", "login"
+TOKEN, INVITATION, LOGIN, REGION = "token", "invitation", "login", "region"
 SECRET_BYTES = 32
 ADDRESSES_MAX = 9
 TEXT_CHARACTERS_MAX = 8192
@@ -22,6 +22,7 @@ _OTHER_KINDS = {
     TOKEN: "this is a token; set FAIRWAY_TOKEN to use it",
     INVITATION: "this is an invitation; pass it to `fairway auth accept`",
     LOGIN: "this is a login link; pass it to `fairway auth login`, or set FAIRWAY_LOGIN in a pipeline",
+    REGION: "this is a token for pairing regions; pass it to `fairway region join`",
     **dict.fromkeys(("voter", "worker"), "this is a join token for hosts; pass it to `fairway join`"),
 }
 
@@ -35,8 +36,9 @@ def encode(kind: str, ticket: Ticket) -> str:
 def decode(kind: str, text: str) -> Ticket:
     """Raises ValueError, whose message never repeats the text."""
     found, body = _split(text)
+    word = "token" if kind == REGION else kind
     if found != kind:
-        raise ValueError(_OTHER_KINDS.get(found, f"this is not a valid {kind}: it must begin with 'fairway-{kind}-'"))
+        raise ValueError(_OTHER_KINDS.get(found, f"this is not a valid {word}: it must begin with 'fairway-{kind}-'"))
     try:
         raw = base64.b32decode(body + "=" * (-len(body) % 8), casefold=True)
         data = raw[:-_CHECKSUM_BYTES]
@@ -44,7 +46,7 @@ def decode(kind: str, text: str) -> Ticket:
             return Ticket.FromString(data)
     except (ValueError, DecodeError):
         pass
-    raise ValueError(f"the {kind} is incomplete or mistyped; copy all of it again")
+    raise ValueError(f"the {word} is incomplete or mistyped; copy all of it again")
 
 
 def kind_of(text: str) -> str:

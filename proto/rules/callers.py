@@ -82,6 +82,8 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.OWN, "GetCaller CheckAccess"),
         **_reads(Verb.VIEW, Scope.OWN, "GetContext CheckTenants", Runs.ANY_VOTER),
         **_changes(Verb.VIEW, Scope.OWN, "RenewContext"),
+        **_reads(Verb.VIEW, Scope.OWN, "ListRegions", Runs.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.OWN, "ExchangeReports"),  # refused to all but regions
         # Viewers
         **_reads(Verb.VIEW, Scope.TENANT, "WatchTasks Why ListEvents InspectImage ReadTraffic"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks Inspect ListAlerts", Runs.CURRENT_VOTER),
@@ -113,6 +115,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.ADMIN, Scope.CLUSTER, "ListAccounts ListProviders ListTokens GetRotation GetAuditRetention"),
         **_reads(Verb.ADMIN, Scope.CLUSTER, "CreateBackup ReadMaintenanceLog"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "CreateAccount ChangeGrant RevokeAccount RecordAdmin"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "InviteRegion JoinRegion UpdateRegion RemoveRegion"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "SetProvider RemoveProvider CreateRule RemoveRule"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartRotation RotateRouteCa UpdateEncryption SetAuditRetention"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "CreateTenant UpdateTenant RemoveTenant SetQuota RemoveQuota"),

@@ -10,3 +10,6 @@ MISSING_RIGHT = "missing right"  # as REFUSAL_CODE: the caller needs another gra
 TOO_FAST = "too fast"  # as REFUSAL_CODE: the call did not begin, and may be sent again
 CA_REPLACED = "ca-replaced"  # as REFUSAL_CODE: the caller needs a certificate from the cluster's new CA
 REVOKED, EXPIRED = "revoked", "expired"  # as values of REFUSAL_CODE: the account or the certificate
+REGION = "fairway-region"  # of a call: the region that it is passed on to; absent: this one
+REGION_SILENT = "region silent"  # as REFUSAL_CODE: that region gave no answer
+NOT_PAIRED = "not paired"  # as REFUSAL_CODE, to the leader of another region

@@ -19,3 +19,8 @@ def region_name_problem(name: str) -> str:
     if not _NAME.fullmatch(name):
         return "use at most 32 lower-case letters, digits and '-', beginning with a letter and not ending in '-'"
     return "that word is reserved" if name in _RESERVED else ""
+
+
+def account_name(region: str) -> str:
+    """No user or token can have such a name."""
+    return f"region/{region}"

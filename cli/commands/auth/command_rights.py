@@ -17,6 +17,7 @@ _COMMANDS_OF = {
     "webhook ls, webhook inspect, fault ls, fault inspect",
     "GetCluster": "status, node ls, node show, quota ls, quota show, allow ls, tenant ls, tenant show, volume pools,"
     "ui, issuer ls, issuer inspect, auth whoami, auth can-i, auth accept, auth login, auth logout, route ca",
+    "ListRegions": "region ls, region show",
     "Logs": "logs",
     "ListAlerts": "alert ls, alert show, alert silences",
     "CreateSilence": "alert silence, alert unsilence",
@@ -58,7 +59,7 @@ _COMMANDS_OF = {
     "ListAudit": "audit",
     Verb.ADMIN.value: "node, token, quota, allow, tenant, rebalance, prune, net encryption, upgrade, maintenance, raft,"
     "backup, signer, issuer, auth, route rotate-ca, audit retention, registry set, ui enable, ui disable,"
-    "route retry",
+    "region, route retry",
 }
 # Methods whose objects belong to no app, and the word for them where the command does not begin with it.
 _OF_TENANTS = {

@@ -15,7 +15,7 @@ from daemon.errors import Kind, Refused
 from daemon.identity.certificates import certificate_pem
 from daemon.identity.tls import NodeTls
 from daemon.rpc.access import Gate
-from daemon.rpc.peers import MESSAGE_BYTES_MAX, Peers, channel_options
+from daemon.rpc.peers import MESSAGE_BYTES_MAX, Peers, channel_options, foreign_options
 from net.probes.socket import OnNote
 from proto.rules.addresses import place_text
 from tests.simulated.world.simulation import Process, current_process
@@ -128,6 +128,11 @@ class SimulatedPeers(Peers):
 
     def _open(self, where: str, options: list[tuple[str, Any]]) -> AsyncChannel:
         return AsyncChannel(self._owner, where, self._credentials(), options)
+
+    def foreign_channel(
+        self, where: str, ca_pem: bytes, certificate_pem: bytes, key_pem: bytes, connect_s_max: float
+    ) -> AsyncChannel:
+        return AsyncChannel(self._owner, where, Credentials(ca_pem, certificate_pem), foreign_options(connect_s_max))
 
     def blocking_channel(self, node_id: str, address: str, port: int) -> BlockingChannel:
         thread = Owner(self._owner.host, current_process())  # it gets its answers while the main loop is stalled

@@ -1,0 +1,150 @@
+"""`region invite`, `join`, `ls`, `show`, `update` and `rm`."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Iterable
+from typing import Any
+
+from cli.commands.auth.grants import grants_text
+from cli.connection import Cluster, connect
+from cli.credentials.exchange import api_place, parse_address
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import SITES_LEVEL, require_level
+from cli.moments import lifetime_ms
+from cli.printing import output, words
+from cli.regions import list_regions, region_names
+from proto import regions_api_pb2 as api
+from proto.accounts_pb2 import Grant, Role
+from proto.formats import tickets
+from proto.regions_pb2 import Region
+
+_JOIN = "join the region"
+
+
+def invite(options: argparse.Namespace) -> int:
+    asked, request = "invite a region", api.InviteRegionRequest(terms=_terms(options))
+    if options.valid is not None:
+        request.valid_ms = lifetime_ms("--valid", options.valid)
+    reply = _admin(options, asked).ask(asked).InviteRegion(request)
+    _warn(reply.warnings)
+    if options.output != "json" and not options.quiet:
+        until = words.timestamp(reply.expires_unix_ms)[:16].replace("T", " ")
+        note = f"This region is {reply.name}. The other one will be {_rights(request.terms)} here."
+        print(f"{note} Run this in it; it works once, until {until}.", file=sys.stderr)
+    return output.print_result(options, reply, reply.token if options.quiet else f"fairway region join {reply.token}")
+
+
+def join(options: argparse.Namespace) -> int:
+    text = sys.stdin.read(tickets.TEXT_CHARACTERS_MAX) if options.token == ["-"] else "".join(options.token)
+    try:
+        token = tickets.encode(tickets.REGION, tickets.decode(tickets.REGION, text))
+    except ValueError as error:
+        raise CommandFailed(_JOIN, str(error), EXIT_USAGE) from None
+    request = api.JoinRegionRequest(token=token, terms=_terms(options))
+    reply = _admin(options, _JOIN).ask(_JOIN).JoinRegion(request)
+    _warn(reply.warnings)
+    text = f"Paired {reply.own_name} with {reply.region.meta.name}, which is {_rights(request.terms)} here."
+    return output.print_result(options, _plain(reply.region), text)
+
+
+def ls(options: argparse.Namespace) -> int:
+    reply = list_regions(connect(options, all_tenants=True))
+    own = [{"name": reply.name, "state": "local", "cluster_id": reply.cluster_id}] if reply.name else []
+    if options.quiet:
+        for name in region_names(reply):
+            print(name)
+    elif options.output == "json":
+        output.print_json([*own, *(_plain(each, reply) for each in reply.regions)])
+    else:
+        rows = [(reply.name, "local", "-", "-", "-", "")] * len(own) + [_row(each, reply) for each in reply.regions]
+        output.print_table(("NAME", "STATE", "SINCE", "ROUND TRIP", "ACCESS HERE", "PROBLEM"), rows)
+    return EXIT_OK
+
+
+def show(options: argparse.Namespace) -> int:
+    reply = list_regions(connect(options, all_tenants=True))
+    region = next((each for each in reply.regions if each.meta.name == options.name), None)
+    if region is None:
+        problem = "that is this region itself" if options.name == reply.name else "there is no such region"
+        raise CommandFailed(f"show region {options.name}", f"{problem}; `fairway region ls` lists the others")
+    _, state, since, round_trip, access, problem = _row(region, reply)
+    facts = {
+        "Name": region.meta.name,
+        "Cluster": region.cluster_id,
+        "State": f"{state} for {since}",
+        "Problem": problem,
+        "Round trip": round_trip,
+        "Access here": access,
+        "Voters": ", ".join(map(api_place, region.report.voters)),
+        "Also tried": ", ".join(map(api_place, region.fixed_addresses)),
+        "Gateways": ", ".join(region.report.gateway_addresses),
+        "Ingress": ", ".join(region.report.ingress_addresses),
+    }
+    text = "\n".join(f"{name + ':':<13}{value}" for name, value in facts.items() if value not in ("", "-"))
+    return output.print_result(options, _plain(region, reply), text)
+
+
+def update(options: argparse.Namespace) -> int:
+    asked, addresses = f"update region {options.name}", [parse_address("--address", each) for each in options.address]
+    request = api.UpdateRegionRequest(name=options.name, addresses=addresses)
+    region = _admin(options, asked).ask(asked, repeatable=True).UpdateRegion(request).region
+    places = ", ".join(map(api_place, [*region.fixed_addresses, *region.report.voters]))
+    return output.print_result(options, _plain(region), f"Region {options.name} is tried at {places}.")
+
+
+def remove(options: argparse.Namespace) -> int:
+    asked = f"remove region {options.name}"
+    reply = _admin(options, asked).ask(asked).RemoveRegion(api.RemoveRegionRequest(name=options.name))
+    text = f"Removed region {options.name}."
+    if reply.region.state != Region.STATE_REFUSING:
+        text += f" Also run this there: fairway region rm {reply.own_name}"
+    return output.print_result(options, _plain(reply.region), text)
+
+
+def _admin(options: argparse.Namespace, asked: str) -> Cluster:
+    cluster = connect(options)
+    cluster.tenant = ""
+    require_level(cluster, asked, SITES_LEVEL, "regions")
+    return cluster
+
+
+def _terms(options: argparse.Namespace) -> api.PairingTerms:
+    """FAIRWAY_TENANT does not count, as for other grants."""
+    terms = api.PairingTerms(
+        name=options.name, addresses=[parse_address("--address", each) for each in options.address]
+    )
+    if options.role != "none":
+        terms.grant.CopyFrom(Grant(role=Role.Value(f"ROLE_{options.role.upper()}"), tenant=options.tenant))
+    elif options.tenant:
+        raise CommandFailed("--tenant", "it limits a role, and --role none gives none", EXIT_USAGE)
+    return terms
+
+
+def _rights(terms: api.PairingTerms) -> str:
+    return grants_text([terms.grant]) if terms.HasField("grant") else "without a role"
+
+
+def _warn(warnings: Iterable[str]) -> None:
+    for warning in warnings:
+        output.warn(warning)
+
+
+def _row(region: Region, listed: api.ListRegionsReply) -> tuple[str, str, str, str, str, str]:
+    name = region.meta.name
+    return (
+        name,
+        words.enum(Region.State.DESCRIPTOR, region.state),
+        words.age(region.state_since_unix_ms, listed.now_unix_ms),
+        f"{region.round_trip_ms} ms" if region.round_trip_ms else "-",
+        grants_text(listed.grants[name].grants) if name in listed.grants else "-",
+        region.problem,
+    )
+
+
+def _plain(region: Region, listed: api.ListRegionsReply | None = None) -> dict[str, Any]:
+    name = region.meta.name
+    grants = output.plain(listed.grants[name]) if listed is not None and name in listed.grants else {}
+    state = words.enum(Region.State.DESCRIPTOR, region.state)
+    return {"name": name, **output.plain(region), "state": state, **grants}
