@@ -26,9 +26,9 @@ from daemon.agent.task_host import ended
 from daemon.agent.task_notes import TaskNotes
 from daemon.agent.task_runner import TaskHost, TaskRunner
 from daemon.agent.volume_agent import VolumeAgent
+from daemon.agent.withdrawals import Withdrawals
 from daemon.errors import Kind, Refused
 from daemon.host.saved_view import SavedView
-from daemon.agent.withdrawals import Withdrawals
 from daemon.host.view import HostView
 from daemon.process.watchdog import watched
 from proto import objects_pb2 as objects

@@ -162,8 +162,10 @@ class CertificateAuthority:
 
 
 def is_ca_of(certificate: x509.Certificate, cluster_id: str) -> bool:
-    """By its name alone."""
-    return certificate.subject == _name(_ca_name(cluster_id))
+    """By its name alone, to which a rotation adds its number."""
+    return (
+        re.fullmatch(rf"CN={re.escape(_ca_name(cluster_id))}( \d+)?", certificate.subject.rfc4514_string()) is not None
+    )
 
 
 def _ca_name(cluster_id: str) -> str:

@@ -208,8 +208,9 @@ class Exchange:
                 asked = ControlStub(link.channel).ExchangeReports(request, timeout=CALL_S_MAX)
                 reply: ExchangeReportsReply = await call(asked)  # type: ignore[arg-type]
         except grpc.aio.AioRpcError as error:
-            self.links.give_up(link)
             failure = failure_of(error)
+            if error.code() is not grpc.StatusCode.INVALID_ARGUMENT:  # else any voter would say the same
+                self.links.give_up(link)
             raise Refused(failure.message, Kind.DENIED) if failure.code == NOT_PAIRED else failure from error
         except ConnectionAbortedError as error:
             raise Refused("the connection was closed", Kind.UNAVAILABLE) from error

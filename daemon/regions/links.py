@@ -18,7 +18,7 @@ from cryptography import x509
 from daemon.context import VoterContext
 from daemon.errors import Kind, Refused
 from daemon.identity import keys
-from daemon.identity.certificates import load_certificate
+from daemon.identity.certificates import certificate_pem, load_certificate, validity_unix_ms
 from daemon.joining.join_client import ask
 from proto.accounts_api_pb2 import AccountProof, ExchangeRequest, VoterAddress
 from proto.contexts_pb2 import GetContextReply, GetContextRequest
@@ -62,12 +62,6 @@ class Link:
             self.calls -= 1
 
 
-@dataclass(frozen=True)
-class _Certificate:
-    pem: bytes
-    renew_s: float
-
-
 class Links:
     """All methods raise Refused: DENIED where the peer does not take this region's ticket, else UNAVAILABLE."""
 
@@ -76,7 +70,7 @@ class Links:
         self._current: dict[str, Link] = {}  # by the region's id, as are the next two
         self._connecting: dict[str, trio.Lock] = {}
         self._failed: dict[str, VoterAddress] = {}
-        self._certificates: dict[str, _Certificate] = {}  # by the id of the account there
+        self._certificates: dict[str, x509.Certificate] = {}  # by the id of the account there
         self._open: list[Link] = []
         self._opened = trio.Event()
 
@@ -163,9 +157,9 @@ class Links:
         await call(link.channel.close(None))
 
     async def _open_link(self, region: Region, own: RegionTickets, address: VoterAddress) -> Link:
-        ca_pem, certificate_pem = await self._certified(region, own, address)
+        ca_pem, own_pem = await self._certified(region, own, address)
         place = place_text(address.host, address.api_port)
-        channel = self._voter.peers.foreign_channel(place, ca_pem, certificate_pem, own.key_pem, CONNECT_S_MAX)
+        channel = self._voter.peers.foreign_channel(place, ca_pem, own_pem, own.key_pem, CONNECT_S_MAX)
         link = Link(region.meta.id, channel, address, ca_pem, -math.inf)
         self._open.append(link)
         self._opened.set()
@@ -182,10 +176,10 @@ class Links:
         held = self._certificates.get(ticket.account_id)
 
         def is_due(greeting: JoinGreeting) -> bool:
-            if held is None or trio.current_time() > held.renew_s:
+            if held is None or issuer_among(held, x509.load_pem_x509_certificates(bundle_of(greeting))[-1:]) is None:
                 return True
-            newest = x509.load_pem_x509_certificates(bundle_of(greeting))[-1]
-            return issuer_among(load_certificate(held.pem), [newest]) is None
+            begins_unix_ms, ends_unix_ms = validity_unix_ms(held)
+            return not begins_unix_ms <= clock.unix_ms() < (begins_unix_ms + ends_unix_ms) // 2
 
         try:
             place = address.host, address.join_port
@@ -200,12 +194,10 @@ class Links:
             raise Refused(printable(answer.error), Kind.DENIED if is_final else Kind.UNAVAILABLE, answer.code[:32])
         if held is None or reply.HasField("exchange"):
             try:
-                load_certificate(answer.credential.certificate_pem)
+                held = self._certificates[ticket.account_id] = load_certificate(answer.credential.certificate_pem)
             except ValueError:
                 raise Refused("its join port gave no certificate", Kind.UNAVAILABLE) from None
-            renew_s = trio.current_time() + answer.credential.valid_ms / 2000
-            held = self._certificates[ticket.account_id] = _Certificate(answer.credential.certificate_pem, renew_s)
-        return bundle_of(greeting), held.pem
+        return bundle_of(greeting), certificate_pem(held)
 
 
 def code_of(error: grpc.aio.AioRpcError) -> str:
