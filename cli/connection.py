@@ -122,7 +122,7 @@ class Cluster:
     @property
     def is_local(self) -> bool:
         """Whether this is a host's own socket, which serves Local too."""
-        return bool(self.target.socket) or self.target.is_ssh
+        return (bool(self.target.socket) or self.target.is_ssh) and not self.region
 
     def close(self) -> None:
         if self._channel is not None:
@@ -148,7 +148,7 @@ class Cluster:
         self._connect(asked)
 
     def channel(self) -> grpc.Channel:
-        """For a caller that makes its own calls, and names the tenant in them. Raises CommandFailed."""
+        """For a caller that makes its own calls, and names tenant and region in them. Raises CommandFailed."""
         if self._channel is None:
             self._reload()
         return self._connect("")
@@ -207,6 +207,8 @@ class Cluster:
 
     def local(self, asked: str, invoke: Callable[[control_pb2_grpc.LocalStub], T]) -> T:
         """One call of Local, which only a host's own socket serves."""
+        if self.region:
+            raise CommandFailed(asked, f"this needs a host of region {self.region}; run it there")
         return self._attempt(asked, lambda channel: invoke(control_pb2_grpc.LocalStub(channel)), False)
 
     def stream(

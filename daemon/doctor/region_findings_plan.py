@@ -27,7 +27,7 @@ def region_finding(region: Region) -> Finding | None:
         )
         return warning(_CHECK, f"region {name} does not answer{why}", advice)
     if region.state == Region.STATE_REFUSING:
-        advice = f"run `fairway region rm {name}`, and pair them again if that was not meant"
+        advice = f"run `fairway region rm {name}`, or pair them again"
         return warning(_CHECK, f"region {name} no longer accepts this one", advice)
     if region.state == Region.STATE_PAIRING and region.problem:
         advice = f"it is tried again until `fairway region rm {name}`"

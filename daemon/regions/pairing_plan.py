@@ -82,9 +82,9 @@ def plan_join(
     """On the joining side, before the other hears of it, so that any later leader can finish the pairing."""
     builder = TransactionBuilder()
     name = _take_own_name(builder, store, terms.name)
-    _check_new_peer(store, name, own.ticket)
+    _make_room(builder, store, name, own.ticket)
     account, offered = _invitation(store, terms, name, actor, now_unix_ms + VALID_MS_MAX)
-    _name_account(builder, store, account, own.ticket.region)
+    account.meta.name = account_name(own.ticket.region)
     region = new_region(own.ticket, account.meta.id, now_unix_ms)
     seal(region, RegionTickets(ticket=own.ticket, key_pem=own.key_pem, offered=offered))
     reply = api.RegionReply(region=region, own_name=name, warnings=_warnings(store, account.grants))
@@ -101,10 +101,10 @@ def plan_pair(
     if request.callee_name != name:
         raise Refused(f"the region is now named {name}; ask it for a new token", Kind.NOT_POSSIBLE)
     _check_ticket(offered)
-    _check_new_peer(store, name, offered)
     builder, account = TransactionBuilder(), deepcopy(invited)
+    _make_room(builder, store, name, offered)
     account.expires_unix_ms = 0
-    _name_account(builder, store, account, offered.region)
+    account.meta.name = account_name(offered.region)
     region = with_report(new_region(offered, account.meta.id, now_unix_ms), request)
     if not region.HasField("report"):
         raise Refused("the first exchange must have a report")
@@ -217,30 +217,30 @@ def _check_ticket(ticket: Ticket) -> None:
         raise Refused(f"{ticket.region[:64]!r} cannot be the name of a region: {problem}")
 
 
-def _check_new_peer(store: Store, own_name: str, ticket: Ticket) -> None:
-    """The messages are read on either side."""
+def _make_room(builder: TransactionBuilder, store: Store, own_name: str, ticket: Ticket) -> None:
+    """Deletes what is left of a pairing that the same cluster has ended. The refusals are read on either side."""
     name, regions = ticket.region, store.table(Region)
     if ticket.cluster_id == cluster_of(store).meta.id:
         raise Refused("this token is from this cluster; run `fairway region join` in the other one", Kind.CONFLICT)
-    if (same := regions.unique("cluster", ticket.cluster_id)) is not None:
+    same = regions.unique("cluster", ticket.cluster_id)
+    if same is not None and same.state != Region.STATE_REFUSING:
         advice = f"to pair them again, first run `fairway region rm {same.meta.name}` in {own_name}"
         raise Refused(f"{own_name} is already paired with {same.meta.name}; {advice}", Kind.CONFLICT)
     if name == own_name:
         raise Refused(f"both regions are named {name}; choose another name with --name", Kind.CONFLICT)
-    if regions.unique("name", name) is not None:
+    if regions.unique("name", name) not in (None, same):
         advice = f"choose another name with --name, or run `fairway region rm {name}` in {own_name}"
         raise Refused(f"{own_name} is paired with another cluster named {name}; {advice}", Kind.CONFLICT)
     _check_room(store)
+    if same is not None:
+        builder.delete(same)
+    names = sorted(map(account_name, {name, same.meta.name if same is not None else name}))
+    for former in filter(None, (store.table(Account).unique("name", each) for each in names)):
+        if former.kind != Account.KIND_REGION:
+            raise Refused(f"an account is named {former.meta.name}; remove it with `fairway auth rm`", Kind.CONFLICT)
+        builder.delete(former)
 
 
 def _check_room(store: Store) -> None:
     if len(store.table(Region)) >= PEERS_MAX:
         raise Refused(f"a region can have at most {PEERS_MAX} peers", Kind.EXHAUSTED)
-
-
-def _name_account(builder: TransactionBuilder, store: Store, account: Account, region: str) -> None:
-    account.meta.name = account_name(region)
-    if (former := store.table(Account).unique("name", account.meta.name)) is not None:
-        if former.kind != Account.KIND_REGION:
-            raise Refused(f"an account is named {former.meta.name}; remove it with `fairway auth rm`", Kind.CONFLICT)
-        builder.delete(former)

@@ -63,7 +63,7 @@ async def _admit_from_peer(call: Call, account: Account) -> None:
         raise Refused("this invitation is only for `fairway region join`", Kind.DENIED)
     if not (rights := call.access.rights).grants:  # some methods are for anybody who has an account
         raise rights.refusal(call.method.rule.verb)
-    if not call.method.rule.changes and call.method.rule.verb in (Verb.VIEW, Verb.DEPLOY):  # the others leave a record
+    if not call.method.rule.changes:  # changes leave a record anyway
         await call.audit()
 
 

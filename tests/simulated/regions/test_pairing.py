@@ -6,11 +6,12 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from google.protobuf.wrappers_pb2 import StringValue
 
 from daemon.errors import Kind, Refused
 from daemon.regions import exchange
 from proto.accounts_pb2 import Account
-from proto.regions_pb2 import Region
+from proto.regions_pb2 import Region, RegionReport
 from tests.simulated.alerts import Watch
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.regions import World
@@ -117,12 +118,11 @@ def test_a_region_that_was_removed_while_dark_is_refused_and_can_pair_again(pair
     paired.wait_state("us", "eu", REFUSING)
     assert not paired.peer("us", "eu").report.ingress_addresses and paired.peer("eu", "us") is None
     assert "region eu no longer accepts this one" in us.fairway("doctor", ok=False).stdout
-    assert "first run `fairway region rm eu` in us" in refusal(us, "join", invite(eu))
-    us.fairway("region", "rm", "eu")
-    paired.pair("eu", "us")
+    paired.pair("eu", "us")  # in place of what us has left of the first pairing
     us.fairway("auth", "revoke", "region/eu")
     us.wait_stored(lambda: paired.peer("us", "eu") is None, "the region goes with its account")
     paired.wait_state("eu", "us", REFUSING)
+    paired.pair("eu", "us")  # the same on the inviting side
 
 
 def test_a_region_that_cannot_be_called_is_heard_through_its_own_calls(two: World) -> None:
@@ -133,3 +133,34 @@ def test_a_region_that_cannot_be_called_is_heard_through_its_own_calls(two: Worl
     assert "connection refused" in two.peer("eu", "us").problem
     us.fairway("node", "label", "us-1", "ingress=false")
     eu.wait_stored(lambda: not two.peer("eu", "us").report.ingress_addresses, "the report arrives", 5)
+
+
+def test_followers_pair_at_a_given_address_and_a_wrong_clock_is_named(make_world: Callable[..., World]) -> None:
+    world = make_world(eu=3, us=3)
+    eu, us = world["eu"], world["us"]
+    given = eu.followers()[0]
+    token = eu.fairway("region", "invite", "-q", "--address", given.address, host=given).stdout
+    for host in us.hosts:
+        host.jump_clock(-600)
+    us.fairway("region", "join", token, host=us.followers()[0])
+    assert "answering" in us.fairway("region", "ls", host=us.followers()[1]).stdout
+    late = world.add_cluster("ap")
+    late.hosts[0].jump_clock(-7200)
+    assert "compare the clocks" in refusal(late, "join", invite(eu))
+
+
+def test_a_large_report_arrives_and_one_too_large_is_named(paired: World) -> None:
+    fillers, size_bytes = paired["us"].hosts[0].daemon.parts.regions.fillers, 400_000
+    later = StringValue()  # as field 1000, which this build does not know
+
+    def fill(report: RegionReport) -> None:
+        later.value = "x" * size_bytes
+        report.MergeFromString(b"\xc2\x3e" + later.SerializeToString()[1:])
+
+    fillers.append(fill)
+    paired["eu"].wait_stored(lambda: paired.peer("eu", "us").report.ByteSize() > 400_000, "it is stored", 3)
+    size_bytes = 600_000
+    paired.wait_state("eu", "us", SILENT)
+    assert "larger than 512 KiB" in paired.peer("eu", "us").problem
+    fillers.clear()
+    paired.wait_state("eu", "us", ANSWERING)
