@@ -111,4 +111,5 @@ def test_a_restore_does_not_revive_a_removed_region(paired: World, passphrase: s
     eu.fairway("join", fresh.address, "--token", token, host=old)  # it remembers the revocation
     eu.poll(lambda: eu.fairway("region", "ls", "-q", host=fresh).stdout == "eu\n", "it is removed again", 5)
     paired["us"].make_whole()
+    paired["us"].fairway("region", "update", "eu", "--address", fresh.address)
     paired.wait_state("us", "eu", Region.STATE_REFUSING)
