@@ -86,6 +86,10 @@ def _turn(store: Store, service_id: str) -> tuple[bool, int, str]:
     return shares(service.spec), service.meta.created_unix_ms, service_id
 
 
+def _absent_of(task: objects.Task) -> tuple[str, ...]:
+    return (task.service_id,) if task.HasField("absence") else ()
+
+
 def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope) -> dict[str, Unrest]:
     planned = {}
     for service_id in sorted(scope.services, key=lambda each: _turn(draft.store, each)):
@@ -94,7 +98,8 @@ def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope
         service, slots = draft.get(objects.Service, service_id), scope.services[service_id]
         if slots is not None and not by_slots(draft, service, slots):
             slots = None
-        plan_absences(draft, draft.tasks_of(service_id, slots), nodes)
+        absent = {task.slot for task in draft.store.table(objects.Task).grouped(_absent_of, service_id)}
+        plan_absences(draft, draft.tasks_of(service_id, absent if slots is None else absent & slots), nodes)
         if (service := draft.get(objects.Service, service_id)) is None:
             remove_orphans(draft, service_id, nodes)
         elif service.removing:

@@ -13,7 +13,7 @@ _M_ARENA_MAX = -8  # malloc.h
 
 
 def share_heaps() -> None:
-    """Before threads start. By itself glibc gives each a heap of its own, where what it frees is of no use to others."""
+    """Before threads start. By itself glibc gives each its own heap, where what it frees is of no use to others."""
     if (configure := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
         configure(_M_ARENA_MAX, HEAPS_MAX)
 

@@ -140,7 +140,7 @@ class _Change:
                 yield f"{change}; the old data stay where they are{_how_to_copy(before, after)}"
 
     def _fewer_tasks(self, before: Service, spec: ServiceSpec) -> Iterator[str]:
-        if is_job(spec):
+        if is_job(spec) or not (spec.replicas < before.spec.replicas or any(map(follows_hosts, (spec, before.spec)))):
             return
         slots = self._slots(spec)
         if left := {*self._slots(before.spec)} - {*slots}:

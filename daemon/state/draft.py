@@ -204,10 +204,11 @@ class Draft:
                 keys = (("Task", task_id) for task_id in table.ids_by("service", service_id))
                 row = list(zip(keys, table.by("service", service_id), strict=True))
             else:
-                row = [(("Task", task.meta.id), task) for task in table.grouped(_slot, (service_id, slot))]
+                row = [(("Task", task.meta.id), task) for task in table.grouped(slot_of, (service_id, slot))]
             self._stored[service_id, slot] = row
         return row
 
 
-def _slot(task: objects.Task) -> tuple[tuple[str, int]]:
+def slot_of(task: objects.Task) -> tuple[tuple[str, int]]:
+    """For `Table.grouped`."""
     return ((task.service_id, task.slot),)

@@ -1,15 +1,27 @@
-"""Compares a pass that looks only at the agenda with one that looks at everything."""
+"""Compares a pass that looks only at the agenda and not at calm slots with one that looks at everything."""
 
 from __future__ import annotations
 
+import contextlib
 import itertools
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from daemon.orchestration.agenda import Agenda
 from daemon.orchestration.plan import Plan, plan
+from daemon.orchestration.services import calm
 
 _plan_of = Agenda.plan  # the simulated cluster replaces it
+
+
+@contextlib.contextmanager
+def _calm_slots_from(tasks: float) -> Iterator[None]:
+    before, calm.TASKS_MIN = calm.TASKS_MIN, tasks
+    try:
+        yield
+    finally:
+        calm.TASKS_MIN = before
 
 
 def checked_plan(agenda: Agenda, now_unix_ms: int, new_id: Callable[[], str]) -> Plan:
@@ -21,10 +33,12 @@ def checked_plan(agenda: Agenda, now_unix_ms: int, new_id: Callable[[], str]) ->
         return drawn[-1]
 
     store = agenda.store
-    planned = _plan_of(agenda, now_unix_ms, draw)
+    with _calm_slots_from(0):
+        planned = _plan_of(agenda, now_unix_ms, draw)
     if agenda.in_round or planned.more:
         return planned
-    full = plan(store, now_unix_ms, itertools.chain(drawn, map("missed-{}".format, itertools.count())).__next__)
+    with _calm_slots_from(math.inf):
+        full = plan(store, now_unix_ms, itertools.chain(drawn, map("missed-{}".format, itertools.count())).__next__)
     ours, theirs = (
         {(change.table, change.id): change.after for change in each.builder.changes(store.get)}
         for each in (planned, full)

@@ -11,13 +11,13 @@ from functools import cached_property
 
 from daemon.orchestration.placement.host_table import HostTable
 from daemon.orchestration.placement.hosts import Hosts, Numbers, table_of
-from daemon.orchestration.placement.scheduler import Scheduler
+from daemon.orchestration.placement.scheduler import Related, Scheduler
 from daemon.orchestration.placement.whereabouts import Name, guarding, name_in_app
 from daemon.state.draft import Draft
 from daemon.state.leases import host_ports
 from daemon.state.permissions import permissions_of
 from daemon.state.quota import NOTHING, Quotas, Use, used_by_tasks
-from daemon.state.tasks import assigned, ended, gone, resumable, wanted
+from daemon.state.tasks import alive, assigned, ended, gone, resumable, wanted
 from proto.objects_pb2 import NODE_STATE_DOWN, Node, Service, Task, Tenant
 from raft.store import Table
 from raft.view import whole
@@ -58,6 +58,24 @@ class Ledger:
         hosts = Hosts(self._table)
         hosts.take(slice(None), *self._rows.T)
         return hosts
+
+
+class Ordinary:
+    """For `Table.derived`, of tasks: those of which only the slot and the host matter to others."""
+
+    def __init__(self) -> None:
+        self.places: dict[str, dict[int, dict[str, tuple[int, str]]]] = {}  # by service, generation and id
+
+    def change(self, identifier: str, before: Task | None, after: Task | None) -> None:
+        versions = self.places.get(before.service_id) if before is not None else None
+        if before is not None and versions and versions.get(before.generation, {}).pop(identifier, None):
+            if not versions[before.generation]:
+                del versions[before.generation]
+            if not versions:
+                del self.places[before.service_id]
+        if after is not None and _is_ordinary(after):
+            of_version = self.places.setdefault(after.service_id, {}).setdefault(after.generation, {})
+            of_version[identifier] = after.slot, after.node_id
 
 
 class TenantUse:
@@ -107,9 +125,11 @@ class Census:
         stored = (task for service_id in ids for task in self._table.by("service", service_id))
         return self._laid_over(stored, lambda task: task.service_id in ids)
 
-    def on_hosts(self, service_id: str) -> list[Task]:
-        """Those of the service's tasks that have a host."""
-        return self._laid_over(self._table.grouped(_placed, service_id), lambda task: service_id in _placed(task))
+    def slots_on_hosts(self, service_id: str) -> set[int]:
+        """Those with a stored task of which something is left on a host."""
+        versions = self._table.derived(Ordinary).places.get(service_id, {})
+        slots = {slot for places in versions.values() for slot, _ in places.values()}
+        return slots.union(task.slot for task in self._table.grouped(_unusual, service_id) if not gone(task))
 
     @cached_property
     def scheduler(self) -> Scheduler:
@@ -150,7 +170,7 @@ class Census:
         found = [task for task in stored if task.meta.id not in self._changed]
         return found + [task for task in self._changed.values() if task is not None and matches(task)]
 
-    def _related(self, task: Task) -> Iterator[Task]:
+    def _related(self, task: Task) -> Iterator[Related]:
         """The stored tasks that matter to this one, each once in a plan."""
         if not self._is_new((task.service_id, task.generation, bool(task.spec.resources.devices))):
             return
@@ -158,7 +178,10 @@ class Census:
         names = (name_in_app(task, affinity.service) for affinity in task.spec.placement.affinities)
         ids += [other.meta.id for name in names if (other := self._store.table(Service).unique("name", name))]
         ids += [each.service_id for each in table.grouped(_keeps_away, name_in_app(task, task.service))]
-        found = [each for one in ids if self._is_new(one) for each in table.grouped(_placed, one)]
+        found: list[Task] = []
+        for service_id in filter(self._is_new, ids):
+            yield from self._ordinary(service_id)
+            found += table.grouped(_unusual, service_id)
         for port in host_ports(task.spec):
             found += table.grouped(_ports, port[:2]) if self._is_new(port[:2]) else ()
         if task.spec.resources.devices and self._is_new(_has_devices):
@@ -166,7 +189,14 @@ class Census:
         for each in found:
             if (identifier := each.meta.id) not in self._told:
                 self._told.add(identifier)
-                yield each
+                yield each, []
+
+    def _ordinary(self, service_id: str) -> Iterator[Related]:
+        rows, told = self.scheduler.hosts.index, self._told
+        for places in self._table.derived(Ordinary).places.get(service_id, {}).values():
+            ids = [task_id for task_id, (_, node_id) in places.items() if task_id not in told and node_id in rows]
+            if ids and (first := self._table.get(ids[0])) is not None:
+                yield first, [(slot, rows[node_id]) for slot, node_id in map(places.__getitem__, ids[1:])]
 
     def _is_new(self, question: Hashable) -> bool:
         new = question not in self._asked
@@ -182,8 +212,12 @@ def _taken_by(task: Task) -> Taken:
     return resources.cpu_reserved_millis, resources.memory_reserved_bytes, 1, 1
 
 
-def _placed(task: Task) -> tuple[str, ...]:
-    return (task.service_id,) if task.node_id else ()
+def _is_ordinary(task: Task) -> bool:
+    return assigned(task) and alive(task) and not task.devices and not host_ports(task.spec)
+
+
+def _unusual(task: Task) -> tuple[str, ...]:
+    return (task.service_id,) if assigned(task) and not _is_ordinary(task) else ()
 
 
 def _keeps_away(task: Task) -> list[Name]:

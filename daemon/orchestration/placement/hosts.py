@@ -210,6 +210,22 @@ class ServiceTasks:
         for keys, counts in self._by_group.items():
             counts[self._hosts.groups(keys)[0][host]] += 1
 
+    def add_all(self, places: Sequence[tuple[int, int]]) -> None:
+        """As `add` for each slot and host, and far quicker."""
+        if not places:
+            return
+        hosts, of_new_slots = [host for _, host in places], []
+        for slot, host in places:
+            rows = self._hosts_of_slot.setdefault(slot, [])
+            if host not in rows:
+                of_new_slots.append(host)
+            rows.append(host)
+        self.log += hosts
+        np.add.at(self.by_host, hosts, 1)
+        np.add.at(self.slots_by_host, of_new_slots, 1)
+        for keys, counts in self._by_group.items():
+            np.add.at(counts, self._hosts.groups(keys)[0][hosts], 1)
+
     def move(self, slot: int, source: int, target: int) -> None:
         """A task of that slot is on another host from now on."""
         rows = self._hosts_of_slot[slot]

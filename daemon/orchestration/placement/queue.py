@@ -219,7 +219,7 @@ class Turns:
             return
         self._passed_over[service_id] = version, known[1:]
         reason = known[1], tuple(known[2])
-        held = {each.slot for each in self.census.on_hosts(service_id) if not gone(each)}
+        held = self.census.slots_on_hosts(service_id)
         self.queue.pass_over(
             service_id, lambda each: each.version == version and each.reason == reason and each.slot not in held
         )

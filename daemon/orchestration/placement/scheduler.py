@@ -45,6 +45,8 @@ from spec.words import names_text
 FAILURE_WINDOW_MS = 300_000
 
 Barred = tuple[tuple[str, Refusal], ...]  # node id, and why it cannot take the task's new volumes
+# A task; and the slots and rows of others of its version, which like it are alive and hold no port or device.
+Related = tuple[objects.Task, list[tuple[int, int]]]
 
 
 @dataclass(frozen=True)
@@ -90,7 +92,7 @@ class Scheduler:
         now_unix_ms: int = 0,
         permissions: Sequence[objects.Permission] = (),
         isolated: Container[str] = (),
-        related: Callable[[objects.Task], Iterable[objects.Task]] = lambda task: (),
+        related: Callable[[objects.Task], Iterable[Related]] = lambda task: (),
     ) -> None:
         """`isolated`: the names of those tenants. `related`: those that matter to a task, of the tasks that are not in
         `tasks` and whose amounts `nodes` has already (census.py)."""
@@ -239,8 +241,10 @@ class Scheduler:
             self._where.add(host, task)
 
     def _meet(self, task: objects.Task) -> None:
-        for other in self._related(task):
+        for other, alike in self._related(task):
             self._count(other, taken=True)
+            if alike:
+                self._where.add_alike(other.service_id, alike)
 
     def ports_of(self, task: objects.Task) -> tuple[HostPort, ...]:
         """What the task publishes on its host; read once a version of a service."""

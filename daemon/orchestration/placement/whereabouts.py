@@ -46,12 +46,18 @@ class Whereabouts:
             if key not in guards:
                 guards[key] = Guard(task.service, key[1], self.of(service_id))
 
+    def add_alike(self, service_id: str, places: list[tuple[int, int]]) -> None:
+        """The slots and rows of further wanted tasks, of a version that `add` has seen."""
+        if (service := self._services.get(service_id)) is not None:
+            service.add_all(places)
+        else:
+            self._uncounted.setdefault(service_id, []).extend(places)
+
     def of(self, service_id: str) -> ServiceTasks:
         known = self._services.get(service_id)
         if known is None:
             known = self._services[service_id] = ServiceTasks(self._hosts)
-            for slot, host in self._uncounted.pop(service_id, ()):
-                known.add(slot, host)
+            known.add_all(self._uncounted.pop(service_id, ()))
         return known
 
     def guards_against(self, task: objects.Task) -> list[Guard]:

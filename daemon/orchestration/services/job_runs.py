@@ -6,6 +6,7 @@ neither a change of the leader nor a second plan begins it twice.
 
 from __future__ import annotations
 
+from daemon.state.tasks import succeeded
 from proto import objects_pb2 as objects
 from proto.rules.cron import Cron, CronError, parse
 
@@ -85,3 +86,10 @@ def begin_scheduled(service: objects.Service, now_unix_ms: int) -> None:
     if schedule.overlap == objects.Schedule.OVERLAP_FORBID and going(service):
         return
     begin_run(service, now_unix_ms, moment)
+
+
+def completed(task: objects.Task) -> bool:
+    """By itself: one that is told to stop may well end with 0, and has not done what it was to do."""
+    # Leaders of release 0.1 do not set `interrupted`: they leave the message empty where the task had ended by itself.
+    interrupted = task.interrupted if task.HasField("interrupted") else bool(task.desired_message)
+    return succeeded(task) and not interrupted

@@ -13,11 +13,12 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from daemon.orchestration.services import job_runs
+from daemon.orchestration.services.calm import sort_job
 from daemon.state import tasks as restart_plan
 from daemon.state.draft import Draft
 from daemon.state.services import follows_hosts, has_own_volumes, slots_of
 from daemon.state.task_steps import HISTORY_PER_SLOT_MAX, create_task, lose_tasks_of_lost_hosts, stop_task
-from daemon.state.tasks import age_key, alive, ended, gone, resumable, succeeded, wanted
+from daemon.state.tasks import age_key, alive, ended, gone, resumable, wanted
 from proto import objects_pb2 as objects
 from spec.words import duration_text
 
@@ -31,6 +32,7 @@ class Run:
 
     of: objects.JobRun
     tasks: list[objects.Task] = field(default_factory=list)
+    calm: Collection[int] = ()  # slots that are done, and whose tasks are left out
 
     @cached_property
     def _by_slot(self) -> dict[int, list[objects.Task]]:
@@ -49,7 +51,6 @@ class Run:
 
 def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
     """All steps for one job that is not being removed."""
-    lose_tasks_of_lost_hosts(draft, draft.tasks_of(stored.meta.id), nodes)
     service = draft.edit(stored)
     if service.spec.HasField("schedule"):
         job_runs.begin_scheduled(service, draft.now_unix_ms)
@@ -57,21 +58,25 @@ def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.
             draft.wake_at(service.next_run_unix_ms)
     elif job_runs.due(service):
         job_runs.begin_run(service, draft.now_unix_ms)
+    slots = sort_job(draft, service)
+    planned = slots.others if slots is not None else None
+    lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id, planned), nodes)
     by_run: dict[int, list[objects.Task]] = {}
-    for task in sorted(draft.tasks_of(service.meta.id), key=age_key):
+    for task in sorted(draft.tasks_of(service.meta.id, planned), key=age_key):
         by_run.setdefault(task.run, []).append(task)
     for task in by_run.pop(0, ()):  # of another kind of service, before
         stop_task(draft, task, "replaced by a newer version")
     latest = service.run_count
     several = service.spec.schedule.overlap == objects.Schedule.OVERLAP_ALLOW and service.spec.HasField("schedule")
     for going in job_runs.going(service):
-        run = Run(going, by_run.get(going.number, []))
+        run = Run(going, by_run.get(going.number, []), slots.calm if slots is not None else ())
         if going.number != latest and not several:
             _end(draft, run, objects.JobRun.OUTCOME_STOPPED, REPLACED)
         else:
             _plan_run(draft, service, run, nodes)
+    runs_before = len(service.runs)
     job_runs.forget_runs(service)
-    _forget_tasks(draft, service)
+    _forget_tasks(draft, service, planned if len(service.runs) == runs_before else None)
     _remove_when_over(draft, service)
 
 
@@ -84,7 +89,7 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
             _end(draft, run, objects.JobRun.OUTCOME_FAILED, why)
             return
         draft.wake_at(ends)
-    done = {task.slot for task in run.tasks if completed(task)}
+    done = {task.slot for task in run.tasks if job_runs.completed(task)}.union(run.calm)
     slots = _slots(service, run, nodes, done)
     run.of.wanted, run.of.succeeded = len(slots), len(done)
     if len(done) == len(slots) and (slots or not follows_hosts(service.spec)):
@@ -96,7 +101,7 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
     todo = sorted(set(slots) - done)
     retries = {}
     for slot in list(todo):
-        newest = run.newest(slot)
+        newest = run.newest(slot) if run.of_slot(slot) else None
         if newest is None or not ended(newest):
             continue
         retry = restart_plan.after_failure(newest, draft.now_unix_ms)
@@ -111,6 +116,8 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
     room = service.spec.job.parallelism or len(slots)
     room -= sum(alive(task) for task in run.tasks if task.slot in slots)
     for slot in todo:
+        if room <= 0 and not run.of_slot(slot):
+            continue
         if draft.full:
             return
         room -= _plan_slot(draft, service, run, slot, retries.get(slot), room, nodes)
@@ -157,13 +164,6 @@ def _plan_slot(
     return 1
 
 
-def completed(task: objects.Task) -> bool:
-    """By itself: one that is told to stop may well end with 0, and has not done what it was to do."""
-    # Leaders of release 0.1 do not set `interrupted`: they leave the message empty where the task had ended by itself.
-    interrupted = task.interrupted if task.HasField("interrupted") else bool(task.desired_message)
-    return succeeded(task) and not interrupted
-
-
 def _slots(
     service: objects.Service, run: Run, nodes: Mapping[str, objects.Node], done: Collection[int]
 ) -> Collection[int]:
@@ -189,12 +189,12 @@ def _end(draft: Draft, run: Run, outcome: objects.JobRun.Outcome.ValueType, why:
     job_runs.end_run(run.of, outcome, why, draft.now_unix_ms)
 
 
-def _forget_tasks(draft: Draft, service: objects.Service) -> None:
+def _forget_tasks(draft: Draft, service: objects.Service, slots: Collection[int] | None) -> None:
     """What has ended is history, but for the last run's, and goes with its run."""
     kept = {run.number for run in service.runs}
     going = {run.number for run in job_runs.going(service)}
     counts: dict[tuple[int, int], int] = {}
-    for task in sorted(draft.tasks_of(service.meta.id), key=age_key, reverse=True):
+    for task in sorted(draft.tasks_of(service.meta.id, slots), key=age_key, reverse=True):
         if task.run not in going and (alive(task) or task.run != service.run_count):
             stop_task(draft, task, "" if ended(task) else "its run has ended")
         if not ended(task):

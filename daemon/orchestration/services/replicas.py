@@ -18,10 +18,13 @@ Invariants, for each slot from 1 to replicas (of a global service: for each host
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence, Set
+import heapq
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from daemon.orchestration.placement.devices import has_devices
+from daemon.orchestration.services.calm import Serving, Sorted, changed_slots, sort_replicas
 from daemon.orchestration.services.companions import (
     follow_owners,
     goes_over,
@@ -44,7 +47,7 @@ from daemon.orchestration.services.rollout import (
 from daemon.state import tasks as restart_plan
 from daemon.state.budget import may_disrupt, stops_first
 from daemon.state.companions import shares
-from daemon.state.draft import Draft
+from daemon.state.draft import CHANGES_MAX, Draft
 from daemon.state.images import on_its_way
 from daemon.state.leases import clash, host_ports
 from daemon.state.migration import gave_up, moves
@@ -97,6 +100,8 @@ class Slots:
     held_back: bool = False  # the new version waits for a service that it depends on
     misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that is to move -> why, in words
     keepers: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
+    rest: Sorted[Serving] = field(default_factory=Sorted)  # its calm slots are in none of the above
+    calm_fresh: int = 0  # of those, with the newest version
 
     @property
     def both_sides(self) -> bool:
@@ -121,7 +126,14 @@ class Slots:
     @property
     def at_limit(self) -> bool:
         """No further slot is to have the new version as yet."""
-        return self.stands_still or sum(self.current(tasks[-1]) for tasks in self.wanted.values()) >= self.course.limit
+        fresh = (self.current(tasks[-1]) for tasks in self.wanted.values())
+        return self.stands_still or self.calm_fresh + sum(fresh) >= self.course.limit
+
+    @cached_property
+    def calm_pattern(self) -> list[objects.Task]:
+        """The oldest task of an older version in a calm slot, if there is one."""
+        old = (each.task for each in self.rest.calm.values() if each.generation != self.service.generation)
+        return heapq.nsmallest(1, old, key=age_key)
 
     def current(self, task: objects.Task) -> bool:
         return task.generation == self.service.generation
@@ -131,18 +143,24 @@ def plan_service(
     draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node], only: Set[int] | None = None
 ) -> None:
     """All steps for one service that is not being removed. `only`: these slots, as rest.py allows."""
-    lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id, only), nodes)
-    follow_owners(draft, service, only)
+    rest = sort_replicas(draft, service, nodes) if only is None else None
+    planned = only if rest is None else rest.others  # which grows with each slot that is stirred
+    lose_tasks_of_lost_hosts(draft, draft.tasks_of(service.meta.id, planned), nodes)
+    follow_owners(draft, service, planned)
     service = begin_rollout(draft, service)
     held = False
     if tracked(service):
         service = draft.edit(service)
         held = waits_for_others(draft, service)
-    slots = _observe(draft, service, only)
+    if rest is not None:
+        rest.stir(changed_slots(draft, service.meta.id))
+    slots = _observe(draft, service, planned, rest or Sorted())
     slots.held_back = held
     slots.misfits = misfits(slots.tasks, nodes)
     hosts = nodes if only is None or not follows_hosts(service.spec) else hosts_of_slots(draft.store, only, nodes)
-    filled = slots_of(service, hosts, slots.tasks)
+    calm = slots.rest.calm
+    filled = slots_of(service, hosts, [*slots.tasks, *(each.task for each in calm.values())])
+    _stir(draft, slots, [slot for slot in calm if slot not in filled])
     if only is not None:
         filled = {slot for slot in only if slot in filled}
     slots.course = course_of(service, len(filled))
@@ -161,29 +179,46 @@ def plan_service(
                 if not _draining(task, nodes) or may_disrupt(draft, task, nodes):
                     stop_task(draft, task, left_out(service, slot, hosts_of_slots(draft.store, [slot], nodes)))
             in_turn = is_ordered(service.spec)
-    for slot in sorted(filled):
+    for slot in sorted(slot for slot in filled if slot not in calm):
         if draft.full:
             break
         _plan_slot(draft, slots, slot, nodes)
     _update(draft, slots, len(filled), closed_slots(service, hosts))
     _drain(draft, slots, nodes)
-    forget_tasks(draft, draft.tasks_of(service.meta.id, only), filled)
+    forget_tasks(draft, draft.tasks_of(service.meta.id, planned), filled)
 
 
-def _observe(draft: Draft, service: objects.Service, only: Set[int] | None) -> Slots:
-    slots = Slots(service, sorted(draft.tasks_of(service.meta.id, only), key=age_key))
-    for task in slots.tasks:
+def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest: Sorted[Serving]) -> Slots:
+    slots = Slots(service, [], rest=rest)
+    slots.kept_until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
+    slots.calm_fresh = [each.generation for each in rest.calm.values()].count(service.generation)
+    slots.has_older = slots.calm_fresh < len(rest.calm)
+    _take_in(draft, slots, draft.tasks_of(service.meta.id, only))
+    return slots
+
+
+def _stir(draft: Draft, slots: Slots, calm: list[int]) -> None:
+    """These slots are planned after all."""
+    slots.calm_fresh -= sum(slots.current(slots.rest.calm[slot].task) for slot in calm)
+    slots.rest.stir(calm)
+    _take_in(draft, slots, draft.tasks_of(slots.service.meta.id, calm))
+
+
+def _take_in(draft: Draft, slots: Slots, of_new_slots: Iterable[objects.Task]) -> None:
+    new: dict[int, list[objects.Task]] = {}
+    for task in sorted(of_new_slots, key=age_key):
+        slots.tasks.append(task)
         if task.status.started_unix_ms:
             slots.keepers[task.slot] = task
         if wanted(task):
-            slots.wanted.setdefault(task.slot, []).append(task)
+            new.setdefault(task.slot, []).append(task)
             slots.has_older = slots.has_older or not slots.current(task)
             if slots.current(task) and _failed(task) and not may_have_ended_with_owner(draft, task):
                 slots.failed.append(task)
         elif assigned(task) and not ended(task):
             slots.stopping.add(task.slot)
-    slots.kept_until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
-    for tasks in slots.wanted.values():
+    slots.wanted.update(new)
+    for tasks in new.values():
         # By generation first: a retry of an old version may be younger than the new version's task.
         tasks.sort(key=lambda task: (task.generation, *age_key(task)))
         newest = tasks[-1]
@@ -193,7 +228,6 @@ def _observe(draft: Draft, service: objects.Service, only: Set[int] | None) -> S
         )
         if slots.current(newest) and failed and not serving(newest) and not done_well(newest):
             slots.halted = True
-    return slots
 
 
 def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, objects.Node]) -> None:
@@ -324,13 +358,14 @@ def _pattern(slots: Slots, slot: int) -> objects.Task | None:
     if has_own_volumes(spec) or not slots.has_older or not slots.at_limit:
         return last
     old = [tasks[-1] for tasks in slots.wanted.values() if not slots.current(tasks[-1])]
-    return old[0] if old else last
+    return min([*old, *slots.calm_pattern], key=age_key, default=last)
 
 
 def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, str]) -> None:
     """Begins to replace tasks of older versions, within the bounds named above. `closed`: see `closed_slots`."""
     if slots.held_back:
         return
+    _stir_next_to_update(draft, slots, closed)
     outdated = []
     unsettled = len(slots.gaps)
     passed_over = set(slots.service.rollout.failed_slots) if slots.course.decides_failures else set()
@@ -367,6 +402,22 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
         _replace(draft, slots, slot, old, None, "replaced by a newer version")
 
 
+def _stir_next_to_update(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
+    """As many calm slots as one pass can update, and those that it would name or pass over."""
+    service, calm = slots.service, slots.rest.calm
+    if slots.calm_fresh == len(calm):
+        return
+    generation, left, stirred = service.generation, min(slots.course.at_once, CHANGES_MAX), []
+    for slot in sorted(slot for slot, each in calm.items() if each.generation != generation):
+        if slot in closed or left:
+            stirred.append(slot)
+            left -= slot not in closed and not _image_comes(draft, slots, calm[slot].task)
+    _stir(draft, slots, stirred)
+    until_unix_ms = service.rollout.started_unix_ms + IMAGE_WAIT_MS_MAX
+    if slots.calm_fresh < len(calm) and draft.now_unix_ms < until_unix_ms:
+        draft.wake_at(until_unix_ms)  # the others may wait for their image
+
+
 def _leaves_a_gap(slots: Slots, slot: int) -> bool:
     """Whether updating the slot stops a task before the next one has a host."""
     old = slots.wanted[slot][-1]
@@ -383,7 +434,7 @@ def _counts(
 ) -> Counts:
     back = bool(slots.service.rollout.back_to)  # to tasks that have been relied on before
     newest = [tasks[-1] for tasks in slots.wanted.values()]
-    ready = sum(
+    ready = slots.calm_fresh + sum(
         slots.current(task) and (settled(task, draft.now_unix_ms) or done_well(task) or (back and serving(task)))
         for task in newest
     )
@@ -392,8 +443,8 @@ def _counts(
     end_split(draft, slots.service, older)
     return Counts(
         slots=slot_count,
-        fresh=len(newest) - outdated,
-        outdated=outdated,
+        fresh=len(newest) - outdated + slots.calm_fresh,
+        outdated=outdated + len(slots.rest.calm) - slots.calm_fresh,
         unsettled=unsettled,
         replacing=sum(
             len(tasks) > 1 and slots.current(tasks[-1]) and slot not in passed_over and not slots.kept_until_unix_ms

@@ -7,7 +7,7 @@ replaces what had been replaced and no more, and one after a blue/green switch f
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from daemon.errors import Refused
@@ -15,7 +15,7 @@ from daemon.orchestration.services.revisions import find_revision, plan_revert, 
 from daemon.state import tasks as restart_plan
 from daemon.state.dependencies import begun_versions, held_back
 from daemon.state.draft import Draft
-from daemon.state.services import gets_traffic, kept_until_unix_ms
+from daemon.state.services import gets_traffic, has_own_volumes, kept_until_unix_ms
 from daemon.state.task_steps import stop_task
 from daemon.state.tasks import alive, serving, wanted
 from proto import objects_pb2 as objects
@@ -32,8 +32,9 @@ def begin_rollout(draft: Draft, service: objects.Service) -> objects.Service:
     outside = {task.meta.id for task in tasks if not gets_traffic(service, task)}
     present: list[objects.Task] = []
     older: list[objects.Task] = []
+    is_right = _comparer(service)
     for task in tasks:
-        if task.generation != service.generation and alive(task) and same_tasks(task, service):
+        if task.generation != service.generation and alive(task) and is_right(task):
             draft.edit(task).generation = service.generation
             present.append(task)
         else:
@@ -56,6 +57,20 @@ def begin_rollout(draft: Draft, service: objects.Service) -> objects.Service:
     else:
         started.ClearField("traffic")
     return started
+
+
+def _comparer(service: objects.Service) -> Callable[[objects.Task], bool]:
+    """`same_tasks`, worked out once for all tasks that are alike."""
+    known: dict[tuple[object, ...], bool] = {}
+    by_slot = has_own_volumes(service.spec)
+
+    def is_right(task: objects.Task) -> bool:
+        key = (task.image_digest, task.spec.SerializeToString(deterministic=True), by_slot and task.slot)
+        if key not in known:
+            known[key] = same_tasks(task, service)
+        return known[key]
+
+    return is_right
 
 
 def waits_for_others(draft: Draft, service: objects.Service) -> bool:

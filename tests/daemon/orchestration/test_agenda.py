@@ -58,6 +58,16 @@ TRAITS: list[Callable[[random.Random, str], Spec]] = [
     ),
 ]
 
+ROLLOUTS = [
+    Spec(),
+    Spec(kind=objects.SERVICE_KIND_GLOBAL),
+    Spec(constraints=["node.labels.zone == x"]),
+    Spec(stateful=objects.Stateful()),
+    Spec(update={"failure_action": "FAILURE_ACTION_ROLLBACK"}),
+    Spec(rollout={"strategy": "STRATEGY_BLUE_GREEN", "keep_ms": 3000}),
+    Spec(rollout={"strategy": "STRATEGY_CANARY", "steps": [{"tasks": 2, "wait_ms": 3000}]}),
+]
+
 
 class Operator:
     """Does random things to a cluster."""
@@ -175,6 +185,28 @@ def test_each_pass_is_the_full_pass(seed: int) -> None:
             if draw.random() < 0.7:
                 model.host_step()
     assert writes
+
+
+@pytest.mark.parametrize("seed", range(scaled(2, 200)))
+def test_a_rollout_that_only_counts_calm_slots_is_the_full_pass(seed: int) -> None:
+    operator = Operator(seed)
+    draw, model = operator.draw, operator.model
+    for version in range(5):
+        spec = service_spec(
+            draw.randint(7, 12), update={"parallelism": draw.randint(0, 3), "order": draw.randint(0, 2)}
+        )
+        spec.container.environment["VERSION"] = str(draw.choice([0, version, version]))
+        spec.MergeFrom(draw.choice(ROLLOUTS))
+        spec.replicas *= spec.kind != objects.SERVICE_KIND_GLOBAL
+        with contextlib.suppress(Refused):
+            model.deploy(app_spec("shop", web=spec))
+        for _ in range(draw.randint(4, 16)):
+            model.plan()
+            model.host_step()
+            model.now_unix_ms += 1_100
+            if draw.random() < 0.2:
+                draw.choice([operator.scale, operator.cordon, operator.label, operator.cut, operator.fail])()
+    assert model.tasks() or not model.service("web").spec.replicas
 
 
 @pytest.mark.parametrize("seed", range(scaled(3, 200)))
@@ -324,3 +356,44 @@ def test_the_work_for_a_change_does_not_grow_with_the_cluster() -> None:
         lines_for(model, restart)  # builds the indexes
     for change in (restart, lambda model: model.deploy(app_spec("more", web=service_spec(5)))):
         assert lines_for(large, change) < 1.2 * lines_for(small, change)
+
+
+def lines_of_a_pass(model: ClusterModel) -> int:
+    with counted() as work:
+        planned = model.agenda.plan(model.now_unix_ms, model.new_id)
+    model.apply(planned.builder)
+    model.agenda.committed(planned)
+    return work.lines
+
+
+@pytest.mark.parametrize("kind", ["rollout", "job", "unplaceable"])
+def test_tasks_that_a_pass_has_nothing_to_do_for_cost_it_a_few_lines(kind: str) -> None:
+    def lines(replicas: int) -> int:
+        model = filled(4, kind == "rollout", replicas)
+        spec = service_spec(replicas, constraints=["node.labels.a == b"] if kind == "unplaceable" else [])
+        if kind == "job":
+            spec.kind, spec.job.parallelism = objects.SERVICE_KIND_JOB, replicas
+            model.completes = lambda task: task.slot > 2
+        model.deploy(app_spec("app0", web=spec))
+        for _ in range(6):
+            while one_pass(model, model.agenda).more:
+                pass
+            model.host_step()
+            model.now_unix_ms += 1_100
+        model.change_node("host-1", meta=objects.Meta(labels={"a": "c"}))
+        return lines_of_a_pass(model)
+
+    assert lines(400) - lines(200) < 200 * 25
+
+
+def test_many_tasks_are_placed_in_slices_behind_any_number_that_fit_nowhere(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("daemon.orchestration.placement.queue.PASS_WEIGHT_MAX", 20)
+    model = ClusterModel()
+    stuck = service_spec(3, constraints=["node.labels.a == b"], precedence=objects.Precedence(priority=1))
+    model.deploy(app_spec("stuck", **{f"s{number}": stuck for number in range(10)}))
+    model.settle()
+    model.deploy(app_spec(web=service_spec(10)))
+    assert [(model.plan().more, len(model.hosts())) for _ in range(3)] == [(True, 4), (True, 8), (False, 10)]
+    model.change_node("host-1", meta=objects.Meta(labels={"a": "b"}))
+    model.settle()
+    assert len(model.serving()) == 40

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from daemon.commands.jobs import plan_run_once, plan_trigger
 from daemon.errors import Refused
-from daemon.orchestration.services.jobs import completed
+from daemon.orchestration.services.job_runs import completed
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
