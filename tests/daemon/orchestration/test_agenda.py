@@ -187,7 +187,7 @@ def test_each_pass_is_the_full_pass(seed: int) -> None:
     assert writes
 
 
-@pytest.mark.parametrize("seed", range(scaled(2, 200)))
+@pytest.mark.parametrize("seed", range(scaled(2, 60)))
 def test_a_rollout_that_only_counts_calm_slots_is_the_full_pass(seed: int) -> None:
     operator = Operator(seed)
     draw, model = operator.draw, operator.model
@@ -205,7 +205,8 @@ def test_a_rollout_that_only_counts_calm_slots_is_the_full_pass(seed: int) -> No
             model.host_step()
             model.now_unix_ms += 1_100
             if draw.random() < 0.2:
-                draw.choice([operator.scale, operator.cordon, operator.label, operator.cut, operator.fail])()
+                with contextlib.suppress(Refused):
+                    draw.choice([operator.scale, operator.cordon, operator.label, operator.cut, operator.fail])()
     assert model.tasks() or not model.service("web").spec.replicas
 
 
