@@ -19,6 +19,7 @@ from daemon.errors import Kind, Refused
 from daemon.host import saved_view
 from daemon.identity.identity import Identity
 from daemon.identity.tls import NodeTls
+from daemon.joining.earlier_state import EarlierState
 from daemon.life import Life
 from daemon.local.api import LocalApi
 from daemon.local.disaster import set_aside
@@ -31,6 +32,7 @@ from daemon.stopping import say_goodbye
 from proto import objects_pb2 as objects
 from proto.process import clock, durable
 from proto.process.grpc_trio import Portal
+from proto.process.side_loops import keep_running
 from proto.rules.callers import Runs
 from proto.store_pb2 import Transaction
 
@@ -49,6 +51,8 @@ class Fairwayd:
         self.parts: Parts | None = None
         self.phase = "new"  # or "starting", "member", "removed"
         self.life = Life(config.host, machine.versions())
+        self.earlier = EarlierState(config, machine.system.machine_id)
+        self.copy_problem = ""  # the identity on disk is another host's, and is not used
         self._starting: trio.Event | None = None  # a part in a cluster that is on disk; set when that is over
         self._belongs = False  # to a cluster, by what is on disk
         self._config = config
@@ -67,18 +71,26 @@ class Fairwayd:
         await trio.to_thread.run_sync(keep_private, self._config.host.state_folder)
         await trio.to_thread.run_sync(self.life.begin)
         identity = await trio.to_thread.run_sync(Identity.load, self._config.identity_folder)
+        if identity is not None:
+            at_home = self._machine.sockets.is_own_address(identity.membership.address)
+            self.copy_problem = await trio.to_thread.run_sync(self.earlier.copy_problem, identity, at_home)
+        local = LocalApi(self._config, self, self._machine)
         async with trio.open_nursery() as nursery:
             self._nursery, self._portal = nursery, self._machine.portal(nursery)
             handlers = [
-                service_handler(LOCAL, LocalApi(self._config, self, self._machine), self._portal),
+                service_handler(LOCAL, local, self._portal),
                 service_handler(CONTROL, _Control(self), self._portal, self._redirect),
             ]
             names = [LOCAL.full_name, CONTROL.full_name]
             async with self._machine.unix_server(self._config.socket_path, Gate(self.local_standing), handlers, names):
-                if identity is not None:
+                if self.copy_problem:
+                    logger.error("this host stays out of its cluster: %s", self.copy_problem)
+                elif identity is not None:
                     self._belongs = True
                     with self._start_under_way():
                         await self.enter(identity, None)
+                if self._config.join.addresses and not self.copy_problem:
+                    nursery.start_soon(keep_running, "automatic joining", local.keep_joining)
                 logger.info("fairwayd is ready (%s)", self.phase)
                 task_status.started()
                 await trio.sleep_forever()
@@ -86,6 +98,7 @@ class Fairwayd:
     async def enter(self, identity: Identity, first: Transaction | None) -> Parts:
         """Starts everything that runs in a cluster; see daemon/local/api.py."""
         assert self._nursery is not None
+        await trio.to_thread.run_sync(self.earlier.note_entered)
         parts: Parts = await self._nursery.start(self._belong, identity, first)
         return parts
 
@@ -218,6 +231,7 @@ class Fairwayd:
     def _leave(self, identity: Identity) -> None:
         """Forgets the cluster that removed this host; its raft state is kept once, for a person."""
         self._belongs = False
+        self.earlier.note_left(identity.membership.cluster_name)
         identity.forget()
         set_aside(self._config.host.state_folder / "raft")
         for name in saved_view.FILES:

@@ -12,6 +12,7 @@ import trio
 from daemon.agent.reports import Reports
 from daemon.config.sections import Config
 from daemon.config.settings import runtime_settings
+from daemon.host.discovery import Discovery
 from daemon.host.system import System
 from daemon.identity.tls import NodeTls
 from daemon.maintenance.programs import Programs
@@ -113,6 +114,9 @@ class Machine:
 
     def peers(self, tls: NodeTls) -> Peers:
         return Peers(tls.channel_credentials)
+
+    def discovery(self) -> Discovery:
+        return Discovery()
 
     def web(self) -> Web:
         return Web()

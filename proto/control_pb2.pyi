@@ -484,6 +484,7 @@ class CreateTokenRequest(_message.Message):
     STRICT_FIELD_NUMBER: _builtins.int
     USES_MAX_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
+    REMOVE_AFTER_MS_FIELD_NUMBER: _builtins.int
     role: _nodes_pb2.NodeRole.ValueType
     valid_ms: _builtins.int
     name: _builtins.str
@@ -491,6 +492,8 @@ class CreateTokenRequest(_message.Message):
     """as JoinToken's; by default for one host, and a voter's for an hour"""
     uses_max: _builtins.int
     """0: any number"""
+    remove_after_ms: _builtins.int
+    """as JoinToken's; only for workers"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -502,10 +505,11 @@ class CreateTokenRequest(_message.Message):
         strict: _builtins.bool = ...,
         uses_max: _builtins.int = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        remove_after_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["labels", b"labels", "name", b"name", "role", b"role", "strict", b"strict", "uses_max", b"uses_max", "valid_ms", b"valid_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["labels", b"labels", "name", b"name", "remove_after_ms", b"remove_after_ms", "role", b"role", "strict", b"strict", "uses_max", b"uses_max", "valid_ms", b"valid_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -647,6 +647,7 @@ class Node(_message.Message):
     AWAITED_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     MISSED_FIELD_NUMBER: _builtins.int
     HELD_FIELD_NUMBER: _builtins.int
+    REMOVE_AFTER_MS_FIELD_NUMBER: _builtins.int
     CORDONS_FIELD_NUMBER: _builtins.int
     CLOSED_TO_FIELD_NUMBER: _builtins.int
     RESERVED_FOR_FIELD_NUMBER: _builtins.int
@@ -683,6 +684,8 @@ class Node(_message.Message):
     """they waited in vain: it gets a share of the tasks again when it is back"""
     held: _builtins.bool
     """they wait because many hosts fell silent at once, and no longer than that lasts"""
+    remove_after_ms: _builtins.int
+    """the leader removes it after it has been down for so long; 0: never"""
     public_key: _builtins.bytes
     """of a voter: DER SubjectPublicKeyInfo"""
     wrapped_cluster_key: _builtins.bytes
@@ -743,6 +746,7 @@ class Node(_message.Message):
         awaited_until_unix_ms: _builtins.int = ...,
         missed: _builtins.bool = ...,
         held: _builtins.bool = ...,
+        remove_after_ms: _builtins.int = ...,
         cordons: _abc.Iterable[Global___Cordon] | None = ...,
         closed_to: _abc.Iterable[_builtins.str] | None = ...,
         reserved_for: _abc.Iterable[_builtins.str] | None = ...,
@@ -751,7 +755,7 @@ class Node(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "remove_after_ms", b"remove_after_ms", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1197,6 +1201,7 @@ class JoinToken(_message.Message):
     USES_MAX_FIELD_NUMBER: _builtins.int
     USED_BY_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
+    REMOVE_AFTER_MS_FIELD_NUMBER: _builtins.int
     secret_sha256: _builtins.bytes
     """the secret itself is shown once and kept nowhere"""
     role: Global___NodeRole.ValueType
@@ -1207,6 +1212,8 @@ class JoinToken(_message.Message):
     """a host may give itself only labels that begin with "self." """
     uses_max: _builtins.int
     """hosts that may join with it; 0: any number"""
+    remove_after_ms: _builtins.int
+    """as Node's, for hosts that join with it; needs feature level 8"""
     @_builtins.property
     def meta(self) -> Global___Meta:
         """name: what the operator called it"""
@@ -1232,10 +1239,11 @@ class JoinToken(_message.Message):
         uses_max: _builtins.int = ...,
         used_by: _abc.Iterable[_builtins.str] | None = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        remove_after_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "labels", b"labels", "meta", b"meta", "revoked", b"revoked", "role", b"role", "secret_sha256", b"secret_sha256", "strict", b"strict", "used_by", b"used_by", "used_count", b"used_count", "uses_max", b"uses_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "labels", b"labels", "meta", b"meta", "remove_after_ms", b"remove_after_ms", "revoked", b"revoked", "role", b"role", "secret_sha256", b"secret_sha256", "strict", b"strict", "used_by", b"used_by", "used_count", b"used_count", "uses_max", b"uses_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

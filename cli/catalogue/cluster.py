@@ -203,11 +203,13 @@ CLUSTER: tuple[Command, ...] = (
         "token create",
         "cli.commands.tokens:create",
         "Create a join token. It is shown only once.",
-        ("fairway token create", "fairway token create --role worker --valid 1h"),
         (
-            option(
-                "--role", choices=["voter", "worker"], default="voter", help="role of hosts that join with the token"
-            ),
+            "fairway token create --role voter",
+            "fairway token create --role worker --valid 1h",
+            "fairway token create --role worker --valid 90d --remove-after 1h --cloud-init > user-data",
+        ),
+        (
+            option("--role", choices=["voter", "worker"], help="role of hosts that join with it (default: voter)"),
             option("--valid", metavar="DURATION", help="how long the token is valid (default 24h)"),
             option(
                 "--uses",
@@ -224,6 +226,17 @@ CLUSTER: tuple[Command, ...] = (
                 help="set a label on hosts that join with the token; may be repeated",
             ),
             flag("--strict", help="hosts may set only self.* labels; by default one use, and 1h for a voter"),
+            option("--remove-after", metavar="DURATION", help="remove its workers once they have been down this long"),
+            flag("--cloud-init", help="print a cloud-init file with which a new machine joins"),
+            option(
+                "--address",
+                action="append",
+                default=[],
+                help="for --cloud-init: IP address, DNS name, exec:PROGRAM or lan (repeatable; default: voters)",
+            ),
+            option(
+                "--package", metavar="URL", help="for --cloud-init: Debian package to install, as URL[#sha256=DIGEST]"
+            ),
             option("--name", default="", help="name of the token"),
             QUIET,
             OUTPUT,

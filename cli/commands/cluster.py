@@ -16,6 +16,7 @@ from cli.connection import Cluster, connect, connect_local
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import MONITORING_LEVEL
 from cli.printing import output, words
+from cli.printing.plain_text import harmless
 from proto import control_pb2, leaving_pb2, objects_pb2
 from spec.overload import overload_texts
 
@@ -181,8 +182,9 @@ def _without_cluster(options: argparse.Namespace, host: control_pb2.LocalStatusR
     if options.output == "json":
         output.print_json({"cluster": None, "host": output.plain(host)})
     else:
-        print(host.message or f"This host belongs to no cluster ({host.phase}).")
-        print("Create one with 'fairway init', or join one with 'fairway join'.")
+        print(harmless(host.message) or f"This host belongs to no cluster ({host.phase}).")
+        if not host.auto_join:
+            print("Create one with 'fairway init', or join one with 'fairway join'.")
     return EXIT_OK
 
 

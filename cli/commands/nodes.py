@@ -123,6 +123,7 @@ def show(options: argparse.Namespace) -> int:
     runtimes = ", ".join(description.runtimes) or "runc"
     containerd = f"containerd {description.containerd_version} with {runtimes}"
     software = f"fairway {description.fairway_version} ({level}), {containerd}"
+    removal = f"automatic after {words.duration(node.remove_after_ms)} down, unless it holds a volume's data"
     rows = [
         ("Node", node.meta.name),
         ("Id", node.meta.id),
@@ -135,6 +136,7 @@ def show(options: argparse.Namespace) -> int:
         ("Lacks", "; ".join(description.missing_features)),
         ("Reserved", f"for tenant {', '.join(node.reserved_for)}" if node.reserved_for else ""),
         ("Role", role_words(view)),
+        ("Removal", removal if node.remove_after_ms else ""),
         ("Address", f"{node.address} (API port {node.api_port})"),
         ("Tasks", f"{view.task_count} on the addresses {node.network.block}"),
         ("CPU", _used(words.cores(view.cpu_reserved_millis), words.cores(description.cpu_millis))),

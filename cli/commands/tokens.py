@@ -5,33 +5,47 @@ from __future__ import annotations
 import argparse
 import time
 
+from cli.cloud_init import cloud_config, install_steps
 from cli.commands.cluster import labels_of
-from cli.connection import connect
-from cli.failure import EXIT_OK
-from cli.feature_level import TOKEN_LIMITS_LEVEL, require_level
+from cli.connection import Cluster, connect
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import SITES_LEVEL, TOKEN_LIMITS_LEVEL, require_level
 from cli.moments import option_duration_ms
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
+from proto.rules.addresses import place_text
+from proto.rules.join_addresses import entries_error
+from proto.rules.paths import address_from, is_stretched
+from spec.http.service import INGRESS_LABEL
 
+_ASKED = "create a token"
 _VALID_MS_OF_OLD_DAEMONS = 24 * 3_600_000
 _ROLES = {"voter": objects_pb2.NODE_ROLE_VOTER, "worker": objects_pb2.NODE_ROLE_WORKER}
 
 
 def create(options: argparse.Namespace) -> int:
-    request = control_pb2.CreateTokenRequest(
-        role=_ROLES[options.role],
-        valid_ms=0 if options.valid is None else option_duration_ms("--valid", options.valid),
-        name=options.name,
-        uses_max=options.uses,
-        labels=labels_of(options.label),
-        strict=options.strict,
-    )
+    request = _request(options)
+    if not options.cloud_init and (options.address or options.package is not None):
+        raise CommandFailed(_ASKED, "--address and --package are options of --cloud-init", EXIT_USAGE)
+    if problem := entries_error(options.address):
+        raise CommandFailed("--address", problem, EXIT_USAGE)
+    install = [] if options.package is None else install_steps(options.package)
     cluster = connect(options)
     if request.strict or request.uses_max or request.labels:
-        require_level(cluster, "create a token", TOKEN_LIMITS_LEVEL, "--strict, --uses and --label")
-    reply = cluster.ask("create a token").CreateToken(request)
+        require_level(cluster, _ASKED, TOKEN_LIMITS_LEVEL, "--strict, --uses and --label")
+    if request.remove_after_ms:
+        require_level(cluster, _ASKED, SITES_LEVEL, "tokens with --remove-after")
+    addresses = options.address or (_voter_addresses(cluster) if options.cloud_init else [])
+    reply = cluster.ask(_ASKED).CreateToken(request)
+    _warn(options, reply.token)
+    printed = {}
+    if options.cloud_init:
+        voter, expires = request.role == objects_pb2.NODE_ROLE_VOTER, words.timestamp(reply.token.expires_unix_ms)
+        printed["cloud_init"] = cloud_config(reply.text, addresses, install, voter=voter, expires=expires)
     if options.output == "json":
-        output.print_json(output.plain(reply))
+        output.print_json({**output.plain(reply), **printed})
+    elif options.cloud_init:
+        print(printed["cloud_init"], end="")
     elif options.quiet:
         print(reply.text)
     else:
@@ -41,6 +55,44 @@ def create(options: argparse.Namespace) -> int:
         print(f"Good for {words.duration(valid_ms)}{hosts}; it is not shown again. On the new host:\n")
         print(f"  fairway join ADDRESS --token {reply.text}")
     return EXIT_OK
+
+
+def _request(options: argparse.Namespace) -> control_pb2.CreateTokenRequest:
+    remove_after = options.remove_after
+    return control_pb2.CreateTokenRequest(
+        role=_ROLES[options.role or "voter"],
+        valid_ms=0 if options.valid is None else option_duration_ms("--valid", options.valid),
+        name=options.name,
+        uses_max=options.uses,
+        labels=labels_of(options.label),
+        strict=options.strict,
+        remove_after_ms=0 if remove_after is None else option_duration_ms("--remove-after", remove_after),
+    )
+
+
+def _voter_addresses(cluster: Cluster) -> list[str]:
+    reply = cluster.read(_ASKED).GetCluster(control_pb2.GetClusterRequest())
+    voters = sorted((node for node in reply.nodes if node.meta.id in reply.voters), key=lambda node: node.meta.name)
+    found = [(address_from(None, node, is_stretched(reply.cluster)), node.join_port) for node in voters]
+    addresses = [place_text(host, port) if port else host for host, port in found if host]
+    if not addresses:
+        raise CommandFailed(_ASKED, "no voter has an address that new hosts reach; give one with --address")
+    return addresses
+
+
+def _warn(options: argparse.Namespace, token: objects_pb2.JoinToken) -> None:
+    if options.role is None:
+        output.warn(
+            "without --role this is a token for voters, and a voter gets the cluster's key, which opens all secrets. "
+            "Use --role worker for hosts that only run tasks"
+        )
+    if options.cloud_init and options.package is None:
+        output.warn("the file does not install Fairway: use an image that has it, or add --package URL")
+    if token.remove_after_ms and not token.strict and INGRESS_LABEL not in token.labels:
+        output.warn(
+            "its hosts get the keys of routes, so each removal orders all certificates again. To avoid that, add "
+            f"--label {INGRESS_LABEL}=false"
+        )
 
 
 def ls(options: argparse.Namespace) -> int:

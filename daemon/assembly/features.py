@@ -82,6 +82,8 @@ from daemon.history.archive import Archive
 from daemon.history.gathering import Gatherer
 from daemon.history.recorder import HistoryRecorder
 from daemon.ingress.leading import IngressKeeper
+from daemon.joining.auto_join import announce
+from daemon.joining.gone_hosts import GoneHosts
 from daemon.joining.join_registration import Registration, is_genuine
 from daemon.joining.join_server import JoinServer, LeaderPlace
 from daemon.key_sets.keeper import KeySetKeeper
@@ -220,7 +222,13 @@ def joining(parts: Parts) -> Iterator[Feature]:
             node.address == address for node in voter.store.table(objects.Node).where(has_voter_role)
         ),
     )
-    yield Feature(starts=[partial(server.run, parts.config.join.listen_address, parts.config.join.port)])
+    settings = parts.config.join
+    yield Feature(
+        starts=[partial(server.run, settings.listen_address, settings.port)], leader_loops=[GoneHosts(voter).loop()]
+    )
+    if settings.announce:
+        about = parts.machine.discovery(), parts.identity.node_id, parts.places.own_address, settings.port
+        yield Feature(side_loops={"mDNS announcement": partial(announce, *about)})
 
 
 def rotation(parts: Parts) -> Iterator[Feature]:

@@ -9,6 +9,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 
 VALID_MS_MAX = 365 * 24 * 3_600_000
+REMOVE_AFTER_MS_MIN = 10_000
 
 
 def token_terms(cluster: objects.Cluster, request: control.CreateTokenRequest, now_unix_ms: int) -> objects.JoinToken:
@@ -24,7 +25,12 @@ def token_terms(cluster: objects.Cluster, request: control.CreateTokenRequest, n
         raise Refused(f"a token lets at most {tokens.USERS_KEPT_MAX} hosts in by number; leave the number out for any")
     if problem := labels_error(request.labels):
         raise Refused(problem)
+    if request.remove_after_ms and request.role != objects.NODE_ROLE_WORKER:
+        raise Refused("voters are never removed automatically; use --remove-after with --role worker")
+    if request.remove_after_ms and not REMOVE_AFTER_MS_MIN <= request.remove_after_ms <= VALID_MS_MAX:
+        raise Refused(f"--remove-after is at least {REMOVE_AFTER_MS_MIN // 1000} seconds and at most 365 days")
     return objects.JoinToken(
+        remove_after_ms=request.remove_after_ms,
         expires_unix_ms=now_unix_ms + valid_ms,
         uses_max=request.uses_max or (1 if strict else 0),
         labels=request.labels,

@@ -8,9 +8,10 @@ from collections.abc import Callable, Mapping
 from pathlib import Path, PurePosixPath
 from typing import Any
 
-from daemon.identity.node_names import node_name_error
+from daemon.identity.node_names import node_name_error, own_labels_error
 from proto.rules.container_rules import runtime_problem
 from proto.rules.device_rules import is_kind, split_name
+from proto.rules.join_addresses import entries_error
 from spec.volumes.storage import DEFAULT_POOL, POOL_NAME
 
 CHECK = "check"  # key of the check in a dataclass field's metadata
@@ -100,6 +101,16 @@ def _runtimes(values: tuple[str, ...]) -> str | None:
     return next((problem for name in values if (problem := runtime_problem(name))), None)
 
 
+def labels_in(texts: tuple[str, ...]) -> dict[str, str]:
+    """Of texts that read NAME=VALUE."""
+    return {name: value for name, _, value in (text.partition("=") for text in texts)}
+
+
+def _own_labels(texts: tuple[str, ...]) -> str | None:
+    wrong = next((text for text in texts if "=" not in text), None)
+    return own_labels_error(labels_in(texts)) if wrong is None else f"{wrong!r} is not NAME=VALUE"
+
+
 def _pools(pools: tuple[Any, ...]) -> str | None:
     if len(pools) > POOLS_MAX:
         return f"{len(pools)} pools are given; the limit is {POOLS_MAX}"
@@ -132,6 +143,8 @@ address_ranges = _as_metadata(_address_ranges)
 device_names = _as_metadata(_device_names)
 runtimes = _as_metadata(_runtimes)
 pools = _as_metadata(_pools)
+join_addresses = _as_metadata(entries_error)
+own_labels = _as_metadata(_own_labels)
 pool_name = _pattern(POOL_NAME, "a name of letters, digits, '_', '.', '=' and '-'")
 # containerd's rule for identifiers; they also become folder names.
 containerd_name = _pattern(

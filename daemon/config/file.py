@@ -64,6 +64,8 @@ class _Reader:
             storage = tables.get("storage", Config().storage)
             tables["storage"] = dataclasses.replace(storage, volumes_folder=host.state_folder / "volumes")
         config = Config(**tables)
+        if config.join.token_file != Config().join.token_file and not config.join.addresses:
+            self._fail("join", "token_file", "token_file is of no use without addresses in [join]")
         self._check_together(config)
         return config
 

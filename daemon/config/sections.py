@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from daemon.config import checks as check
+from proto.rules.join_addresses import TOKEN_FILE_DEFAULT
 
 DEFAULT_PATH = Path("/etc/fairway/fairwayd.toml")
 ABOUT = "about"  # key of the description in a field's metadata
@@ -56,6 +57,18 @@ class RaftConfig:
 class JoinConfig:
     listen_address: str = _setting("::", check.address, "address for hosts that join")
     port: int = _setting(7445, check.port, "port for hosts that join, and for tokens, invitations and logins")
+    addresses: tuple[str, ...] = _setting(
+        (),
+        check.join_addresses,
+        "where this host [joins by itself](joining.md): IP addresses, DNS names, `exec:PROGRAM` or `lan`",
+    )
+    token_file: Path = _setting(
+        Path(TOKEN_FILE_DEFAULT), check.absolute_path, "file with the join token for that; it may appear later"
+    )
+    labels: tuple[str, ...] = _setting(
+        (), check.own_labels, "labels that this host has when it joins or creates a cluster, as `NAME=VALUE`"
+    )
+    announce: bool = _setting(False, check.either, "on a voter, answer hosts that use `lan`; opens 5353/udp (mDNS)")
 
 
 @dataclass(frozen=True)

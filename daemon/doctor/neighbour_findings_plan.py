@@ -87,7 +87,8 @@ def neighbour_findings(seen: Neighbours, firewalls: Sequence[str], *, member: bo
         yield note(
             "packet filters",
             f"another program's firewall drops what it does not know: {several(firewalls)}",
-            "fairwayd adds rules there for what the cluster sends; open port 7445/tcp for hosts that are to join",
+            "fairwayd adds rules there for what the cluster sends; open port 7445/tcp for hosts that are to join, "
+            "and 5353/udp if they use `lan`",
         )
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import hashlib
 import os
 import platform
 import socket
@@ -30,6 +32,8 @@ from net.probes.observer import connection_count
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
 from runtime import features as runtime_features
+
+_MACHINE_IDS = ("/etc/machine-id", "/sys/class/dmi/id/product_uuid", "/sys/firmware/devicetree/base/serial-number")
 
 
 @dataclass(frozen=True)
@@ -73,6 +77,14 @@ class System:
 
     def hostname(self) -> str:
         return socket.gethostname()
+
+    def machine_id(self) -> str:
+        """Differs between copies of one image. Many copies share /etc/machine-id, but not their hardware's id."""
+        digest = hashlib.sha256()
+        for name in _MACHINE_IDS:
+            with contextlib.suppress(OSError):
+                digest.update(Path(name).read_bytes().strip().lower())
+        return digest.hexdigest()
 
     def describe(self) -> objects.NodeDescription:
         """Without what only a member knows: containerd's version, missing features, listeners."""

@@ -223,6 +223,11 @@ def load_or_create_key(folder: Path) -> keys.PrivateKey:
     return key
 
 
+def forget_key(folder: Path) -> None:
+    """Of a host that is in no cluster: its next attempt to join is that of a new node. Raises OSError."""
+    (folder / _KEY_FILE).unlink(missing_ok=True)
+
+
 _REMEDY = (
     "Restore the folder from a backup, or remove it and let the host join again (and `fairway node rm` its old node)."
 )

@@ -20,6 +20,10 @@ class FrameError(ValueError):
     """What came is no frame of the join protocol, or too large, or was cut short."""
 
 
+class NoFrame(FrameError):
+    """The connection ended before a frame began."""
+
+
 async def send_frame(stream: trio.abc.SendStream, message: Message) -> None:
     """Sends one message. Raises trio.BrokenResourceError where the peer is gone."""
     data = message.SerializeToString()
@@ -28,7 +32,7 @@ async def send_frame(stream: trio.abc.SendStream, message: Message) -> None:
 
 async def receive_frame(stream: trio.abc.ReceiveStream, kind: type[M], size_bytes_max: int) -> M:
     """Receives one message; never holds more than its length. Raises FrameError, trio.BrokenResourceError."""
-    size_bytes = int.from_bytes(await _receive_exactly(stream, _LENGTH_BYTES))
+    size_bytes = int.from_bytes(await _receive_exactly(stream, _LENGTH_BYTES, NoFrame))
     if size_bytes > size_bytes_max:
         raise FrameError(f"a frame of {size_bytes} bytes was announced; {size_bytes_max} are allowed")
     message = kind()
@@ -39,11 +43,14 @@ async def receive_frame(stream: trio.abc.ReceiveStream, kind: type[M], size_byte
     return message
 
 
-async def _receive_exactly(stream: trio.abc.ReceiveStream, size_bytes: int) -> bytes:
+async def _receive_exactly(
+    stream: trio.abc.ReceiveStream, size_bytes: int, silence: type[FrameError] = FrameError
+) -> bytes:
     received = bytearray()
     while len(received) < size_bytes:
         data = await stream.receive_some(min(_RECEIVE_BYTES, size_bytes - len(received)))
         if not data:
-            raise FrameError(f"the connection ended after {len(received)} of {size_bytes} bytes")
+            kind = FrameError if received else silence
+            raise kind(f"the connection ended after {len(received)} of {size_bytes} bytes")
         received += data
     return bytes(received)

@@ -201,6 +201,7 @@ def _describe(
         node.meta.labels[label] = value
     node.meta.labels.update(token.labels)
     node.role = token.role
+    node.remove_after_ms = token.remove_after_ms
     node.address = request.address
     node.api_port = request.api_port
     node.raft_port = request.raft_port

@@ -18,7 +18,7 @@ from daemon.errors import Kind, Refused
 from daemon.identity.certificates import certificate_pem
 from daemon.identity.identity import Identity
 from daemon.identity.tls import NodeTls
-from daemon.joining.join_frames import REQUEST_BYTES_MAX, FrameError, receive_frame, send_frame
+from daemon.joining.join_frames import REQUEST_BYTES_MAX, FrameError, NoFrame, receive_frame, send_frame
 from daemon.joining.join_limits import Connection, Connections, JoinLimits, Tally
 from daemon.joining.join_relay import Incoming, relay
 from daemon.rpc.errors import is_removal
@@ -116,6 +116,8 @@ class JoinServer:
             try:
                 with scope:
                     await self._serve(Incoming(stream), connection)
+            except NoFrame:
+                pass  # a host that looks for its cluster has read the greeting
             except (FrameError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError) as error:
                 address = connection.address
                 self._log(address, "the connection of %s to the join port failed: %s", address, _cause(error))

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import logging
 import shutil
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, MutableMapping
 from typing import Protocol
 
 import trio
 
 from daemon.api.admin_contexts import create_context
 from daemon.assembly.parts import Parts
+from daemon.config.checks import labels_in
 from daemon.config.sections import Config
 from daemon.doctor.consultation import Consultation, alone
 from daemon.doctor.examination import Examiner
@@ -20,6 +22,8 @@ from daemon.host.system import System
 from daemon.identity import tokens
 from daemon.identity.identity import Identity
 from daemon.identity.network_settings import VXLAN_PORT
+from daemon.joining.auto_join import LOOK_S, AutoJoin
+from daemon.joining.earlier_state import EarlierState
 from daemon.joining.initialise import initialise
 from daemon.joining.join_client import cas_at, join_cluster
 from daemon.local.disaster import LocalDisaster, set_aside
@@ -54,6 +58,12 @@ class Membership(Protocol):
     @property
     def leaving(self) -> bool: ...
 
+    @property
+    def earlier(self) -> EarlierState: ...
+
+    @property
+    def copy_problem(self) -> str: ...
+
     async def wait_started(self) -> None:
         """Returns when no part in a cluster is being started from what is on disk."""
 
@@ -67,6 +77,9 @@ class Membership(Protocol):
         """Ends this host's part in the cluster, changes what is on disk, begins it again."""
 
 
+logger = logging.getLogger(__name__)
+
+_INSIDE = ("starting", "member")  # phases
 START_S_MAX = 20.0  # for a start or a removal that is under way, before one is told to try again
 
 
@@ -80,6 +93,7 @@ class LocalApi:
         self._changing = trio.Lock()
         self._started_s = clock.monotonic_s()
         self._disaster = LocalDisaster(config, membership, machine)
+        self._auto_join = AutoJoin(config, machine.discovery(), machine.sockets)
 
     async def initialise(self, request: control.InitialiseRequest, caller: Caller) -> control.InitialiseReply:
         async with self._changing:
@@ -88,6 +102,7 @@ class LocalApi:
             await self._require_free_ports("initialise")
             await self._require_overlay_port(request.network.vxlan_port or VXLAN_PORT)
             description = await trio.to_thread.run_sync(_describe_newcomer, self._machine.system)
+            self._add_labels(request.labels)
             new = initialise(self._config, request, description, clock.unix_ms(), tunnel_mac, self._machine.sockets)
             # A try that failed half-way may have left a log that belongs to no cluster.
             await trio.to_thread.run_sync(shutil.rmtree, self._config.host.state_folder / "raft", True)
@@ -102,14 +117,43 @@ class LocalApi:
                 parts = await self._membership.reenter(lambda: self._join_again(request))
                 return _joined(parts.identity, [])
             self._require_new("join")
-            await self._require_free_ports("join")
-            identity, warnings = await self._join(request)
-            await self._membership.enter(identity, None)
-            parts_now = self._membership.parts
-            assert parts_now is not None
-            return _joined(parts_now.identity, warnings)
+            return await self._join_as_new(request)
+
+    async def _join_as_new(self, request: control.JoinClusterRequest) -> control.JoinClusterReply:
+        await self._require_free_ports("join")
+        if self._config.join.addresses:
+            await trio.to_thread.run_sync(self._membership.earlier.claim_key)
+        identity, warnings = await self._join(request)
+        return _joined((await self._membership.enter(identity, None)).identity, warnings)
+
+    async def keep_joining(self) -> None:
+        """Has this host join by `[join] addresses` whenever it is in no cluster, until cancelled."""
+        await self._auto_join.run(self._wait_outside, self._join_by_itself)
+
+    async def _wait_outside(self) -> str:
+        while True:
+            async with self._changing:  # what a command under way has written is no earlier state
+                if self._membership.phase not in _INSIDE:
+                    return await trio.to_thread.run_sync(self._membership.earlier.obstacle)
+            await self._membership.wait_left()
+            await trio.sleep(LOOK_S)
+
+    async def _join_by_itself(self, request: control.JoinClusterRequest) -> None:
+        async with self._changing:
+            obstacle = await trio.to_thread.run_sync(self._membership.earlier.obstacle)
+            if obstacle or self._membership.phase in _INSIDE:
+                return  # an operator was quicker
+            reply = await self._join_as_new(request)
+        logger.info("this host has joined the cluster %s by %s", reply.cluster_name, request.address)
+        for warning in reply.warnings:
+            logger.warning("%s", warning)
+
+    def _add_labels(self, labels: MutableMapping[str, str]) -> None:
+        """Those of the settings; a command's own win."""
+        labels.update({**labels_in(self._config.join.labels), **labels})
 
     async def _join(self, request: control.JoinClusterRequest) -> tuple[Identity, list[str]]:
+        self._add_labels(request.labels)
         description = await trio.to_thread.run_sync(_describe_newcomer, self._machine.system)
         return await join_cluster(self._config, request, description, clock.unix_ms(), self._machine.sockets)
 
@@ -212,6 +256,8 @@ class LocalApi:
     async def _require_settled(self, what: str) -> None:
         """A member that is just starting has no part in its cluster yet, and is no new host for that: what begins
         anew would take away the state that is being read. Nor is a removed host, until it has cleaned up."""
+        if problem := self._membership.copy_problem:
+            raise Refused(f"cannot {what} on this host: {problem}", Kind.NOT_POSSIBLE)
         with trio.move_on_after(START_S_MAX):
             await self._membership.wait_started()
             if self._membership.leaving:
@@ -279,6 +325,11 @@ class LocalApi:
         parts = self._membership.parts
         if parts is not None:
             _describe_member(reply, parts)
+        elif reply.phase not in _INSIDE and (self._config.join.addresses or self._membership.copy_problem):
+            reply.auto_join = True
+            reply.message = (
+                f"This host has not joined a cluster: {self._membership.copy_problem or self._auto_join.problem}"
+            )
         return reply
 
 

@@ -21,7 +21,7 @@ from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
 from proto.process import clock
 from raft.errors import NotServed
-from raft.features import COMPOSE_LEVEL
+from raft.features import COMPOSE_LEVEL, SITES_LEVEL
 from raft.schema import without_secrets
 from raft.store import Store
 from raft.transaction import TransactionBuilder
@@ -97,6 +97,8 @@ class ControlCluster:
         builder = TransactionBuilder().create(token)
         if token.uses_max or token.labels:
             builder.needs(COMPOSE_LEVEL)  # an older leader would let any number join, without the labels
+        if token.remove_after_ms:
+            builder.needs(SITES_LEVEL)
         await call.change(lambda _store: builder)
         return control.CreateTokenReply(token=token, text=text, valid_ms=token.expires_unix_ms - now)
 

@@ -22,6 +22,9 @@ class Links:
         self.on_change: list[Callable[[], None]] = []
         self.dropped_ports: set[int] = set()
         self.web = SimulatedWeb()
+        self.names: dict[str, list[str]] = {}  # of DNS
+        self.programs: dict[str, bytes | None] = {}  # what those of `[join] addresses` print; None: it hangs
+        self.announced: dict[Host, tuple[str, int]] = {}  # by mDNS
         self._simulation = simulation
         self._random = simulation.random("links")
         self._cut: set[tuple[str, str]] = set()

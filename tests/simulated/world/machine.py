@@ -20,6 +20,7 @@ from net.probes.socket import OnNote
 from net.proxy.model import ProxySettings
 from raft.member import Member, Peer, RaftSettings
 from tests.simulated.world.containerd.runtime import SimulatedRuntime
+from tests.simulated.world.discovery import SimulatedDiscovery
 from tests.simulated.world.disks.parts import FakeHolds, FakeLocalVolumes, FakeMemoryFiles, FakePools, FakeRenewalThread
 from tests.simulated.world.kernel.floating import SimulatedFloatingAddresses
 from tests.simulated.world.kernel.network import SimulatedNetwork
@@ -94,6 +95,9 @@ class SimulatedMachine:
 
     def peers(self, tls: NodeTls) -> Peers:
         return self._wires.peers(tls)
+
+    def discovery(self) -> SimulatedDiscovery:
+        return SimulatedDiscovery(self._host)
 
     def web(self) -> SimulatedWeb:
         return self._host.links.web

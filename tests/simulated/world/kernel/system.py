@@ -56,6 +56,9 @@ class SimulatedSystem:
         self._busy_s, self._counted_s = 0.0, 0.0
         host.on_power_cut.append(self._reset)
 
+    def machine_id(self) -> str:
+        return f"machine of {self._host.name}"
+
     def hostname(self) -> str:
         return self._host.name
 

@@ -1,0 +1,57 @@
+"""The cloud-init file with which a new machine joins a cluster. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import textwrap
+from collections.abc import Sequence
+
+from cli.failure import EXIT_USAGE, CommandFailed
+from proto.rules.join_addresses import LAN, TOKEN_FILE_DEFAULT
+
+_PACKAGE = re.compile(r"(?P<url>(?P<scheme>https?)://[!\"$-~]+)(?:#sha256=(?P<digest>[0-9a-fA-F]{64}))?")
+_DOWNLOADED = "/var/cache/apt/archives/fairway.deb"
+
+
+def install_steps(package: str) -> list[str]:
+    """The shell commands that install the Debian package at `URL[#sha256=DIGEST]`. Raises CommandFailed."""
+    found = _PACKAGE.fullmatch(package)
+    if found is None or (found["scheme"] == "http" and not found["digest"]):
+        raise CommandFailed("--package", "give an https URL, or an http URL that ends with #sha256=DIGEST", EXIT_USAGE)
+    protocols = "=https,http" if found["digest"] else "=https"  # also of redirects
+    return [
+        f"curl -fsSL --proto {protocols} --retry 10 --retry-all-errors -o {_DOWNLOADED} {shlex.quote(found['url'])}",
+        *([f"echo '{found['digest']}  {_DOWNLOADED}' | sha256sum -c"] if found["digest"] else []),
+        f"DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y {_DOWNLOADED}",
+    ]
+
+
+def cloud_config(token: str, addresses: Sequence[str], install: Sequence[str], *, voter: bool, expires: str) -> str:
+    """Without `install`, the machine's image must have Fairway."""
+    settings = f'[join]\naddresses = {_quoted(list(addresses))}\ntoken_file = "{TOKEN_FILE_DEFAULT}"\n'
+    if voter and LAN in addresses:
+        settings += "announce = true\n"
+    lines = [
+        "#cloud-config",
+        f"# Joins a Fairway cluster as a {'voter' if voter else 'worker'}. Keep it secret: it holds a token, which is",
+        f"# valid until {expires}.{'' if install else ' The image must have Fairway installed.'}",
+        *(["package_update: true", "packages: [ca-certificates, curl]"] if install else []),
+        "write_files:",
+        *_file("/etc/fairway/fairwayd.toml", "0644", settings),
+        *_file(TOKEN_FILE_DEFAULT, "0600", token),
+        "runcmd:",
+        "  - |",
+        textwrap.indent(" &&\n".join([*install, "systemctl enable fairwayd", "systemctl restart fairwayd"]), "    "),
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def _file(path: str, mode: str, text: str) -> list[str]:
+    return [f"  - path: {path}", f'    permissions: "{mode}"', "    content: |", textwrap.indent(text.strip(), " " * 6)]
+
+
+def _quoted(texts: list[str]) -> str:
+    """JSON's strings are TOML's too."""
+    return json.dumps(texts, ensure_ascii=False)

@@ -1,0 +1,39 @@
+"""The entries of `[join] addresses`: where a host looks for its cluster. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+
+from proto.rules.addresses import split_place
+
+LAN = "lan"
+PROGRAM_PREFIX = "exec:"
+ENTRIES_MAX = 64
+TOKEN_FILE_DEFAULT = "/etc/fairway/join-token"  # noqa: S105 - a path
+
+
+def command_of(entry: str) -> list[str]:
+    """The words of `exec:PROGRAM ARGUMENT...`, split as by a shell. Raises ValueError."""
+    try:
+        words = shlex.split(entry.removeprefix(PROGRAM_PREFIX))
+    except ValueError:
+        raise ValueError(f"{entry!r} has a quote that is not closed") from None
+    if not words or not words[0].startswith("/") or not entry.isprintable():
+        raise ValueError(f"{entry!r} does not name a program by its absolute path, as exec:/usr/local/bin/voters does")
+    return words
+
+
+def entries_error(entries: Sequence[str]) -> str | None:
+    """None where all can be used."""
+    if len(entries) > ENTRIES_MAX:
+        return f"{len(entries)} addresses are given; the limit is {ENTRIES_MAX}"
+    for entry in entries:
+        try:
+            if entry.startswith(PROGRAM_PREFIX):
+                command_of(entry)
+            else:
+                split_place(entry, 0)
+        except ValueError as error:
+            return str(error)
+    return None
