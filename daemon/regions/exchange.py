@@ -206,7 +206,7 @@ class Exchange:
         try:
             with link.in_use():
                 asked = ControlStub(link.channel).ExchangeReports(request, timeout=CALL_S_MAX)
-                reply: ExchangeReportsReply = await call(asked)  # type: ignore[arg-type]
+                reply: ExchangeReportsReply = await call(asked)
         except grpc.aio.AioRpcError as error:
             failure = failure_of(error)
             if error.code() is not grpc.StatusCode.INVALID_ARGUMENT:  # else any voter would say the same

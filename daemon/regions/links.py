@@ -222,13 +222,13 @@ def printable(text: str) -> str:
 async def _probe(link: Link, seconds_max: float) -> None:
     asked = ControlStub(link.channel).GetContext(GetContextRequest(), timeout=seconds_max)
     try:
-        reply: GetContextReply = await call(asked)  # type: ignore[arg-type]
+        reply: GetContextReply = await call(asked)
     except grpc.aio.AioRpcError as error:
         raise failure_of(error) from error
     except ConnectionAbortedError as error:
         raise Refused("the connection was closed", Kind.UNAVAILABLE) from error
     finally:
-        asked.cancel()  # type: ignore[attr-defined]
+        asked.cancel()
     if not reply.has_leader:
         raise Refused("it has no leader", Kind.UNAVAILABLE)
     link.answered_s = trio.current_time()

@@ -133,6 +133,7 @@ def test_no_role_no_second_hop_and_no_waiting(
         world.wait_state("eu", "us", Region.STATE_SILENT)
 
 
+@pytest.mark.release
 def test_the_operators_own_context_is_preferred(paired: World, to: Callable[[str], None]) -> None:
     eu, us = paired["eu"], paired["us"]
     add_account(us, "anna", grant("admin"))

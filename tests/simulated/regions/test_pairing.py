@@ -125,6 +125,7 @@ def test_a_region_that_was_removed_while_dark_is_refused_and_can_pair_again(pair
     paired.pair("eu", "us")  # the same on the inviting side
 
 
+@pytest.mark.release
 def test_a_region_that_cannot_be_called_is_heard_through_its_own_calls(two: World) -> None:
     eu, us = two["eu"], two["us"]
     us.hosts[0].wires.listeners.pop(7445)
@@ -135,6 +136,7 @@ def test_a_region_that_cannot_be_called_is_heard_through_its_own_calls(two: Worl
     eu.wait_stored(lambda: not two.peer("eu", "us").report.ingress_addresses, "the report arrives", 5)
 
 
+@pytest.mark.release
 def test_followers_pair_at_a_given_address_and_a_wrong_clock_is_named(make_world: Callable[..., World]) -> None:
     world = make_world(eu=3, us=3)
     eu, us = world["eu"], world["us"]
@@ -149,6 +151,7 @@ def test_followers_pair_at_a_given_address_and_a_wrong_clock_is_named(make_world
     assert "compare the clocks" in refusal(late, "join", invite(eu))
 
 
+@pytest.mark.release
 def test_a_large_report_arrives_and_one_too_large_is_named(paired: World) -> None:
     fillers, size_bytes = paired["us"].hosts[0].daemon.parts.regions.fillers, 400_000
     later = StringValue()  # as field 1000, which this build does not know

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from proto.regions_pb2 import Region
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -36,6 +38,7 @@ def restore(cluster: Cluster, path: str, passphrase: str) -> Host:
     return cluster.wait_leader()
 
 
+@pytest.mark.release
 def test_new_leaders_and_new_voters(make_world: Callable[..., World]) -> None:
     world = make_world(eu=3, us=1)
     world.pair("eu", "us")
@@ -52,6 +55,21 @@ def test_new_leaders_and_new_voters(make_world: Callable[..., World]) -> None:
     wait_exchanging(world)
 
 
+@pytest.mark.release
+def test_the_only_voter_is_replaced_while_the_peer_is_dark(paired: World) -> None:
+    eu, old = paired["eu"], paired["eu"].hosts[0]
+    paired.go_dark("us")
+    new, _ = eu.add_host(), eu.add_host()
+    eu.wait_steady()
+    eu.fairway("node", "drain", old.name)
+    eu.fairway("raft", "transfer", new.name)
+    eu.fairway("node", "rm", old.name, host=new)
+    eu.poll(lambda: eu.leader() not in (None, old) and eu.node(old) is None, "a new host leads")
+    paired["us"].make_whole()
+    wait_exchanging(paired)
+
+
+@pytest.mark.release
 def test_both_have_moved(paired: World) -> None:
     for number, cluster in enumerate(paired.clusters.values(), 1):
         cluster.hosts[0].wires.change_address(f"198.18.7.{number}")
@@ -77,6 +95,7 @@ def test_rotations_also_while_the_other_is_dark(paired: World) -> None:
     wait_exchanging(paired)
 
 
+@pytest.mark.release
 def test_certificates_that_have_expired(paired: World) -> None:
     paired.cut_off("us")
     for cluster in paired.clusters.values():
@@ -87,6 +106,7 @@ def test_certificates_that_have_expired(paired: World) -> None:
     wait_exchanging(paired)
 
 
+@pytest.mark.release
 def test_a_restore_elsewhere_from_before_a_rotation(paired: World, passphrase: str) -> None:
     eu, path = paired["eu"], str(paired["eu"].folder / "backup")
     eu.fairway("backup", "create", path, "--passphrase-file", passphrase)
