@@ -28,6 +28,7 @@ EXCEPTIONS = {
     "cluster.py": "remove_node is shared with a host that leaves; it commits with the Call as its author",
     "maintenance.py": "for admins of the cluster, whose view is the whole store",
     "rotation.py": "the same",
+    "regions.py": "every caller may know the names of the regions; their reports need a grant for the cluster",
     "alerts.py": "runs the leader's own plan at once; nothing of the request goes into it",
     "history.py": "words a refusal",
     "summaries.py": "admits the caller to the audit log by the rule of ListAudit",
