@@ -13,11 +13,13 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from operator import attrgetter
 
-from net.policy import Policy
+from net.policy import Policy, Selector
 
 # TCP, where the proxy listens on the tunnel address: for local members of the mesh, for other proxies, for rate limits.
 MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT = 7450, 7451, 7452
 WEB_PAGE_PORT = 7454  # of voters, for the proxies; 7453 is in dns_ports.py
+CROSSING_PORT = 7455  # TCP, on the tunnel address: calls of local tasks that may go to another region
+GATEWAY_PORT = 7456  # TCP, on hosts that serve routes: calls from other regions
 PROBE_PORT = 7447  # UDP: probes of paths, and heartbeats
 HOST_KEY, FRONTEND_KEY = attrgetter("node_id"), attrgetter("service_id")
 ENDPOINT_KEY, NETWORK_KEY = attrgetter("task_id"), attrgetter("network_id")
@@ -91,6 +93,38 @@ class Balance:
 
 
 @dataclass(frozen=True, slots=True)
+class Export:
+    """What other regions may call of a service."""
+
+    ports: tuple[int, ...]  # TCP
+    regions: tuple[str, ...] = ()  # none: all
+    failover: bool = False
+    restricted_port: int = 0  # the mesh lets only some callers reach it, so other regions need a rule that names them
+
+
+@dataclass(frozen=True, slots=True)
+class ImportedPort:
+    number: int
+    callers: tuple[Selector, ...]  # services of this cluster that the exporting region lets in
+    takes_requests: bool = False
+    takes_streams: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Import:
+    """A service that another region exports to this one."""
+
+    region: str
+    tenant: str
+    app: str
+    service: str
+    vip: str  # of this cluster; empty: none yet
+    ports: tuple[ImportedPort, ...] = ()
+    isolated: bool = False  # its tenant is, in its own region
+    labels: tuple[tuple[str, str], ...] = ()  # other regions' are not known
+
+
+@dataclass(frozen=True, slots=True)
 class Frontend:
     """A service as balancers and DNS see it. All ports of the VIP lead to the same port of a task."""
 
@@ -107,6 +141,7 @@ class Frontend:
     balance: Balance = Balance()
     labels: tuple[tuple[str, str], ...] = ()  # what policies may select by
     policy: Policy | None = None  # of its own, beside those that are applied apart
+    export: Export | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +192,14 @@ class Mesh:
 
 
 @dataclass(frozen=True, slots=True)
+class Regions:
+    name: str = ""  # of this cluster's own
+    imports: tuple[Import, ...] = ()
+    crossings: frozenset[tuple[str, str, int]] = frozenset()  # (local task, VIP, TCP port) that lead to the proxy
+    gateway: bool = False  # this host takes calls from other regions
+
+
+@dataclass(frozen=True, slots=True)
 class DesiredNetwork:
     """All that one host needs to know."""
 
@@ -171,6 +214,7 @@ class DesiredNetwork:
     mesh: Mesh | None = None  # None: the proxy of this host does not listen on the overlay
     floating_addresses: tuple[str, ...] = ()  # any host may hold them
     isolated_tenants: tuple[str, ...] = ()  # names
+    regions: Regions | None = None  # None: nothing is exported or imported
 
 
 @dataclass(slots=True)

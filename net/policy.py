@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 PROTOCOLS = {"tcp": 6, "udp": 17, "sctp": 132}
+ANY_REGION = "*"
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,15 +31,19 @@ class Selector:
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Services, or addresses outside of the cluster; the other is None or empty."""
+    """Services, addresses outside of the cluster, or services of another region; the others are None or empty."""
 
     services: Selector | None = None
     cidr: str = ""
     excepted: tuple[str, ...] = ()  # CIDRs within it
+    remote: Selector | None = None  # only net/regions.py finds anything by it
+    region: str = ""  # of `remote`
 
     def __str__(self) -> str:
         if self.services is not None:
             return str(self.services)
+        if self.remote is not None:
+            return f"{self.remote} in region {self.region}"
         return self.cidr + (f" except {', '.join(self.excepted)}" if self.excepted else "")
 
 
@@ -49,6 +54,9 @@ class PolicyPort:
     protocol: str
     first: int = 0
     last: int = 0
+
+    def covers(self, protocol: str, port: int) -> bool:
+        return protocol == self.protocol and (not self.first or self.first <= port <= self.last)
 
     def __str__(self) -> str:
         if not self.first:

@@ -13,6 +13,7 @@ from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from proto import accounts_api_pb2 as _accounts_api_pb2
 from proto import accounts_pb2 as _accounts_pb2
 from proto import alerts_pb2 as _alerts_pb2
+from proto import exports_pb2 as _exports_pb2
 from proto import http_pb2 as _http_pb2
 from proto import key_sets_pb2 as _key_sets_pb2
 from proto import nodes_pb2 as _nodes_pb2
@@ -548,6 +549,8 @@ class HostItem(_message.Message):
     CERTIFICATE_FIELD_NUMBER: _builtins.int
     FAULT_FIELD_NUMBER: _builtins.int
     KEY_SET_FIELD_NUMBER: _builtins.int
+    REGION_FIELD_NUMBER: _builtins.int
+    IMPORTED_FIELD_NUMBER: _builtins.int
     REVOCATION_FIELD_NUMBER: _builtins.int
     ALERTS_FIELD_NUMBER: _builtins.int
     TENANT_FIELD_NUMBER: _builtins.int
@@ -595,6 +598,12 @@ class HostItem(_message.Message):
     @_builtins.property
     def key_set(self) -> _key_sets_pb2.KeySet: ...
     @_builtins.property
+    def region(self) -> _exports_pb2.PeerRegion: ...
+    @_builtins.property
+    def imported(self) -> _exports_pb2.Import:
+        """under "import/..." """
+
+    @_builtins.property
     def revocation(self) -> _accounts_pb2.Revocation: ...
     @_builtins.property
     def alerts(self) -> _alerts_pb2.AlertSettings:
@@ -623,15 +632,17 @@ class HostItem(_message.Message):
         certificate: _http_pb2.Certificate | None = ...,
         fault: _http_pb2.Fault | None = ...,
         key_set: _key_sets_pb2.KeySet | None = ...,
+        region: _exports_pb2.PeerRegion | None = ...,
+        imported: _exports_pb2.Import | None = ...,
         revocation: _accounts_pb2.Revocation | None = ...,
         alerts: _alerts_pb2.AlertSettings | None = ...,
         tenant: _nodes_pb2.Tenant | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "key_set", b"key_set", "network", b"network", "node", b"node", "policy", b"policy", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "imported", b"imported", "item", b"item", "key_set", b"key_set", "network", b"network", "node", b"node", "policy", b"policy", "region", b"region", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "item", b"item", "key", b"key", "key_set", b"key_set", "network", b"network", "next_images", b"next_images", "node", b"node", "partial", b"partial", "policy", b"policy", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "imported", b"imported", "item", b"item", "key", b"key", "key_set", b"key_set", "network", b"network", "next_images", b"next_images", "node", b"node", "partial", b"partial", "policy", b"policy", "region", b"region", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_item: _TypeAlias = _typing.Literal["cluster", "node", "frontend", "endpoint", "network", "task", "volume", "image", "policy", "floating", "certificate", "fault", "key_set", "revocation", "alerts", "tenant"]  # noqa: Y015
+    _WhichOneofReturnType_item: _TypeAlias = _typing.Literal["cluster", "node", "frontend", "endpoint", "network", "task", "volume", "image", "policy", "floating", "certificate", "fault", "key_set", "region", "imported", "revocation", "alerts", "tenant"]  # noqa: Y015
     _WhichOneofArgType_item: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_item) -> _WhichOneofReturnType_item | None: ...
 

@@ -18,6 +18,7 @@ from proto import autoscale_pb2 as _autoscale_pb2
 from proto import budgets_pb2 as _budgets_pb2
 from proto import containers_pb2 as _containers_pb2
 from proto import devices_pb2 as _devices_pb2
+from proto import exports_pb2 as _exports_pb2
 from proto import files_pb2 as _files_pb2
 from proto import health_pb2 as _health_pb2
 from proto import http_pb2 as _http_pb2
@@ -1517,6 +1518,7 @@ class ServiceSpec(_message.Message):
     CONTAINER_NAME_FIELD_NUMBER: _builtins.int
     LINKS_FIELD_NUMBER: _builtins.int
     FIXED_ADDRESSES_FIELD_NUMBER: _builtins.int
+    EXPORT_FIELD_NUMBER: _builtins.int
     HTTP_FIELD_NUMBER: _builtins.int
     ALERTS_FIELD_NUMBER: _builtins.int
     replicas: _builtins.int
@@ -1610,6 +1612,10 @@ class ServiceSpec(_message.Message):
         """network name -> addresses that lead to its one task from that network"""
 
     @_builtins.property
+    def export(self) -> _exports_pb2.ExportSpec:
+        """absent: other regions cannot call it; needs feature level 8"""
+
+    @_builtins.property
     def http(self) -> _http_pb2.Http:
         """in tasks: only its port"""
 
@@ -1651,12 +1657,13 @@ class ServiceSpec(_message.Message):
         container_name: _builtins.str = ...,
         links: _abc.Iterable[Global___Link] | None = ...,
         fixed_addresses: _abc.Mapping[_builtins.str, _containers_pb2.StringList] | None = ...,
+        export: _exports_pb2.ExportSpec | None = ...,
         http: _http_pb2.Http | None = ...,
         alerts: _alerts_pb2.AlertSettings | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "container", b"container", "disruption_budget", b"disruption_budget", "http", b"http", "job", b"job", "metrics", b"metrics", "placement", b"placement", "policy", b"policy", "precedence", b"precedence", "resources", b"resources", "restart", b"restart", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "container", b"container", "disruption_budget", b"disruption_budget", "export", b"export", "http", b"http", "job", b"job", "metrics", b"metrics", "placement", b"placement", "policy", b"policy", "precedence", b"precedence", "resources", b"resources", "restart", b"restart", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "constraints", b"constraints", "container", b"container", "container_name", b"container_name", "depends_on", b"depends_on", "disruption_budget", b"disruption_budget", "endpoint_mode", b"endpoint_mode", "external_networks", b"external_networks", "external_volumes", b"external_volumes", "fixed_addresses", b"fixed_addresses", "floating_addresses", b"floating_addresses", "http", b"http", "job", b"job", "kind", b"kind", "links", b"links", "metrics", b"metrics", "network_aliases", b"network_aliases", "networks", b"networks", "placement", b"placement", "policy", b"policy", "ports", b"ports", "precedence", b"precedence", "replicas", b"replicas", "resources", b"resources", "restart", b"restart", "restarted", b"restarted", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "autoscale", b"autoscale", "balance", b"balance", "constraints", b"constraints", "container", b"container", "container_name", b"container_name", "depends_on", b"depends_on", "disruption_budget", b"disruption_budget", "endpoint_mode", b"endpoint_mode", "export", b"export", "external_networks", b"external_networks", "external_volumes", b"external_volumes", "fixed_addresses", b"fixed_addresses", "floating_addresses", b"floating_addresses", "http", b"http", "job", b"job", "kind", b"kind", "links", b"links", "metrics", b"metrics", "network_aliases", b"network_aliases", "networks", b"networks", "placement", b"placement", "policy", b"policy", "ports", b"ports", "precedence", b"precedence", "replicas", b"replicas", "resources", b"resources", "restart", b"restart", "restarted", b"restarted", "rollback", b"rollback", "rollout", b"rollout", "schedule", b"schedule", "stateful", b"stateful", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2447,6 +2454,7 @@ class Frontend(_message.Message):
     SCRAPED_FIELD_NUMBER: _builtins.int
     FIXED_ADDRESSES_FIELD_NUMBER: _builtins.int
     HTTP_FIELD_NUMBER: _builtins.int
+    EXPORT_FIELD_NUMBER: _builtins.int
     CANARY_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service: _builtins.str
@@ -2484,6 +2492,10 @@ class Frontend(_message.Message):
     @_builtins.property
     def http(self) -> _http_pb2.Http: ...
     @_builtins.property
+    def export(self) -> _exports_pb2.ExportSpec:
+        """with its ports, while it is allowed"""
+
+    @_builtins.property
     def canary(self) -> _http_pb2.Canary:
         """of a service with `http`, during the steps of a canary"""
 
@@ -2505,11 +2517,12 @@ class Frontend(_message.Message):
         scraped: _abc.Iterable[_autoscale_pb2.ScrapedMetric] | None = ...,
         fixed_addresses: _abc.Mapping[_builtins.str, _containers_pb2.StringList] | None = ...,
         http: _http_pb2.Http | None = ...,
+        export: _exports_pb2.ExportSpec | None = ...,
         canary: _http_pb2.Canary | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "http", b"http", "policy", b"policy"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "export", b"export", "http", b"http", "policy", b"policy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "fixed_addresses", b"fixed_addresses", "http", b"http", "labels", b"labels", "network_aliases", b"network_aliases", "networks", b"networks", "policy", b"policy", "ports", b"ports", "scraped", b"scraped", "service", b"service", "service_id", b"service_id", "tenant", b"tenant", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "export", b"export", "fixed_addresses", b"fixed_addresses", "http", b"http", "labels", b"labels", "network_aliases", b"network_aliases", "networks", b"networks", "policy", b"policy", "ports", b"ports", "scraped", b"scraped", "service", b"service", "service_id", b"service_id", "tenant", b"tenant", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2600,6 +2613,8 @@ class Lease(_message.Message):
         KIND_NETWORK_ORDINAL: Lease._Kind.ValueType  # 6
         KIND_FLOATING_ADDRESS: Lease._Kind.ValueType  # 7
         """held by a node; "floating/192.0.2.10" """
+        KIND_IMPORT_VIP: Lease._Kind.ValueType  # 200
+        """of another region's export; its holder is "REGION-ID/TENANT/APP/SERVICE" """
         KIND_DEVICE: Lease._Kind.ValueType  # 8
         """a unit that one task has for itself; "device/NODE/UNIT" """
 
@@ -2613,6 +2628,8 @@ class Lease(_message.Message):
     KIND_NETWORK_ORDINAL: Lease.Kind.ValueType  # 6
     KIND_FLOATING_ADDRESS: Lease.Kind.ValueType  # 7
     """held by a node; "floating/192.0.2.10" """
+    KIND_IMPORT_VIP: Lease.Kind.ValueType  # 200
+    """of another region's export; its holder is "REGION-ID/TENANT/APP/SERVICE" """
     KIND_DEVICE: Lease.Kind.ValueType  # 8
     """a unit that one task has for itself; "device/NODE/UNIT" """
 

@@ -72,6 +72,8 @@ class Permission(_message.Message):
         """value: a socket or port of the host that logs are sent to, or a file for that"""
         KIND_ADDRESS: Permission._Kind.ValueType  # 111
         """value: a CIDR, whose addresses services may take as floating addresses"""
+        KIND_EXPORT: Permission._Kind.ValueType  # 200
+        """to other regions; needs feature level 8"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     KIND_UNSPECIFIED: Permission.Kind.ValueType  # 0
@@ -93,6 +95,8 @@ class Permission(_message.Message):
     """value: a socket or port of the host that logs are sent to, or a file for that"""
     KIND_ADDRESS: Permission.Kind.ValueType  # 111
     """value: a CIDR, whose addresses services may take as floating addresses"""
+    KIND_EXPORT: Permission.Kind.ValueType  # 200
+    """to other regions; needs feature level 8"""
 
     KIND_FIELD_NUMBER: _builtins.int
     VALUE_FIELD_NUMBER: _builtins.int

@@ -131,21 +131,31 @@ class PolicyPeer(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     CIDR_FIELD_NUMBER: _builtins.int
     EXCEPT_FIELD_NUMBER: _builtins.int
+    REMOTE_FIELD_NUMBER: _builtins.int
+    REGION_FIELD_NUMBER: _builtins.int
     cidr: _builtins.str
     """addresses outside of the cluster, IPv4 or IPv6"""
+    region: _builtins.str
+    """the name of a peer, or "*" """
     @_builtins.property
     def services(self) -> Global___PolicySelector:
-        """absent: `cidr`"""
+        """of this cluster; absent: `remote` or `cidr`"""
+
+    @_builtins.property
+    def remote(self) -> Global___PolicySelector:
+        """services of `region`, without labels; needs feature level 8"""
 
     def __init__(
         self,
         *,
         services: Global___PolicySelector | None = ...,
         cidr: _builtins.str = ...,
+        remote: Global___PolicySelector | None = ...,
+        region: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["services", b"services"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["remote", b"remote", "services", b"services"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cidr", b"cidr", "except", b"except", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cidr", b"cidr", "except", b"except", "region", b"region", "remote", b"remote", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -7,6 +7,7 @@ import re
 from typing import Any
 
 from proto import objects_pb2 as objects
+from spec.exports import REGION
 from spec.kinds import Choice, Flag, Integer, Own, Pairs, Schema, Text, elements, one_of, text_of
 from spec.network import PROTOCOLS
 from spec.placement import CONSTRAINT
@@ -87,7 +88,7 @@ def _selector(value: Any, selector: Any, at: At) -> None:
     Pairs(value_required=isinstance(labels, dict)).fill(labels, selector, "labels", at["labels"])
 
 
-_PEER_KEYS = ("app", "cidr", "except", "labels", "service", "tenant")
+_PEER_KEYS = ("app", "cidr", "except", "labels", "region", "service", "tenant")
 
 
 def _peer(value: Any, peer: Any, at: At) -> None:
@@ -99,8 +100,10 @@ def _peer(value: Any, peer: Any, at: At) -> None:
     if "cidr" not in value:
         if "except" in value:
             at["except"].refuse("needs cidr")
-        peer.services.SetInParent()
-        _selector(value, peer.services, at)
+        selector = peer.remote if "region" in value else peer.services
+        selector.SetInParent()
+        _selector(value, selector, at)
+        peer.region = text_of(value.get("region"))
         return
     if value.keys() - {"cidr", "except"}:
         at.refuse("combines addresses and services; use two peers")
@@ -121,6 +124,9 @@ def _network(text: str) -> str:
 
 def _check_peer(peer: Any, at: At) -> None:
     excepted = list(getattr(peer, "except"))
+    if peer.HasField("remote") or peer.region:
+        _check_remote(peer, at)
+        return
     if peer.HasField("services"):
         if peer.cidr or excepted:
             at.refuse("combines addresses and services; use two peers")
@@ -140,6 +146,17 @@ def _check_peer(peer: Any, at: At) -> None:
     for each in inner:
         if each.version != outer.version or not each.subnet_of(outer):
             at["except"].refuse(f"{each} is not within {outer}")
+
+
+def _check_remote(peer: Any, at: At) -> None:
+    if peer.HasField("services") or peer.cidr or getattr(peer, "except") or not peer.HasField("remote"):
+        at.refuse("combines services of another region with other peers; use two peers")
+    if peer.remote.labels:
+        at["labels"].refuse("cannot be combined with region: other regions prove only tenant, app and service")
+    if not peer.region:
+        at["region"].refuse('needs the name of a region, or "*" for all')
+    elif peer.region != "*":
+        REGION.check(peer.region, at["region"])
 
 
 def _ports(value: Any, rule: Any, at: At) -> None:

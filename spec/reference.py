@@ -9,7 +9,7 @@ from pathlib import Path
 
 from proto.rules.callers import METHODS, Scope
 from proto.rules.roles import Verb, least_role
-from spec import container, network
+from spec import container, exports, network
 from spec.app import NETWORK, VOLUME
 from spec.balance import BALANCE
 from spec.devices import DEVICES
@@ -62,6 +62,7 @@ def parts() -> dict[str, list[str]]:
         "keys of http": _described((field.key, field) for field in TABLE.fields),
         "keys of a route": _described(ROUTE.rows()),
         "keys of mesh": _described(row for row in MESH.rows() if row[0].startswith(("allow", "transparent"))),
+        "keys of export": _described(exports.TABLE.rows()),
         "missing keys": _table([(f"`{key}`", f"{why[0].upper()}{why[1:]}") for key, why in sorted(HINTS.items())]),
     }
 

@@ -14,6 +14,7 @@ from spec.alerts import ALERTS
 from spec.balance import BALANCE
 from spec.container import KERNEL, MICROSECONDS, RIGHTS, RUNNING
 from spec.devices import DEVICES
+from spec.exports import EXPORT
 from spec.health import HEALTH
 from spec.http.service import HTTP
 from spec.jobs import KIND, settle_job
@@ -69,6 +70,7 @@ SERVICE = Table(
     METRICS,
     *BALANCE,
     HTTP,
+    EXPORT,
     ALERTS,
     Field(
         "x-fairway.mounts",

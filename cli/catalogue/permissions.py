@@ -62,6 +62,7 @@ _OF_TARGETS: tuple[tuple[str, str, str], ...] = (
         "fairway allow host-pid monitoring/exporter",
     ),
     ("host-ipc", "Allow ipc: host.", "fairway allow host-ipc render"),
+    ("export", "Allow services to be exported to other regions, and to fail over.", "fairway allow export shop"),
     (
         "unconfined",
         "Allow custom or disabled seccomp and AppArmor profiles where profiles are limited.",

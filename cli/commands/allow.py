@@ -22,6 +22,7 @@ _KINDS = {
     "unconfined": Permission.KIND_UNCONFINED,
     "log-receiver": Permission.KIND_LOG_RECEIVER,
     "address": Permission.KIND_ADDRESS,
+    "export": Permission.KIND_EXPORT,
 }
 _WORDS = {kind: word for word, kind in _KINDS.items()}
 _WITH_VALUE = ("mount", "device", "capability", "log-receiver", "address")

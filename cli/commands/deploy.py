@@ -14,7 +14,15 @@ from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, CommandFailed
-from cli.feature_level import DATA_LEVEL, FILES_LEVEL, HTTP_LEVEL, MONITORING_LEVEL, STORAGE_LEVEL, require_level
+from cli.feature_level import (
+    DATA_LEVEL,
+    FILES_LEVEL,
+    HTTP_LEVEL,
+    MONITORING_LEVEL,
+    SITES_LEVEL,
+    STORAGE_LEVEL,
+    require_level,
+)
 from cli.moments import option_duration_ms
 from cli.origin import origin_of
 from cli.outside_files import report_crossings
@@ -26,6 +34,7 @@ from cli.pulling import pull_for
 from cli.shipping.sending import ship
 from cli.transport.call_errors import refused_key
 from proto import control_pb2
+from spec.exports import uses_regions
 from spec.http.auth import newer_auth
 from spec.http.level import has_new_keys
 
@@ -137,6 +146,8 @@ def _require_files_known(cluster: Cluster, asked: str, app: control_pb2.AppSpec)
         require_level(cluster, asked, DATA_LEVEL, "unordered restarts")
     if any(spec.HasField("metrics") for spec in app.services.values()):
         require_level(cluster, asked, MONITORING_LEVEL, "metrics ports of services")
+    if any(map(uses_regions, app.services.values())):
+        require_level(cluster, asked, SITES_LEVEL, "exports and policies for other regions")
 
 
 def _request(options: argparse.Namespace) -> tuple[Project, control_pb2.DeployAppRequest]:

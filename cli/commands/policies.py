@@ -11,8 +11,10 @@ from cli.compose import policy_file
 from cli.compose.problems import ComposeRefused
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import SITES_LEVEL, require_level
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
+from spec.exports import names_regions
 
 DENIALS_SHOWN_MAX = 10
 _FILE_BYTES_MAX = 1 << 20
@@ -31,7 +33,10 @@ def apply(options: argparse.Namespace) -> int:
     except ComposeRefused as error:
         raise CommandFailed("", str(error)) from error
     request = control_pb2.ApplyPoliciesRequest(policies=policies, plan_only=options.check)
-    reply = connect(options).ask(asked).ApplyPolicies(request)
+    cluster = connect(options)
+    if any(map(names_regions, policies)):
+        require_level(cluster, asked, SITES_LEVEL, "policies for other regions")
+    reply = cluster.ask(asked).ApplyPolicies(request)
     for warning in reply.warnings:
         output.warn(warning)
     if options.output == "json":
@@ -163,6 +168,8 @@ def _rule_count(policy: objects_pb2.Policy, direction: str) -> str:
 def _peer(peer: objects_pb2.PolicyPeer) -> str:
     if peer.HasField("services"):
         return _selector(peer.services)
+    if peer.HasField("remote"):
+        return f"region {peer.region}, {_selector(peer.remote)}"
     excepted = ", ".join(getattr(peer, "except"))
     return peer.cidr + (f" except {excepted}" if excepted else "")
 

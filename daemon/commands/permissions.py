@@ -10,11 +10,13 @@ from copy import deepcopy
 
 from daemon.errors import Kind, Refused
 from daemon.lookup import find_node, find_tenant
+from daemon.state.level import require_level
 from daemon.state.permissions import (
     ADDRESS,
     ALL_CAPABILITIES,
     CAPABILITY,
     DEVICE,
+    EXPORT,
     HOST_NETWORK,
     LIMITED,
     LOG_RECEIVER,
@@ -30,7 +32,7 @@ from proto import objects_pb2 as objects
 from proto.objects_pb2 import Permission, PermissionView
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from proto.rules.roles import scope_text
-from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL
+from raft.features import ACCESS_LEVEL, COMPOSE_LEVEL, SITES_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from runtime.errors import InvalidRequest
@@ -146,6 +148,10 @@ def _settled(store: Store, asked: Permission, node: str, tenant: str) -> Permiss
         found.value = _value(asked)
     if node and asked.kind == ADDRESS:
         raise Refused("a floating address moves between hosts: leave out --node")
+    if asked.kind == EXPORT:
+        require_level(store, SITES_LEVEL, "exports")
+        if node:
+            raise Refused("a service is exported from all hosts or none: leave out --node")
     if node:
         found.node_id = find_node(store, node).meta.id
     if asked.service and not asked.app:

@@ -10,16 +10,19 @@ from daemon.host.network_values import frontend_value
 from daemon.host.policies import policy_value
 from daemon.lookup import find_policy
 from daemon.state.endpoints import frontend_of
+from daemon.state.level import require_level
 from daemon.state.tenants import isolated_tenants
 from net.firewall.policy import matches
 from net.firewall.policy_chains import selectors
 from net.policy import EGRESS, INGRESS
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from raft.features import SITES_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from raft.view import whole
 from spec.app import DEFAULT_TENANT
+from spec.exports import names_regions
 from spec.policies import check_policy
 from spec.problems import At, Findings
 
@@ -48,6 +51,8 @@ def plan_apply_policies(
         if key in seen:
             raise Refused(f"policy {wanted.meta.name} is defined twice")
         seen.add(key)
+        if names_regions(wanted):
+            require_level(store, SITES_LEVEL, "policies for other regions")
         if wanted.meta.tenant not in tenants:
             tenants.add(wanted.meta.tenant)
             builder.create(objects.Tenant(meta=objects.Meta(id=new_id(), name=wanted.meta.tenant, format=1)))

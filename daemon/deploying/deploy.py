@@ -26,6 +26,7 @@ from daemon.deploying.builtin_networks import settle_builtin_networks
 from daemon.deploying.checks import check_app
 from daemon.deploying.compose_level import has_hostname_template, says_compose, says_storage
 from daemon.deploying.diff import spec_changes
+from daemon.deploying.exports import check_exports
 from daemon.deploying.external import check_shared_name, names_external, settle_external
 from daemon.deploying.images import check_origins, note_images
 from daemon.deploying.origin import remembered, same_project
@@ -48,10 +49,11 @@ from daemon.state.services import external_ids, follows_hosts, is_job, slots_of
 from daemon.state.storage_changes import change_storage
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from raft.features import COMPOSE_LEVEL, DATA_LEVEL, MONITORING_LEVEL, STORAGE_LEVEL, WORKLOADS_LEVEL
+from raft.features import COMPOSE_LEVEL, DATA_LEVEL, MONITORING_LEVEL, SITES_LEVEL, STORAGE_LEVEL, WORKLOADS_LEVEL
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
+from spec.exports import uses_regions
 from spec.http.files import all_files
 from spec.http.level import has_new_keys
 from spec.kinds import Pairs
@@ -98,6 +100,7 @@ def plan_deploy(
     check_routes(store, app.tenant or DEFAULT_TENANT, app.name, app.services)
     app = settle_confinement(store, app)
     check_permissions(store, app)
+    check_exports(store, app, app.tenant or DEFAULT_TENANT)
     _check_ipv6(store, app)
     check_origins(store, app, images_to_build)
     deploy = _Deploy(store, app, now_unix_ms, new_id, files, origin)
@@ -308,6 +311,8 @@ class _Deploy:
             self.builder.needs(DATA_LEVEL)
         if any(spec.HasField("metrics") or has_new_keys(spec.http) for spec in self.app.services.values()):
             self.builder.needs(MONITORING_LEVEL)
+        if any(map(uses_regions, self.app.services.values())):
+            self.builder.needs(SITES_LEVEL)
         known = {service.meta.name: service for service in self.store.table(objects.Service).by("app", self.key)}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
         removed = [service for service in removed if not service.spec.job.once]  # which is not of the file

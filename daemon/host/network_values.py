@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from daemon.host.policies import policy_of_service
 from net import model
+from net.policy import Selector
 from proto import objects_pb2 as objects
+from proto.exports_pb2 import Import
 
 
 def frontend_value(frontend: objects.Frontend) -> model.Frontend:
@@ -41,6 +43,29 @@ def frontend_value(frontend: objects.Frontend) -> model.Frontend:
         policy=policy_of_service(frontend.policy, frontend.service_id, frontend.tenant, frontend.app, frontend.service)
         if frontend.HasField("policy")
         else None,
+        export=_export(frontend) if frontend.HasField("export") else None,
+    )
+
+
+def _export(frontend: objects.Frontend) -> model.Export:
+    export, mesh = frontend.export, frontend.http.mesh
+    restricted_port = frontend.http.port if mesh.restricted or mesh.allow else 0
+    return model.Export(tuple(export.ports), tuple(export.regions), export.failover, restricted_port)
+
+
+def import_value(imported: Import) -> model.Import:
+    export = imported.export
+    ports = tuple(
+        model.ImportedPort(
+            port.number,
+            tuple(Selector(each.tenant, each.app, each.service) for each in port.callers),
+            port.takes_requests,
+            port.takes_streams,
+        )
+        for port in export.ports
+    )
+    return model.Import(
+        imported.region, export.tenant, export.app, export.service, imported.vip, ports, export.isolated
     )
 
 

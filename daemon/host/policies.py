@@ -53,8 +53,9 @@ def as_applied(service: objects.Service) -> objects.Policy:
     for rules in (found.ingress, found.egress):
         for rule in rules.rules:
             for peer in rule.peers:
-                if peer.HasField("services") and not peer.services.tenant and not peer.services.app:
-                    peer.services.app = service.app
+                named = peer.remote if peer.HasField("remote") else peer.services
+                if not peer.cidr and not named.tenant and not named.app:
+                    named.app = service.app
     return found
 
 
@@ -71,6 +72,8 @@ def _rules(rules: objects.PolicyRules, tenant: str, app: str) -> tuple[PolicyRul
 def _peer(peer: objects.PolicyPeer, tenant: str, app: str) -> Peer:
     if peer.HasField("services"):
         return Peer(_selector(peer.services, tenant, app))
+    if peer.HasField("remote"):
+        return Peer(remote=_selector(peer.remote, tenant, app), region=peer.region)
     return Peer(cidr=peer.cidr, excepted=tuple(getattr(peer, "except")))
 
 

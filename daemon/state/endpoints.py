@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from daemon.state import constraints
+from daemon.state.export_permission import export_of
 from daemon.state.placeholders import filled_task
 from daemon.state.reasons import ZONE_LABEL
 from daemon.state.services import gets_traffic, network_of, wanted_of
@@ -130,6 +131,7 @@ def frontend_of(store: Store, service: objects.Service) -> objects.Frontend | No
         scraped=wanted_of(service),
         fixed_addresses=fixed,
         http=service.spec.http if service.spec.HasField("http") else None,
+        export=export_of(store, service),
         canary=_canary_of(service) if service.spec.HasField("http") else None,
     )
 

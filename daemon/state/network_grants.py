@@ -8,7 +8,16 @@ from itertools import chain
 
 from daemon.errors import Kind, Refused
 from daemon.state.tenants import grant_hint, isolated_tenant, other_isolated_tenants
-from net.model import COUNTER_PORT, MESH_IN_PORT, MESH_OUT_PORT, PROBE_PORT, WEB_PAGE_PORT, Encryption
+from net.model import (
+    COUNTER_PORT,
+    CROSSING_PORT,
+    GATEWAY_PORT,
+    MESH_IN_PORT,
+    MESH_OUT_PORT,
+    PROBE_PORT,
+    WEB_PAGE_PORT,
+    Encryption,
+)
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import whole
@@ -49,7 +58,7 @@ class PortGrants:
 
 
 def _cluster_ports(store: Store) -> set[tuple[str, int]]:
-    tcp, udp = {MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT, WEB_PAGE_PORT}, {PROBE_PORT}
+    tcp, udp = {MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT, WEB_PAGE_PORT, CROSSING_PORT, GATEWAY_PORT}, {PROBE_PORT}
     for node in store.table(objects.Node):
         tcp |= {node.api_port, node.raft_port, node.join_port, node.description.metrics_port.number}
     for cluster in store.table(objects.Cluster):

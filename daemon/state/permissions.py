@@ -30,6 +30,7 @@ HOST_PROCESSES, HOST_IPC = Permission.KIND_HOST_PROCESSES, Permission.KIND_HOST_
 MOUNT, DEVICE = Permission.KIND_MOUNT, Permission.KIND_DEVICE
 CAPABILITY, UNCONFINED = Permission.KIND_CAPABILITY, Permission.KIND_UNCONFINED
 LOG_RECEIVER, ADDRESS = Permission.KIND_LOG_RECEIVER, Permission.KIND_ADDRESS
+EXPORT = Permission.KIND_EXPORT
 ALL_CAPABILITIES = "ALL"
 ANY_SCOPE, TENANT_SCOPE = objects.PERMISSION_SCOPE_ALL, objects.PERMISSION_SCOPE_TENANT
 DELEGATED_SCOPE = objects.PERMISSION_SCOPE_DELEGATED
@@ -48,6 +49,7 @@ WORDS: dict[Permission.Kind.ValueType, str] = {
     UNCONFINED: "unconfined",
     LOG_RECEIVER: "log-receiver",
     ADDRESS: "address",
+    EXPORT: "export",
 }
 
 
@@ -107,6 +109,7 @@ class Ask:
             UNCONFINED: "have a seccomp or AppArmor profile of its own, or none",
             LOG_RECEIVER: f"have its logs sent by way of {self.value} of its host",
             ADDRESS: f"have the floating address {self.value}",
+            EXPORT: "be exported to other regions",
         }[self.kind] + (f", {self.why}" if self.why else "")
 
     def command(self, asker: Asker, node: str = "") -> str:

@@ -18,8 +18,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
-from net.model import Frontend, NetworkInfo
-from net.policy import EGRESS, INGRESS, Peer, Policy, PolicyPort, PolicyRule, Selector
+from net.model import Frontend, Import, NetworkInfo
+from net.policy import EGRESS, INGRESS, Peer, Policy, PolicyRule, Selector
 
 TASK, HOST, OUTSIDE = "task", "host", "outside"
 
@@ -128,7 +128,7 @@ class Policies:
         return any(peer.services is not None and peer.services.tenant == tenant for peer in peers)
 
 
-def matches(selector: Selector, service: Frontend) -> bool:
+def matches(selector: Selector, service: Frontend | Import) -> bool:
     return (
         selector.tenant == service.tenant
         and selector.app in ("", service.app)
@@ -206,7 +206,7 @@ class World:
         plain = None
         for policy in deciding.policies:
             for number, rule in enumerate(policy.rules(direction) or (), start=1):
-                if rule.ports and not any(_port_matches(each, connection) for each in rule.ports):
+                if rule.ports and not any(each.covers(connection.protocol, connection.port) for each in rule.ports):
                     continue
                 if any(_peer_matches(each, other, self._policies) for each in rule.peers):
                     return policy, rule, number
@@ -244,16 +244,10 @@ def itself(connection: Connection) -> bool:
     )
 
 
-def _port_matches(port: PolicyPort, connection: Connection) -> bool:
-    if port.protocol != connection.protocol:
-        return False
-    return not port.first or port.first <= connection.port <= port.last
-
-
 def _peer_matches(peer: Peer, other: Party, policies: Policies) -> bool:
     if peer.services is not None:
         return other.kind == TASK and other.service is not None and policies.finds(peer.services, other.service)
-    if other.kind == TASK or not within(other.address, peer.cidr):
+    if other.kind == TASK or peer.remote is not None or not within(other.address, peer.cidr):
         return False
     return not any(within(other.address, each) for each in peer.excepted)
 

@@ -167,7 +167,7 @@ def _rules(group: Group, chains: Lines, anyone: str) -> Iterator[Line]:
             words = f"rule {number} of {policy.name}"
             if rule.peers:
                 name = f"policy_{policy.policy_id}_{group.direction}_{number}"
-                chains[name] = [_peer_line(peer) for peer in rule.peers]
+                chains[name] = [_peer_line(peer) for peer in rule.peers if peer.remote is None]
                 verdict = (JUMP, name)
             elif anyone:
                 verdict = (JUMP, anyone)

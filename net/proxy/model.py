@@ -94,3 +94,8 @@ def spiffe_id(cluster_id: str, service: Frontend | None) -> str:
 def mesh_port(service: Frontend) -> int:
     """The port that only the mesh reaches; 0 where there is none."""
     return service.http.port if service.http.HasField("mesh") else 0
+
+
+def takes_streams(service: Frontend, port: int) -> bool:
+    """Whether connections from other regions reach the port unread. Otherwise they are read as HTTP."""
+    return port != service.http.port or service.http.HasField("backend_tls") or service.http.mesh.transparent

@@ -136,7 +136,7 @@ services:
         local_first: true
         weights: [{constraint: node.labels.size == big, weight: 3}]
       policy:
-        ingress: [{from: [{service: proxy}, {cidr: 10.0.0.0/8, except: [10.1.0.0/16]}], ports: [80]}]
+        ingress: [{from: [{service: proxy}, {region: us}, {cidr: 10.0.0.0/8, except: [10.1.0.0/16]}], ports: [80]}]
         egress: [{to: [{app: bank, labels: {role: api}}], ports: [443, 53/udp]}]
         dry_run: true
       rollout:
@@ -145,6 +145,7 @@ services:
         check: {port: 9090, path: /metrics, name: errors, labels: {code: "500"}, per_second: true, of: requests, max: 1%}
       disruption_budget: {max_unavailable: 25%}
       metrics: {port: 9090, path: /internal/metrics, tls: true}
+      export: {ports: [80], regions: [us], failover: true}
 
   cache:
     image: redis:7

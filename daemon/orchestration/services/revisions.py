@@ -147,6 +147,9 @@ def plan_revert(
     if service.spec.HasField("autoscale"):
         after.spec.autoscale.CopyFrom(service.spec.autoscale)
     _keep_routes(service.spec, after.spec)
+    after.spec.ClearField("export")  # as with routes: none that was ended comes back
+    if service.spec.HasField("export"):
+        after.spec.export.CopyFrom(service.spec.export)
     check_routes(store, service.meta.tenant, service.app, {service.meta.name: after.spec}, whole_app=False)
     check_address_grants(store, service.meta.tenant, {service.meta.name: after.spec})
     after.image_digest = revision.image_digest

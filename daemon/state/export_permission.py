@@ -1,0 +1,27 @@
+"""A service is exported only while `fairway allow export` covers it. Pure."""
+
+from __future__ import annotations
+
+from daemon.state.permissions import EXPORT, Ask, Asker, permissions_of, refused
+from proto import objects_pb2 as objects
+from proto.exports_pb2 import ExportSpec
+from raft.store import Store
+from spec.exports import exported_ports
+
+
+def has_export(service: objects.Service) -> bool:
+    return service.spec.HasField("export")
+
+
+def may_export(store: Store, asker: Asker) -> bool:
+    return not refused([Ask(EXPORT)], asker, "", None, permissions_of(store))
+
+
+def export_of(store: Store, service: objects.Service) -> ExportSpec | None:
+    """As it is in effect, with its ports."""
+    if not has_export(service):
+        return None
+    if not may_export(store, Asker.deploying(store, service.meta.tenant, service.app, service.meta.name)):
+        return None
+    asked = service.spec.export
+    return ExportSpec(ports=exported_ports(service.spec), regions=asked.regions, failover=asked.failover)

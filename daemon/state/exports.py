@@ -1,0 +1,70 @@
+"""What this cluster exports to other regions, and what it takes from their catalogues. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from daemon.host.network_values import frontend_value, network_value
+from daemon.host.policies import policy_value
+from daemon.state.endpoints import frontend_of
+from daemon.state.export_permission import has_export
+from daemon.state.tenants import isolated_tenants
+from net.firewall.policy import Policies
+from net.proxy.model import takes_streams
+from net.regions import admitted
+from proto import objects_pb2 as objects
+from proto.exports_pb2 import RegionExport
+from raft.store import Store
+from spec.exports import PORTS_MAX
+
+EXPORTS_MAX = 1_000  # of one region
+CALLERS_MAX = 256  # of one port
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
+
+
+def catalogue_for(store: Store, region: str) -> list[RegionExport]:
+    """What a peer may call, in a stable order."""
+    services = store.table(objects.Service).where(has_export)
+    if not services:
+        return []
+    isolated = isolated_tenants(store)
+    policies = Policies(map(policy_value, store.table(objects.Policy)), isolated)
+    found = []
+    for frontend in filter(None, (frontend_of(store, each) for each in services)):
+        target = frontend_value(frontend)
+        stored = filter(None, (store.get(objects.Network, each) for each in target.networks))
+        networks = {each.meta.id: network_value(each) for each in stored}
+        entry = RegionExport(
+            tenant=target.tenant, app=target.app, service=target.service, isolated=target.tenant in isolated
+        )
+        for port in frontend.export.ports:
+            if callers := admitted(policies, networks, target, region, port):
+                entry.ports.add(
+                    number=port,
+                    callers=[objects.PolicySelector(tenant=e.tenant, app=e.app, service=e.service) for e in callers],
+                    takes_requests=port == frontend.http.port,
+                    takes_streams=takes_streams(frontend, port),
+                )
+        if entry.ports:
+            found.append(entry)
+    return sorted(found, key=name_of)
+
+
+def accepted(entries: Iterable[RegionExport]) -> list[RegionExport]:
+    """Of a peer's catalogue: the entries that are well-formed, each once."""
+    found = {name_of(each): each for each in entries if _is_well_formed(each)}
+    return [found[name] for name in sorted(found)[:EXPORTS_MAX]]
+
+
+def name_of(export: RegionExport) -> str:
+    return f"{export.tenant}/{export.app}/{export.service}"
+
+
+def _is_well_formed(export: RegionExport) -> bool:
+    numbers = {port.number for port in export.ports}
+    return (
+        all(map(_NAME.fullmatch, (export.tenant, export.app, export.service)))
+        and 0 < len(numbers) == len(export.ports) <= PORTS_MAX
+        and all(0 < port.number < 1 << 16 and len(port.callers) <= CALLERS_MAX for port in export.ports)
+    )
