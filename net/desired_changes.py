@@ -24,6 +24,7 @@ class Change:
     tasks: bool = False
     policies: bool = False
     mesh: bool = False
+    regions: bool = False
     services: set[str] = field(default_factory=set)  # ids, removed ones included
     # (networks, address, +1 or -1) of endpoints
     memberships: list[tuple[tuple[str, ...], str, int]] = field(default_factory=list)
@@ -44,6 +45,7 @@ class Change:
             tasks=self.tasks or later.tasks,
             policies=self.policies or later.policies,
             mesh=self.mesh or later.mesh,
+            regions=self.regions or later.regions,
             services=self.services | later.services,
             memberships=later.memberships,
             withdrawn=self.withdrawn + later.withdrawn,
@@ -108,6 +110,8 @@ class DesiredIndex:
             _same(old.policies, desired.policies) and _same(old.isolated_tenants, desired.isolated_tenants)
         )
         change.mesh = desired.mesh != (old.mesh if old is not None else None)
+        before = old.regions if old is not None else None
+        change.regions = desired.regions is not before and desired.regions != before
         self.desired = desired
         return change
 

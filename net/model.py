@@ -196,7 +196,6 @@ class Regions:
     name: str = ""  # of this cluster's own
     imports: tuple[Import, ...] = ()
     crossings: frozenset[tuple[str, str, int]] = frozenset()  # (local task, VIP, TCP port) that lead to the proxy
-    gateway: bool = False  # this host takes calls from other regions
 
 
 @dataclass(frozen=True, slots=True)

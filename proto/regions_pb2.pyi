@@ -9,6 +9,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from proto import accounts_api_pb2 as _accounts_api_pb2
+from proto import exports_pb2 as _exports_pb2
 from proto import nodes_pb2 as _nodes_pb2
 import builtins as _builtins
 import sys
@@ -125,6 +126,7 @@ class RegionReport(_message.Message):
     VOTERS_FIELD_NUMBER: _builtins.int
     GATEWAY_ADDRESSES_FIELD_NUMBER: _builtins.int
     INGRESS_ADDRESSES_FIELD_NUMBER: _builtins.int
+    EXPORTS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     cluster_id: _builtins.str
     ca_pem: _builtins.bytes
@@ -139,6 +141,10 @@ class RegionReport(_message.Message):
     def ingress_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """IP addresses of its healthy ingress hosts, as seen from outside"""
 
+    @_builtins.property
+    def exports(self) -> _containers.RepeatedCompositeFieldContainer[_exports_pb2.RegionExport]:
+        """what the peer that it is sent to may call"""
+
     def __init__(
         self,
         *,
@@ -148,10 +154,11 @@ class RegionReport(_message.Message):
         voters: _abc.Iterable[_accounts_api_pb2.VoterAddress] | None = ...,
         gateway_addresses: _abc.Iterable[_builtins.str] | None = ...,
         ingress_addresses: _abc.Iterable[_builtins.str] | None = ...,
+        exports: _abc.Iterable[_exports_pb2.RegionExport] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "cluster_id", b"cluster_id", "gateway_addresses", b"gateway_addresses", "ingress_addresses", b"ingress_addresses", "name", b"name", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "cluster_id", b"cluster_id", "exports", b"exports", "gateway_addresses", b"gateway_addresses", "ingress_addresses", b"ingress_addresses", "name", b"name", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

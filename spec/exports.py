@@ -11,7 +11,7 @@ from spec.problems import At
 from spec.table import Field, Part, Table
 
 PORTS_MAX, REGIONS_MAX = 16, 64
-REGION = Text(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", "eu or us-east", what="the name of a region")
+REGION = Text(r"[a-z]([a-z0-9-]{0,30}[a-z0-9])?", "eu or us-east", what="the name of a region")
 
 TABLE = Table(
     Field(

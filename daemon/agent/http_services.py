@@ -32,7 +32,7 @@ class HttpServices:
         version, self._cluster_version = self._cluster_version, view.version("cluster")
         if told is None or version != self._cluster_version or any(self._concerns(key, view) for key in told):
             every = [item.frontend for _, item in view.items_of("frontend")] + page_frontends(view.cluster)
-            apps = self._apps = {(each.tenant, each.app) for each in every if each.HasField("http")}
+            apps = self._apps = {(each.tenant, each.app) for each in every if _uses_proxy(each)}
             self._current = sorted((e for e in every if (e.tenant, e.app) in apps), key=lambda each: each.service_id)
             self._keys = {f"frontend/{each.service_id}" for each in self._current}
             self._proxies_call_hosts = any(
@@ -55,7 +55,7 @@ class HttpServices:
         """Whether a frontend that changed was, or is now, of an app that uses the proxy."""
         if (item := view.item(key)) is None or key in self._keys:
             return key in self._keys
-        return item.frontend.HasField("http") or (item.frontend.tenant, item.frontend.app) in self._apps
+        return _uses_proxy(item.frontend) or (item.frontend.tenant, item.frontend.app) in self._apps
 
     def mesh(self, view: HostView) -> Mesh | None:
         """For the kernel."""
@@ -107,9 +107,14 @@ class _EndpointsByService:
         return dict(self._lists)
 
 
+def _uses_proxy(service: Frontend) -> bool:
+    return service.HasField("http") or service.HasField("export")
+
+
 def _unreachable(service: Frontend) -> Frontend:
     copy = Frontend()
     copy.CopyFrom(service)
     copy.ClearField("vip")
+    copy.ClearField("export")
     copy.http.ClearField("routes")
     return copy

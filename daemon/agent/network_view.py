@@ -10,6 +10,7 @@ from typing import Any, Generic, TypeVar
 
 from daemon.agent.encryption import encryption_of
 from daemon.agent.http_services import HttpServices
+from daemon.agent.region_calls import RegionCalls
 from daemon.host.network_values import frontend_value, network_value
 from daemon.host.policies import policy_value
 from daemon.host.view import HostView
@@ -63,6 +64,7 @@ class NetworkView:
         self._tuples: dict[str, tuple[Any, ...]] = {}
         self._versions: dict[str, int] = {}
         self._http = HttpServices()
+        self._calls = RegionCalls(node_id)
         self._hosts = _Many[model.Host]("node", model.HOST_KEY, lambda item: _host(item.node, item.partial))
         self._frontends = _Many[model.Frontend]("frontend", model.FRONTEND_KEY, lambda e: frontend_value(e.frontend))
         self._endpoints = _Many[model.Endpoint]("endpoint", model.ENDPOINT_KEY, lambda item: _endpoint(item.endpoint))
@@ -76,6 +78,7 @@ class NetworkView:
         if not clusters or local is None:
             return None
         self._http.follow(view)
+        self._calls.follow(view, self._http.services)
         return model.DesiredNetwork(
             config=clusters[0],
             local=local,
@@ -87,6 +90,7 @@ class NetworkView:
             policies=self._all(view, "policy", lambda item: policy_value(item.policy)),
             isolated_tenants=self._all(view, "tenant", lambda item: item.tenant.meta.name),
             mesh=self._http.mesh(view),
+            regions=self._calls.regions,
             floating_addresses=self._all(view, "floating", lambda item: _readable(item.key.partition("/")[2]) or None),
         )
 

@@ -16,13 +16,15 @@ from daemon.identity.identity import Identity
 from daemon.ingress.held_secrets import NAMES_AT_ONCE_MAX, Source
 from daemon.ingress.issuing import workload_identity
 from daemon.rpc.peers import Peers
+from daemon.state.export_permission import has_export
 from daemon.state.routes import routed_services, serves_ingress
 from daemon.state.tasks import ended
-from net.proxy.model import INGRESS, SecretName, spiffe_id
+from net.proxy.model import INGRESS, ROUTES_OF, ROUTES_SUFFIX, SecretName, spiffe_id
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate, ProxySecret, ReadProxySecretsReply, ReadProxySecretsRequest
 from proto.process import clock
 from proto.process.grpc_trio import call
+from proto.regions_pb2 import Region
 from raft.store import Store
 from spec.http.files import proxy_files
 
@@ -55,9 +57,12 @@ def give_secrets(
     routed = [each.spec.http for each in routed_services(store) if serves_ingress(node)]
     files = {file.file_id for http in routed for file in proxy_files(http)}
     hosts = {host for http in routed for route in http.routes for host in route.hosts}
-    names = _identities(store, identity.cluster_id, node_id) | (
-        {INGRESS: spiffe_id(identity.cluster_id, None)} if routed else {}
-    )
+    names = _identities(store, identity.cluster_id, node_id)
+    exported = store.table(objects.Service).where(has_export) if serves_ingress(node) else []
+    if routed or exported:
+        names[INGRESS] = spiffe_id(identity.cluster_id, None)
+    for service in (each for each in exported if routed and each.spec.export.failover):
+        names[ROUTES_OF + service.meta.id] = _spiffe_id(identity.cluster_id, service) + ROUTES_SUFFIX
     reply, size_bytes = ReadProxySecretsReply(), 0
     for asked in request.secrets[:NAMES_AT_ONCE_MAX]:
         file, issued = store.get(objects.TaskFile, asked.id), store.get(Certificate, asked.id)
@@ -84,10 +89,15 @@ def give_secrets(
 
 def _identities(store: Store, cluster_id: str, node_id: str) -> dict[str, str]:
     """Service id -> SPIFFE ID."""
-    found = {}
+    found, paired = {}, bool(len(store.table(Region)))
     for task in store.table(objects.Task).by("node", node_id):
         service = store.get(objects.Service, task.service_id)
-        if not ended(task) and service is not None and service.spec.http.HasField("mesh"):
-            named = objects.Frontend(tenant=service.meta.tenant, app=service.app, service=service.meta.name)
-            found[task.service_id] = spiffe_id(cluster_id, named)
+        if not ended(task) and service is not None and (paired or service.spec.http.HasField("mesh")):
+            found[task.service_id] = _spiffe_id(cluster_id, service)
     return found
+
+
+def _spiffe_id(cluster_id: str, service: objects.Service) -> str:
+    return spiffe_id(
+        cluster_id, objects.Frontend(tenant=service.meta.tenant, app=service.app, service=service.meta.name)
+    )

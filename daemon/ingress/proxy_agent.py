@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 LOOK_INTERVAL_S = 1.0  # while a service uses the proxy
 FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX = 0.1, 15.0
-ROUTES_WAIT_S_MAX = 60.0
+ROUTES_WAIT_S_MAX, CROSSINGS_WAIT_S_MAX = 60.0, 5.0
 
 
 class ProxyAgent:
@@ -94,8 +94,9 @@ class ProxyAgent:
         await trio.to_thread.run_sync(remove_proxy, self._settings)
 
     async def routes_ready(self, task: objects.Task, progress: Callable[[str], None]) -> None:
-        """Returns when the task may start: at once, unless it is in the mesh. Raises TaskFailure."""
+        """Returns when the task may start: at once, unless the proxy carries its calls. Raises TaskFailure."""
         revision = self._view.revision
+        await self._crossings_ready(task, revision)
         with trio.move_on_after(ROUTES_WAIT_S_MAX):
             while (service := self._view.frontend(task.service_id)) is not None and service.http.HasField("mesh"):
                 known = self._applied.members.get(task.service_id, ()) if self._applied is not None else ()
@@ -111,13 +112,25 @@ class ProxyAgent:
             return
         raise TaskFailure(f"its routes in the mesh are not ready: {self.error or 'the proxy is busy'}")
 
+    async def _crossings_ready(self, task: objects.Task, revision: int) -> None:
+        """It may never call another region, so it starts in any case."""
+        with trio.move_on_after(CROSSINGS_WAIT_S_MAX):
+            while self._desired.crosses(task):
+                planned = any(
+                    task.address in each.sources for each in (self._applied.crossings if self._applied else ())
+                )
+                if planned and not self._secrets.lacks(task.service_id) and self._reports.network_revision >= revision:
+                    return
+                with trio.move_on_after(0.1):
+                    await self._passed.wait()
+
     async def _wait_for_leader(self) -> None:
         """Or for the end of a proxy that was running: then the saved view is better than none."""
-        envoy = Envoy(self._settings)
-        ran = envoy.runs()
+        envoys = Envoy(self._settings), Envoy(self._settings.of_regions())
+        ran = [each.runs() for each in envoys]
         # A proxy that runs is newer than the view that was saved.
-        with trio.move_on_after(math.inf if ran else LEADER_WAIT_S_MAX):
-            while not self._view.complete and envoy.runs() == ran:
+        with trio.move_on_after(math.inf if any(ran) else LEADER_WAIT_S_MAX):
+            while not self._view.complete and [each.runs() for each in envoys] == ran:
                 with trio.move_on_after(LOOK_INTERVAL_S):
                     await self._wake.wait()
                 self._wake = trio.Event()
@@ -131,7 +144,7 @@ class ProxyAgent:
                 self._secrets.signer_pem = cluster.ca_certificate_pem
             if desired is not None and self._reports.proxy_revision is None:
                 self._reports.proxy(self._reports.network_revision)
-            died = self._proxy is not None and (not self._proxy.envoy.runs() or self._proxy.passwords.is_missing())
+            died = self._proxy is not None and self._proxy.is_missing()
             if desired != self._applied or desired is None or died or self.error or self._secrets.outdated():
                 await self._apply(desired)
             if self._secrets.outdated() and self._fetch_back_off_s > LOOK_INTERVAL_S:
@@ -151,7 +164,7 @@ class ProxyAgent:
         self._passed.set()
         self._passed = trio.Event()
         with contextlib.suppress(NetworkError, OSError):
-            await self.traffic.sample(self._proxy.envoy if self._proxy is not None else None)
+            await self.traffic.sample(self._proxy.counting() if self._proxy is not None else None)
         return desired is not None or bool(error)
 
     async def _apply(self, desired: DesiredProxy | None) -> None:
@@ -164,7 +177,7 @@ class ProxyAgent:
             self._fetch_back_off_s = longer if self._secrets.outdated() else FETCH_BACK_OFF_S_MIN
             self._fetch_at_s = trio.current_time() + self._fetch_back_off_s
         self._secrets.forget_unneeded()
-        if wanted is not None and wanted.listeners:
+        if wanted is not None and (wanted.listeners or wanted.regions):
             await trio.to_thread.run_sync(self._configure, wanted)
         elif self._settings.folder.exists():
             self._proxy = None
@@ -188,6 +201,7 @@ class ProxyAgent:
 def remove_proxy(settings: ProxySettings) -> None:
     """Ends it, and drops its configuration. Blocking; safe to repeat."""
     Envoy(settings).stop()
+    Envoy(settings.of_regions()).stop()
     PasswordChecker(settings).stop()
     if settings.folder.exists():
         unmount(settings.folder)

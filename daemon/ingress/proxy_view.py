@@ -5,18 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from daemon.agent.http_services import HttpServices
-from daemon.host.network_values import frontend_value, network_value
-from daemon.host.policies import policy_value
+from daemon.agent.region_calls import RegionCalls
+from daemon.host.reach import Reach
 from daemon.host.view import HostView
 from daemon.ingress.issuing import challenge_certificate
 from daemon.state.reasons import ZONE_LABEL
 from daemon.state.routes import serves_ingress
 from net import ipv6_support
-from net.firewall.policy import TASK, Connection, Party, Policies, World
 from net.proxy.model import DesiredProxy, SecretName, mesh_port
 from proto.formats.authorities import bundle_of
 from proto.http_pb2 import CHALLENGE_KIND_TLS_ALPN
-from proto.objects_pb2 import Frontend
+from proto.objects_pb2 import Task
 from spec.tenants import domain_owners
 
 COUNTERS_MAX = 3  # hosts that stand in for each other
@@ -27,7 +26,7 @@ class ProxyView:
 
     def __init__(self, view: HostView, node_id: str, secret: Callable[[SecretName], bytes | None]) -> None:
         self._view, self._node_id, self._secret = view, node_id, secret
-        self._http = HttpServices()
+        self._http, self._calls, self._verdicts = HttpServices(), RegionCalls(node_id), Reach()
         self._proofs: dict[tuple[str, str], bytes] = {}
         self._counters: tuple[int, list[str]] = (-1, [])  # and the version of the nodes
         self._reach: tuple[object, frozenset[tuple[str, str]]] = (None, frozenset())
@@ -36,8 +35,9 @@ class ProxyView:
         """None where no service uses the proxy."""
         view, http = self._view, self._http
         http.follow(view)
+        self._calls.follow(view, http.services)
         cluster, node = view.cluster, view.node(self._node_id)
-        if not http.services or cluster is None or node is None:
+        if not (http.services or self._calls.crossings) or cluster is None or node is None:
             return None
         certificates = {item.certificate.meta.name: item.certificate for _, item in view.items_of("certificate")}
         asked = [
@@ -67,7 +67,16 @@ class ProxyView:
                 for _, item in view.items_of("key_set")
             },
             domains=domain_owners(item.tenant for _, item in view.items_of("tenant")),
+            fallbacks=self._calls.fallbacks,
+            crossings=self._calls.crossings,
+            offers=self._calls.offers,
         )
+
+    def crosses(self, task: Task) -> bool:
+        """Whether calls of a task on this host may go to another region."""
+        self._http.follow(self._view)
+        self._calls.follow(self._view, self._http.services)
+        return any(task.address in each.sources for each in self._calls.crossings)
 
     def _counting_hosts(self) -> list[str]:
         if self._counters[0] != (version := self._view.version("node")):
@@ -80,27 +89,13 @@ class ProxyView:
         view, local = self._view, set(self._http.members)
         state = (local, *map(view.version, ("frontend", "policy", "network", "tenant")))
         if local and state != self._reach[0]:
-            world = World(
-                Policies(
-                    (policy_value(item.policy) for _, item in view.items_of("policy")),
-                    (item.tenant.meta.name for _, item in view.items_of("tenant")),
-                ),
-                {item.network.meta.id: network_value(item.network) for _, item in view.items_of("network")},
-            )
+            self._verdicts.follow(view)
             members = {each.service_id: each for each in self._http.services if each.http.HasField("mesh")}
-            callers, targets = ({key: _party(each, end) for key, each in members.items()} for end in ("from", "to"))
             pairs = {pair for own in local for other in members for pair in ((own, other), (other, own))}
             allowed = frozenset(
                 (caller, target)
                 for caller, target in pairs
-                if world.verdict(
-                    Connection(callers[caller], targets[target], "tcp", mesh_port(members[target]))
-                ).allowed
+                if self._verdicts.allows(members[caller], members[target], mesh_port(members[target]))
             )
             self._reach = (state, allowed)
         return self._reach[1]
-
-
-def _party(service: Frontend, address: str) -> Party:
-    """Addresses of tasks only tell whether a task calls itself."""
-    return Party(TASK, address, service.service, frontend_value(service), tuple(service.networks))

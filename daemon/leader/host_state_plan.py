@@ -16,7 +16,9 @@ from typing import cast
 from google.protobuf.message import Message
 
 from daemon.state.endpoints import ENDPOINTS_LABEL, endpoint_of, frontend_of, is_partial, partial_by_default
+from daemon.state.export_permission import has_export
 from daemon.state.images import IMAGES_LABEL, digests_of, next_images
+from daemon.state.imports import concerns_imports, region_items
 from daemon.state.leases import FLOATING_PREFIX
 from daemon.state.reasons import ZONE_LABEL
 from daemon.state.tasks import gone, resumable
@@ -51,6 +53,7 @@ class HostStates:
         self._own: dict[str, dict[str, Source]] = {}  # by node id
         self._holder: dict[str, str] = {}  # key of an own item -> node id
         self._partial = partial_by_default(store)
+        self._of_regions = list(region_items(store))  # keys
         self._common.update((key, _serialised(item)) for key, item in _all_common(store))
         for own in _all_own(store):
             self._set_own(*own)
@@ -126,6 +129,10 @@ class HostStates:
             seen.update((item.key, item) for item in _node_items(self._store))
         for change in batch.changes:
             seen.update(self._common_of(change))
+        if batch.resync or concerns_imports(batch):
+            items = region_items(self._store)
+            seen.update({**dict.fromkeys(self._of_regions), **items})
+            self._of_regions = list(items)
         return seen
 
     def _common_of(self, change: Change) -> dict[str, HostItem | None]:
@@ -142,10 +149,13 @@ class HostStates:
                     items[f"frontend/{service.meta.id}"] = _frontend_item(store, service)
             case "nodes":
                 return self._common_of_node(change)
+            case "clusters" | "tenants":  # which decide what may be exported
+                for service in store.table(objects.Service).where(has_export):
+                    items[f"frontend/{service.meta.id}"] = _frontend_item(store, service)
+                if change.table == "tenants":
+                    items[f"tenant/{identifier}"] = _tenant_item(store.get(objects.Tenant, identifier))
             case "volumes":
                 return {f"sought/{identifier}": _sought_item(store.get(objects.Volume, identifier))}
-            case "tenants":
-                return {f"tenant/{identifier}": _tenant_item(store.get(objects.Tenant, identifier))}
             case "leases":
                 lease = store.get(objects.Lease, identifier)
                 return _floating_items(identifier, lease)
@@ -240,6 +250,7 @@ def _all_common(store: Store) -> Iterator[tuple[str, HostItem]]:
         (_frontend_item(store, service) for service in store.table(objects.Service)),
         map(_alerts_item, store.table(objects.Service)),
         (_endpoint_item(store, task.meta.id) for task in store.table(objects.Task)),
+        region_items(store).values(),
         map(_sought_item, store.table(objects.Volume)),
         (item for lease in leases for item in _floating_items(lease.meta.id, lease).values()),
     ):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from daemon.identity.authority import cluster_of
 from daemon.known_peers import has_voter_role
+from daemon.state.exports import catalogue_for
 from daemon.state.routes import serves_ingress
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import VoterAddress
@@ -25,6 +26,7 @@ def own_report(store: Store, peer_name: str) -> RegionReport:
         voters=public_voters(store),
         gateway_addresses=ingress[:GATEWAYS_MAX],
         ingress_addresses=ingress[:INGRESS_ADDRESSES_MAX],
+        exports=catalogue_for(store, peer_name),
     )
 
 

@@ -12,7 +12,7 @@ from daemon.state.export_permission import has_export
 from daemon.state.tenants import isolated_tenants
 from net.firewall.policy import Policies
 from net.proxy.model import takes_streams
-from net.regions import admitted
+from net.regions import Networks, admitted
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import RegionExport
 from raft.store import Store
@@ -32,23 +32,26 @@ def catalogue_for(store: Store, region: str) -> list[RegionExport]:
     policies = Policies(map(policy_value, store.table(objects.Policy)), isolated)
     found = []
     for frontend in filter(None, (frontend_of(store, each) for each in services)):
-        target = frontend_value(frontend)
-        stored = filter(None, (store.get(objects.Network, each) for each in target.networks))
-        networks = {each.meta.id: network_value(each) for each in stored}
-        entry = RegionExport(
-            tenant=target.tenant, app=target.app, service=target.service, isolated=target.tenant in isolated
-        )
-        for port in frontend.export.ports:
-            if callers := admitted(policies, networks, target, region, port):
-                entry.ports.add(
-                    number=port,
-                    callers=[objects.PolicySelector(tenant=e.tenant, app=e.app, service=e.service) for e in callers],
-                    takes_requests=port == frontend.http.port,
-                    takes_streams=takes_streams(frontend, port),
-                )
-        if entry.ports:
-            found.append(entry)
+        stored = filter(None, (store.get(objects.Network, each) for each in frontend.networks))
+        entry = entry_for(frontend, region, policies, {each.meta.id: network_value(each) for each in stored})
+        entry.isolated = entry.tenant in isolated
+        found += [entry] if entry.ports else []
     return sorted(found, key=name_of)
+
+
+def entry_for(frontend: objects.Frontend, region: str, policies: Policies, networks: Networks) -> RegionExport:
+    """Without ports where nobody in that region may call it."""
+    target = frontend_value(frontend)
+    entry = RegionExport(tenant=target.tenant, app=target.app, service=target.service)
+    for port in frontend.export.ports:
+        if callers := admitted(policies, networks, target, region, port):
+            entry.ports.add(
+                number=port,
+                callers=[objects.PolicySelector(tenant=e.tenant, app=e.app, service=e.service) for e in callers],
+                takes_requests=port == frontend.http.port,
+                takes_streams=takes_streams(frontend, port),
+            )
+    return entry
 
 
 def accepted(entries: Iterable[RegionExport]) -> list[RegionExport]:

@@ -104,10 +104,12 @@ class LeasePool:
         """A lease and a number from 1 to 65535. Raises Refused (EXHAUSTED)."""
         return self._ordinal("network", objects.Lease.KIND_NETWORK_ORDINAL, network_id)
 
-    def vip(self, service_id: str) -> tuple[objects.Lease, str]:
-        """A lease and the virtual address of a service. Raises Refused (EXHAUSTED)."""
+    def vip(
+        self, holder_id: str, kind: objects.Lease.Kind.ValueType = objects.Lease.KIND_VIP
+    ) -> tuple[objects.Lease, str]:
+        """A lease and the virtual address of a service or an import. Raises Refused (EXHAUSTED)."""
         pool = ipaddress.ip_network(self._settings().vip_pool)
-        found = self._address(pool, 1, "vip", objects.Lease.KIND_VIP, service_id)
+        found = self._address(pool, 1, "vip", kind, holder_id)
         if found is None:
             raise Refused(
                 f"no virtual address is left for another service: all of {pool} are taken; remove services that "

@@ -13,7 +13,7 @@ from net.conntrack.entries import Entry, forget_where
 from net.desired_changes import DesiredIndex
 from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, World
 from net.firewall.policy_sets import PolicyElements
-from net.model import MESH_OUT_PORT, DesiredNetwork
+from net.model import CROSSING_PORT, MESH_OUT_PORT, DesiredNetwork
 from net.policy import PROTOCOLS
 
 _NAMES = {number: name for name, number in PROTOCOLS.items()}
@@ -49,7 +49,7 @@ class Parties:
         source, target = self._party(entry.source), self._party(entry.answers)
         if source is None or target is None or TASK not in (source.kind, target.kind):
             return False
-        if target.kind == HOST and entry.port == MESH_OUT_PORT:
+        if target.kind == HOST and entry.port in (MESH_OUT_PORT, CROSSING_PORT):
             return False  # the proxy judges each request
         asked_vip = self._is_ours(entry.asked, self._vips)
         redirected = entry.asked != entry.answers and not asked_vip

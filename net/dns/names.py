@@ -5,7 +5,7 @@ ready tasks), and _PORT._PROTOCOL before each of them (SRV); of another app the 
 another tenant with .APP.TENANT; all of them also below the cluster's domain. An asker sees what shares a network
 with it, aliases only in their network, and what policies let its service reach on some port; hosts see everything,
 isolated tenants only below the cluster's domain.
-The names of docker_names.py come last.
+The names of docker_names.py come next, and those of regions.py last.
 
 What exists without having data, such as an app's name, is FOUND without places: nothing below it may be
 denied with it (RFC 8020).
@@ -23,6 +23,7 @@ from net.desired_changes import Change, DesiredIndex
 from net.dns import zones
 from net.dns.docker_names import DockerNames
 from net.dns.messages import TYPE_A, TYPE_AAAA, TYPE_ANY, TYPE_SRV
+from net.dns.regions import RegionNames, exported, full_name
 from net.dns.resolution import Asker, Outcome, Place, Resolution
 from net.dns.visibility import is_called, linked_name, reaches, shares
 from net.firewall.policy_reach import PolicyReach
@@ -54,6 +55,7 @@ class NameIndex:
         self._local: dict[str, LocalTask] = {}  # by address
         self._reach = PolicyReach()
         self._docker = DockerNames()
+        self._regions = RegionNames()
         self._strict = self._partial = False
         self._isolated: frozenset[str] = frozenset()  # tenants
 
@@ -71,6 +73,8 @@ class NameIndex:
             self._isolated = frozenset(desired.isolated_tenants)
         if change.tasks:
             self._local = {task.address: task for task in index.tasks.values()}
+        if change.regions:
+            self._regions = RegionNames(desired.regions)
         self._reach.advance(desired, index, change)
         for service_id in change.services:
             self._forget(service_id)
@@ -103,7 +107,8 @@ class NameIndex:
         tenant = frontend.tenant.lower() if reach else ""
         unasked = self._reach.unasked(service_id)
         own_app = (frontend.app.lower(),)
-        return Asker(frozenset(networks), own_app, servers, closed, reach, tenant, links, unasked, isolated)
+        asker = Asker(frozenset(networks), own_app, servers, closed, reach, tenant, links, unasked, isolated)
+        return replace(asker, service_id=service_id) if self._regions else asker
 
     def _is_host(self, address: str) -> bool:
         return address in self._own or address in self._index.host_addresses
@@ -164,6 +169,11 @@ class NameIndex:
             return agreed
         if found is not None:
             return found
+        if (imported := self._imported(linked, asker, zone)) is not None:
+            found, asked = imported
+            if asked or own or linked != relative:
+                return found
+            return Resolution(Outcome.FOREIGN, ours_if_unanswered=True, otherwise=None if self._strict else found)
         if own or single:
             return Resolution(Outcome.MISSING, zone=zone)
         return Resolution(Outcome.FOREIGN, ours_if_unanswered=self._something_below(last, asker))
@@ -214,9 +224,28 @@ class NameIndex:
             return found
         if (places := self._as_in_docker(name, asker)) is not None:
             return Resolution(Outcome.FOUND, tuple(places), zone=zone)
+        if last == self._regions.own and (here := self._exported(name.rpartition(".")[0], asker, zone)):
+            return Resolution(Outcome.FOUND, tuple(here[0]), zone=zone)
         if not head and self._something_below(name, asker):
             return Resolution(Outcome.FOUND, zone=zone)  # SERVICE.APP is below it, or SERVICE.APP.TENANT
         return None
+
+    def _exported(self, name: str, asker: Asker, zone: str) -> list[list[Place]]:
+        """SERVICE.APP or SERVICE.APP.TENANT in this region: not by a virtual address that may lead to another one."""
+        service, _, app = name.partition(".")
+        if asker.networks is None and not zone:  # or an app could answer hosts for a public name
+            return []
+        found = exported(self._visible(app, service, asker), service)
+        return [(self._ready if e.export and e.export.failover else self._of_service)(e, asker) for e in found]
+
+    def _imported(self, name: str, asker: Asker, zone: str) -> tuple[Resolution, bool] | None:
+        """With whether the asker has agreed to know it."""
+        source = self._index.frontends.get(asker.service_id)
+        found = self._regions.find(name, source, self._reach.policies, self._index.networks) if source else None
+        if found is None:
+            return None
+        place = Place(f"{full_name(found[0])}.{self._domain}".lower(), found[0].vip, "", False)
+        return Resolution(Outcome.FOUND, (place,), zone=zone), found[1]
 
     def _as_in_docker(self, name: str, asker: Asker) -> list[Place] | None:
         """NAME in any of the asker's networks, or NAME.NETWORK in that one; None where there is no such name."""

@@ -30,6 +30,7 @@ class Asker:
     unasked: frozenset[str] = frozenset()  # those of `reach` whose app its own egress rules do not name
     isolated_tenant: str = ""  # its own, if that is isolated
     apart: frozenset[str] = frozenset()  # of a host: isolated tenants, whose services it knows only by complete names
+    service_id: str = ""  # its own, where other regions export anything
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from net.addresses import GATEWAY_ADDRESS, PEER_DNS_ADDRESS
 from net.firewall.policy_chains import asked_outside
 from net.firewall.vouching import OWN_PORTS
 from net.host_marks import TAG_MASK, host_mark
-from net.model import MESH_OUT_PORT, Host, NetworkConfig
+from net.model import CROSSING_PORT, MESH_OUT_PORT, Host, NetworkConfig
 from net.netlink.routes import pack_address
 from net.nftables import expressions as nft
 from net.nftables.families import NFPROTO_IPV6, Family, families
@@ -381,6 +381,13 @@ def _input(family: Family, veths: str) -> tuple[Rule, ...]:
             new,
             family.source_in("mesh_tasks"),
             family.to_own(MESH_OUT_PORT),
+            nft.verdict(nft.ACCEPT),
+        ),
+        rule(
+            "and to calls that may leave the region",
+            new,
+            nft.connection_has(nft.CT_STATUS, nft.STATUS_DNAT),
+            family.to_own(CROSSING_PORT),
             nft.verdict(nft.ACCEPT),
         ),
         rule("tasks that policies limit", nft.from_interface(veths), new, _limited(family)),

@@ -18,7 +18,7 @@ from net.nftables.ruleset import FORWARD, INPUT, OUTPUT, PREROUTING, Chain, Hook
 from net.nftables.steps import Steps
 
 CHAINS = ("mesh_prerouting", "mesh_output", "mesh_forward", "mesh_input")
-_BEFORE_BALANCING, _BEFORE_POLICIES = -101, -2
+BEFORE_BALANCING, _BEFORE_POLICIES = -101, -2
 _REFUSE = nft.verdict(nft.GOTO, "refuse")
 
 
@@ -37,7 +37,7 @@ def advance_mesh(mesh: Mesh | None, families: Sequence[Family], veths: str, tunn
         "calls from other proxies",
         ipv4.destination_in("mesh_tasks"),
         nft.to_tcp_port(MESH_IN_PORT),
-        _to_proxy(ipv4, MESH_IN_PORT),
+        to_proxy(ipv4, MESH_IN_PORT),
     )
     outgoing = [
         rule(
@@ -45,14 +45,14 @@ def advance_mesh(mesh: Mesh | None, families: Sequence[Family], veths: str, tunn
             nft.from_interface(veths),
             each.source_in("mesh_tasks"),
             _to_member(each),
-            _to_proxy(each, MESH_OUT_PORT),
+            to_proxy(each, MESH_OUT_PORT),
         )
         for each in families
     ]
     others = tuple(rule("only the mesh reaches members", _to_member(each), _REFUSE) for each in families)
     chains = (
-        Chain((incoming, *outgoing), Hook("nat", PREROUTING, _BEFORE_BALANCING)),
-        Chain((incoming,), Hook("nat", OUTPUT, _BEFORE_BALANCING)),
+        Chain((incoming, *outgoing), Hook("nat", PREROUTING, BEFORE_BALANCING)),
+        Chain((incoming,), Hook("nat", OUTPUT, BEFORE_BALANCING)),
         Chain(others, Hook("filter", FORWARD, _BEFORE_POLICIES)),
         Chain(
             tuple(one for each in families for one in _input(each, veths, tunnel)),
@@ -66,18 +66,18 @@ def advance_mesh(mesh: Mesh | None, families: Sequence[Family], veths: str, tunn
 def _input(family: Family, veths: str, tunnel: str) -> Iterator[Rule]:
     let_in = MARK + nft.verdict(nft.ACCEPT)
     for port in (MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT, WEB_PAGE_PORT):
-        to_proxy = family.to_own(port)
+        to_port = family.to_own(port)
         if port == MESH_OUT_PORT:
-            yield rule("members", to_proxy, nft.from_interface(veths), family.source_in("mesh_tasks"), let_in)
+            yield rule("members", to_port, nft.from_interface(veths), family.source_in("mesh_tasks"), let_in)
         else:
             for device in (tunnel, "lo"):
-                yield rule("proxies", to_proxy, nft.from_interface(device), family.source_in("tunnels"), let_in)
-        yield rule("nobody else reaches the proxy here", to_proxy, nft.tcp_begins(), _REFUSE)
+                yield rule("proxies", to_port, nft.from_interface(device), family.source_in("tunnels"), let_in)
+        yield rule("nobody else reaches the proxy here", to_port, nft.tcp_begins(), _REFUSE)
 
 
 def _to_member(family: Family) -> bytes:
     return family.only() + port_key(family, at=True) + nft.lookup(f"mesh_ports{family.suffix}")
 
 
-def _to_proxy(family: Family, port: int) -> bytes:
+def to_proxy(family: Family, port: int) -> bytes:
     return nft.load(family.tunnel_address) + nft.load(struct.pack(">H", port), nft.SECOND) + family.redirect(nft.SECOND)

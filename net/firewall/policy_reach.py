@@ -47,6 +47,10 @@ class PolicyReach:
                 if after.policy is not None and _opens(after.policy):
                     self._own_opening[service_id] = after.policy
 
+    @property
+    def policies(self) -> Policies:
+        return self._policies
+
     def _forget(self, service: Frontend) -> None:
         del self._services[service.service_id]
         self._own_opening.pop(service.service_id, None)

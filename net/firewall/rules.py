@@ -26,6 +26,7 @@ from net.firewall.host_sets import HostSets
 from net.firewall.mesh import advance_mesh
 from net.firewall.own_ports import advance_own_ports, own_port_chains
 from net.firewall.policy_sets import PolicyElements
+from net.firewall.regions import advance_regions
 from net.firewall.service_chains import balance_chain, group_chains
 from net.keyed import count
 from net.model import DesiredNetwork, Host
@@ -85,6 +86,8 @@ class RulesetPlan:
                 steps.chain(name, chain)
         if change.mesh or change.settings:
             advance_mesh(desired.mesh, both, self._veths, self._tunnel, steps)
+        if change.regions or change.settings:
+            advance_regions(desired.regions, both, self._veths, steps)
         return steps.finish()
 
     def listen(self, listeners: frozenset[Listener]) -> RulesetChange:

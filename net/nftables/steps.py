@@ -27,6 +27,9 @@ class Steps:
     def has_chain(self, name: str) -> bool:
         return name in self._ruleset.chains
 
+    def has_set(self, name: str) -> bool:
+        return name in self._ruleset.sets
+
     def remove_chains(self, names: Iterable[str]) -> None:
         for name in names:
             del self._ruleset.chains[name]

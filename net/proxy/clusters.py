@@ -29,8 +29,24 @@ TCP_BUFFER_BYTES_MAX = 256 << 10
 KEEPALIVE = {"keepalive_time": 60, "keepalive_interval": 15, "keepalive_probes": 8}
 # TCP_LINGER2: no TIME_WAIT after the last answer, or 500 requests a second to one task would use up the ports.
 _FORGET_AT_CLOSE = {"level": 6, "name": 8, "int_value": -1}
+# Where other regions can stand in, all tasks or gateways may be ejected; only then are they all tried again.
+EJECTING: Json = {
+    "common_lb_config": {"healthy_panic_threshold": {"value": 1}},
+    "outlier_detection": {
+        "split_external_local_origin_errors": True,
+        "consecutive_local_origin_failure": 2,
+        "enforcing_consecutive_5xx": 0,
+        "enforcing_success_rate": 0,
+        "enforcing_local_origin_success_rate": 0,
+        "interval": "1s",
+        "base_ejection_time": seconds(EJECT_MS),
+        "max_ejection_time": seconds(EJECT_MS),
+        "max_ejection_percent": 100,
+    },
+}
+WHOLLY_FIRST = {"policy": {"overprovisioning_factor": 1_000_000}}  # nothing goes further while one of these is healthy
 Way = Route | RouteBackend | RouteMirror
-_OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
+HTTP_OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
 
 def cluster_of(
@@ -69,11 +85,11 @@ def single_use_name(cluster: str) -> str:
 
 
 def _add_single_use(parts: Parts, made: Json) -> None:
-    name, options = single_use_name(made["name"]), made["typed_extension_protocol_options"][f"envoy.{_OPTIONS}"]
+    name, options = single_use_name(made["name"]), made["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
     once = options["common_http_protocol_options"] | {"max_requests_per_connection": 1}
     parts.clusters[name] = made | {
         "name": name,
-        "typed_extension_protocol_options": {f"envoy.{_OPTIONS}": options | {"common_http_protocol_options": once}},
+        "typed_extension_protocol_options": {f"envoy.{HTTP_OPTIONS}": options | {"common_http_protocol_options": once}},
         "upstream_bind_config": {"socket_options": [_FORGET_AT_CLOSE]},
     }
 
@@ -83,7 +99,7 @@ def tcp_cluster(parts: Parts, name: str, target: Frontend, port: int) -> Json:
         "config.cluster.v3.Cluster",
         name=name,
         connect_timeout=f"{parts.settings.connect_timeout_s}s",
-        circuit_breakers=_breakers(target.http),
+        circuit_breakers=breakers(target.http),
         upstream_connection_options={"tcp_keepalive": KEEPALIVE},
         per_connection_buffer_limit_bytes=TCP_BUFFER_BYTES_MAX,
         **_balanced(parts, name, target, port),
@@ -91,15 +107,17 @@ def tcp_cluster(parts: Parts, name: str, target: Frontend, port: int) -> Json:
 
 
 def _balanced(parts: Parts, name: str, target: Frontend, port: int) -> Json:
-    return {
-        "lb_policy": Http.Balance.Name(target.http.balance).removeprefix("BALANCE_"),
-        "load_assignment": _assignment(parts, name, target, port),
-        "outlier_detection": _outliers(target.http),
-    }
+    assignment, outliers = _assignment(parts, name, target, port), _outliers(target.http)
+    made = {"lb_policy": Http.Balance.Name(target.http.balance).removeprefix("BALANCE_")}
+    if not target.export.failover:
+        return made | {"load_assignment": assignment, "outlier_detection": outliers}
+    eager = EJECTING["outlier_detection"] | {"max_ejection_time": outliers["base_ejection_time"]}
+    own = {key: outliers[key] for key in ("consecutive_5xx", "enforcing_consecutive_5xx", "base_ejection_time")}
+    return made | EJECTING | {"load_assignment": assignment | WHOLLY_FIRST, "outlier_detection": eager | own}
 
 
 def _direct(parts: Parts, name: str, target: Frontend, spoken: Speaks) -> Json:
-    made = _plain(parts, name, target.http, http2=spoken.http2)
+    made = plain_cluster(parts, name, target.http, http2=spoken.http2)
     if spoken.tls is not None:
         made["transport_socket"] = transport_to(parts, target, spoken.tls, ["h2" if spoken.http2 else "http/1.1"])
     return made
@@ -127,16 +145,16 @@ def tunnelling(parts: Parts, cluster: str) -> str:
     stalled one holds up no other."""
     name, alone = f"{cluster}/tunnel", {"http2_protocol_options": {"max_concurrent_streams": 1}}
     made = parts.clusters[cluster]
-    options = made["typed_extension_protocol_options"][f"envoy.{_OPTIONS}"] | {"explicit_http_config": alone}
-    parts.clusters[name] = made | {"name": name, "typed_extension_protocol_options": {f"envoy.{_OPTIONS}": options}}
+    options = made["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"] | {"explicit_http_config": alone}
+    parts.clusters[name] = made | {"name": name, "typed_extension_protocol_options": {f"envoy.{HTTP_OPTIONS}": options}}
     return name
 
 
 def local_task(parts: Parts, target: Frontend) -> str:
     """For calls that another proxy has sent to a task of this host."""
     name = f"mesh>{full_name(target)}"
-    parts.clusters[name] = _plain(parts, name, target.http) | {
-        "circuit_breakers": _breakers(Http()),  # the callers' proxies have applied those of the service
+    parts.clusters[name] = plain_cluster(parts, name, target.http) | {
+        "circuit_breakers": breakers(Http()),  # the callers' proxies have applied those of the service
         "type": "ORIGINAL_DST",
         "lb_policy": "CLUSTER_PROVIDED",
         "original_dst_lb_config": {"upstream_port_override": target.http.port},
@@ -148,14 +166,14 @@ def local_task(parts: Parts, target: Frontend) -> str:
 
 def own_http2(parts: Parts, name: str, endpoints: Sequence[Json]) -> Json:
     """To listeners of proxies."""
-    made = _plain(parts, name, Http(http2=True, connection_idle_ms=MESH_IDLE_MS))
+    made = plain_cluster(parts, name, Http(http2=True, connection_idle_ms=MESH_IDLE_MS))
     return made | {"load_assignment": {"cluster_name": name, "endpoints": endpoints}}
 
 
-def _plain(parts: Parts, name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -> Json:
+def plain_cluster(parts: Parts, name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -> Json:
     protocol = "http2_protocol_options" if (http.http2 if http2 is None else http2) else "http_protocol_options"
     options = typed(
-        _OPTIONS,
+        HTTP_OPTIONS,
         explicit_http_config={protocol: TO_SERVERS[protocol]},
         common_http_protocol_options=some(
             **response_limits(parts.settings),
@@ -168,18 +186,18 @@ def _plain(parts: Parts, name: str, http: Http, idle_ms: int = 0, http2: bool | 
         name=name,
         connect_timeout=f"{parts.settings.connect_timeout_s}s",
         per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
-        circuit_breakers=_breakers(http),
-        typed_extension_protocol_options={f"envoy.{_OPTIONS}": options},
+        circuit_breakers=breakers(http),
+        typed_extension_protocol_options={f"envoy.{HTTP_OPTIONS}": options},
     )
 
 
 def _through_mesh(parts: Parts, name: str, target: Frontend, caller: Frontend | None) -> Json:
     context = parts.mutual_tls(caller, {"exact": spiffe_id(parts.desired.cluster_id, target)})
     tls = extension("transport_sockets.tls.v3.UpstreamTlsContext", sni=target.service_id, common_tls_context=context)
-    return _plain(parts, name, target.http, MESH_IDLE_MS) | {"transport_socket": tls}
+    return plain_cluster(parts, name, target.http, MESH_IDLE_MS) | {"transport_socket": tls}
 
 
-def _breakers(http: Http) -> Json:
+def breakers(http: Http) -> Json:
     percent = http.retry_budget_millionths / 10_000
     budget = {"budget_percent": {"value": percent or 20}, "min_retry_concurrency": 3 if percent else RETRIES_ALWAYS}
     limits = {
@@ -221,6 +239,8 @@ def _assignment(parts: Parts, name: str, target: Frontend, port: int) -> Json:
             }
         groups.setdefault(target.http.zone_first and each.zone != parts.desired.zone, []).append(endpoint)
     ranked = [{"priority": rank, "lb_endpoints": groups[far]} for rank, far in enumerate(sorted(groups))]
+    if not ranked and target.HasField("export"):  # without a group, Envoy's count of tasks stays what it was
+        ranked = [{"lb_endpoints": []}]
     return {"cluster_name": name, "endpoints": ranked}
 
 

@@ -7,6 +7,7 @@ so that says who calls. The caller's proxy chooses a task and connects to its ad
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import re
 from collections.abc import Sequence
 
@@ -29,7 +30,7 @@ from spec.http.paths import LEAVING
 from spec.http.service import targets_of
 
 OUT, IN = "mesh-out", "mesh-in"
-_ORIGINAL = extension("filters.listener.original_dst.v3.OriginalDst")
+ORIGINAL_DESTINATION = extension("filters.listener.original_dst.v3.OriginalDst")
 _PROBED: Json = {"tcp_keepalive": KEEPALIVE}  # no timeout ends the connections of a peer that is gone
 _DENIED = {"match": routes.EVERY_PATH, **answer(403, "no network or policy allows this call\n")}
 _NOTED = {
@@ -52,11 +53,18 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
         return [], []
     addresses = parts.both_families(parts.desired.tunnel_address)
     tunnels, choice = outgoing_tunnels(parts, local, members)
-    more: Json = {"default_filter_chain": _chain(parts, OUT), "listener_filters": [_ORIGINAL], **choice, **_PROBED}
+    more: Json = {
+        "default_filter_chain": passing_chain(parts, OUT),
+        "listener_filters": [ORIGINAL_DESTINATION],
+        **choice,
+        **_PROBED,
+    }
     listeners = [listener(OUT, addresses, MESH_OUT_PORT, tunnels, **more)]
     outgoing = [host for target in members if mesh_port(target) for host in _outgoing(parts, local, target)]
     tables = [_table(OUT, outgoing)]
-    chain = _chain(parts, IN, forward_client_cert_details="SANITIZE_SET", set_current_client_cert_details={"uri": True})
+    chain = passing_chain(
+        parts, IN, forward_client_cert_details="SANITIZE_SET", set_current_client_cert_details={"uri": True}
+    )
     anybody = {"prefix": spiffe_id(parts.desired.cluster_id, None).removesuffix(INGRESS)}
     chains, incoming = [], []
     for target in filter(mesh_port, local):
@@ -66,16 +74,29 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
             incoming.append(_incoming(parts, members, target))
     if chains:
         listeners.append(
-            listener(IN, addresses[:1], MESH_IN_PORT, chains, listener_filters=[_ORIGINAL, TLS_INSPECTOR], **_PROBED)
+            listener(
+                IN,
+                addresses[:1],
+                MESH_IN_PORT,
+                chains,
+                listener_filters=[ORIGINAL_DESTINATION, TLS_INSPECTOR],
+                **_PROBED,
+            )
         )
         tables.append(_table(IN, incoming))
     return listeners, tables
 
 
-def _chain(parts: Parts, table: str, **more: object) -> Json:
+def passing_chain(parts: Parts, table: str, host: str = "", first: Sequence[Json] = (), **more: object) -> Json:
+    """For calls between services. `host`: the virtual host of all of them; by default the address that is called."""
     noted = {syntax.EXPECTED_TIMEOUT: f"%REQ({syntax.DEADLINE})%", "x-forwarded-proto": f"%REQ({syntax.SCHEME})%"}
     restore = syntax.mutating(*syntax.replaced(noted), RESTORE_REFERER)
-    return http_chain(parts, table, [restore], syntax.replaced(_NOTED), **more)
+    early = syntax.replaced(_NOTED | ({syntax.TARGET: host} if host else {}))
+    return http_chain(parts, table, [*first, restore], early, **more)
+
+
+def host_name_for(*words: str) -> str:
+    return hashlib.sha256("/".join(words).encode()).hexdigest()[:32]
 
 
 def _table(name: str, hosts: Sequence[Json]) -> Json:
@@ -114,7 +135,7 @@ def _incoming(parts: Parts, members: Sequence[Frontend], target: Frontend) -> Js
     allowed: list[tuple[MeshRule, Sequence[Frontend | None]]] = [(MeshRule(), able)]
     if mesh.restricted or mesh.allow:
         allowed = [(rule, [each for each in able if _is_named(rule, each, target)]) for rule in mesh.allow]
-    if _is_routed_to(parts, target):
+    if _is_routed_to(parts, target) or target.http.port in target.export.ports:  # gateways call as the ingress
         allowed.append((MeshRule(), [None]))
     guard = allowing([_policy(parts, rule, callers) for rule, callers in allowed if callers])
     # The caller's proxy has the timeouts.

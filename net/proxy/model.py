@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
+from net.model import Import
+from net.policy import Selector
+from proto.exports_pb2 import PeerRegion
 from proto.http_pb2 import Certificate, Fault, ProxySecret
 from proto.objects_pb2 import Endpoint, Frontend
 from spec.app import DEFAULT_TENANT
 
 INGRESS = "ingress"  # in place of a service, as a caller in the mesh
+# A route that fails over calls under its service's name, with a key that the mesh does not accept.
+ROUTES_OF, ROUTES_SUFFIX = "routes/", "/routes"  # before the service's id in a SecretName; after its SPIFFE ID
 
 
 class SecretName(NamedTuple):
@@ -53,6 +58,43 @@ class ProxySettings:
     connect_timeout_s: int = 2  # a lost first packet is sent again after one second
     connections_max: int = 100_000
     rate_limit_clients_max: int = 10_000
+    for_regions: bool = False
+
+    def of_regions(self) -> ProxySettings:
+        """Of the second Envoy, which carries calls between regions. It hardly drains, so that what is no longer allowed
+        ends at once; Envoy has one time for that in each process."""
+        return replace(self, folder=self.folder / "regions", log_folder=self.log_folder / "regions", for_regions=True)
+
+
+class Remote(NamedTuple):
+    """A port of another region's export."""
+
+    peer: PeerRegion
+    target: Import
+    port: int
+
+
+class Crossing(NamedTuple):
+    """Calls of a service's tasks on this host to an import, or to a local service that fails over."""
+
+    caller: Frontend
+    sources: tuple[str, ...]
+    vip: str
+    port: int
+    target: Remote | Frontend
+
+
+class Offer(NamedTuple):
+    """An exported port, and the services of one peer that may call it."""
+
+    target: Frontend
+    port: int
+    peer: PeerRegion
+    callers: Sequence[Selector]
+
+
+# By the ids of caller ("": routes) and target, and the port: where calls go without local tasks, the nearest first.
+Fallbacks = dict[tuple[str, str, int], list[Remote]]
 
 
 @dataclass(frozen=True)
@@ -75,6 +117,9 @@ class DesiredProxy:
     allowed_calls: frozenset[tuple[str, str]] = frozenset()  # ids of caller and target, by networks and policies
     domains: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # granted -> tenant, and app or ""
     key_sets: Mapping[tuple[str, str], str] = field(default_factory=dict)  # tenant and name -> JSON Web Key Set
+    fallbacks: Fallbacks = field(default_factory=dict)
+    crossings: Sequence[Crossing] = ()
+    offers: Sequence[Offer] = ()
 
     def reaches(self, caller: Frontend, target: Frontend) -> bool:
         return (caller.service_id, target.service_id) in self.allowed_calls

@@ -11,12 +11,14 @@ from net.addresses import ipv6_of
 from net.proxy.model import INGRESS, DesiredProxy, ProxySettings, SecretName
 from net.proxy.syntax import Json, typed
 from net.proxy.vouched import VouchedHeaders
+from proto.exports_pb2 import PeerRegion
 from proto.http_pb2 import ProxySecret
 from proto.objects_pb2 import FileMount, Frontend
 from spec.http.pem import chain_and_key
 
 # Each file that Envoy watches takes one of a user's 128 inotify instances, so the many files of keys are polled.
 KEYS_POLLED_EVERY = "2s"
+_SECRET = "extensions.transport_sockets.tls.v3.Secret"  # noqa: S105 - a type
 
 
 class Lacking(Exception):
@@ -97,22 +99,33 @@ class Parts:
         if name not in self.keys:
             chain, key = chain_and_key(*contents)
             pair = {"certificate_chain": {"inline_string": chain}, "private_key": {"inline_string": key}}
-            self.keys[name] = typed("extensions.transport_sockets.tls.v3.Secret", name=name, tls_certificate=pair)
+            self.keys[name] = typed(_SECRET, name=name, tls_certificate=pair)
         source = self.source(name, poll_interval=KEYS_POLLED_EVERY)
         return {"tls_certificate_sds_secret_configs": [{"name": name, "sds_config": source}]}
 
     def mutual_tls(self, own: Frontend | None, peer: Json) -> Json:
         """As a service, or as the ingress. `peer` matches the SPIFFE ID of the other end."""
-        name = SecretName(ProxySecret.KIND_IDENTITY, own.service_id if own is not None else INGRESS)
+        checked = {"trusted_ca": {"inline_string": self.desired.ca_pem}, **_named(peer)}
+        return self._identity(own.service_id if own is not None else INGRESS) | {"validation_context": checked}
+
+    def mutual_tls_across(self, identity: str, region: PeerRegion, peer: Json) -> Json:
+        """As `mutual_tls`, trusting only the CAs of that region. It stays the same when they are replaced."""
+        own, name = self._identity(identity), f"ca-{hashlib.sha256(region.cluster_id.encode()).hexdigest()[:24]}"
+        self.keys[name] = typed(_SECRET, name=name, validation_context={"trusted_ca": {"inline_string": region.ca_pem}})
+        source = {"name": name, "sds_config": self.source(name, poll_interval=KEYS_POLLED_EVERY)}
+        checked = {"default_validation_context": _named(peer), "validation_context_sds_secret_config": source}
+        return own | {"combined_validation_context": checked}
+
+    def _identity(self, identity: str) -> Json:
         return {
-            **self.certificate(f"identity {name.id}", *self.secrets(name)),
+            **self.certificate(f"identity {identity}", *self.secrets(SecretName(ProxySecret.KIND_IDENTITY, identity))),
             "tls_params": {"tls_minimum_protocol_version": "TLSv1_3", "tls_maximum_protocol_version": "TLSv1_3"},
-            "validation_context": {
-                "trusted_ca": {"inline_string": self.desired.ca_pem},
-                "match_typed_subject_alt_names": [{"san_type": "URI", "matcher": peer}],
-            },
         }
 
     def both_families(self, *addresses: str) -> list[str]:
         prefix = self.desired.ipv6_prefix
         return [*addresses, *(ipv6_of(prefix, each) for each in addresses if prefix)]
+
+
+def _named(peer: Json) -> Json:
+    return {"match_typed_subject_alt_names": [{"san_type": "URI", "matcher": peer}]}

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from net.model import COUNTER_PORT
 from net.proxy import memory, routes, syntax
+from net.proxy.crossings import plan_crossings
+from net.proxy.gateway import plan_gateway
 from net.proxy.ingress import ingress_listeners, ingress_routes
 from net.proxy.limits import CAN_COUNT, COUNTERS, INTERNAL_LISTENERS, counted_for_all, limit_listeners
 from net.proxy.lingering import pause_listeners
@@ -28,13 +30,14 @@ RUNTIME = {"layers": [{"name": "fixed", "static_layer": _FLAGS}]}
 
 @dataclass(frozen=True)
 class Configuration:
-    """Without listeners, no proxy is needed."""
+    """Without listeners, no Envoy is needed for it."""
 
     listeners: list[Json]
     tables: list[Json]
     clusters: dict[str, Json]
     keys: dict[str, Json]
     users: dict[str, str]
+    regions: Configuration | None = None  # of the second Envoy; see ProxySettings.of_regions
 
 
 def plan(desired: DesiredProxy, settings: ProxySettings, planned: PlannedHosts | None = None) -> Configuration:
@@ -53,13 +56,26 @@ def plan(desired: DesiredProxy, settings: ProxySettings, planned: PlannedHosts |
         counting = routes.route_configuration(COUNTERS, counted, vhost_header=syntax.LIMIT)
         tables.append(counting | {"request_headers_to_remove": []})  # a limit reads its key from one of them
     listeners += pause_listeners(parts)
-    return Configuration(limit_listeners(parts, limited) + listeners, tables, parts.clusters, parts.keys, parts.users)
+    listeners = limit_listeners(parts, limited) + listeners
+    return Configuration(listeners, tables, parts.clusters, parts.keys, parts.users, _of_regions(desired, settings))
+
+
+def _of_regions(desired: DesiredProxy, settings: ProxySettings) -> Configuration | None:
+    if not desired.crossings and not desired.offers:
+        return None
+    # A gateway calls as routes do, and must never fail over.
+    of_tasks = {key: remotes for key, remotes in desired.fallbacks.items() if key[0]}
+    parts = Parts(replace(desired, fallbacks=of_tasks), settings.of_regions())
+    listeners, tables = (one + other for one, other in zip(plan_crossings(parts), plan_gateway(parts), strict=True))
+    return Configuration(listeners, tables, parts.clusters, parts.keys, {}) if listeners else None
 
 
 def bootstrap(settings: ProxySettings) -> Json:
     parts = Parts(DesiredProxy((), lambda _: None), settings)
     kept = [{"prefix": "vhost.all.route."}, {"prefix": "server."}, {"suffix": ".version_text"}]
     kept.append({"prefix": f"{syntax.ANSWERED}."})
+    if settings.for_regions:  # a gateway's answer to health checks is made from these
+        kept += [{"suffix": f".membership_{each}"} for each in ("total", "healthy", "degraded")]
     return {
         "node": {"id": "fairway", "cluster": "fairway"},
         "admin": {

@@ -28,6 +28,7 @@ from net.proxy.plan import ADMIN_SOCKET, bootstrap
 from spec.http.service import PROXY_PROGRAM
 
 START_S_MAX, STOP_S_MAX, ADMIN_S_MAX = 20.0, 5.0, 3.0
+REGIONS_DRAIN_S = 1
 THREADS_MAX = 8  # unless the settings ask for more
 ANSWER_BYTES_MAX = 64 << 20
 ACCESS_LOG, OWN_LOG = "access.log", "proxy.log"
@@ -160,6 +161,7 @@ class Envoy:
         for path in (sockets, logs["ACCESS_LOG"]):  # which Envoy opens again, as /dev/stdout
             os.chown(path, settings.user_id, settings.user_id)
         record.epoch, record.started_as = record.epoch + 1, started_as
+        drain_s = REGIONS_DRAIN_S if settings.for_regions else DRAIN_S
         options = {
             "config-path": settings.folder / "bootstrap",
             "concurrency": threads,
@@ -167,8 +169,8 @@ class Envoy:
             "restart-epoch": record.epoch,
             "socket-path": sockets / "restart",
             "drain-strategy": "immediate",
-            "drain-time-s": DRAIN_S,
-            "parent-shutdown-time-s": DRAIN_S + 10,
+            "drain-time-s": drain_s,
+            "parent-shutdown-time-s": drain_s + 10,
             "file-flush-interval-msec": 1000,
             "log-level": "warn",
             # misc warns of allow_custom_methods for each host name; http logs the queries of bodies that are too large.

@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
+import shutil
 import time
 from collections.abc import Iterable
 
 from net.errors import NetworkError
+from net.model import CROSSING_PORT, GATEWAY_PORT
 from net.proxy.memory import ListenerBudget
 from net.proxy.model import ProxySettings
 from net.proxy.passwords.process import PasswordChecker
@@ -35,9 +37,46 @@ class Proxy:
         self._budget = ListenerBudget(settings.memory_bytes_max)
         self._written_s: dict[str, float] = {}
         self._offered_s = time.monotonic()
+        self.regions = Proxy(settings.of_regions()) if settings.of_regions().folder.exists() else None
+
+    def is_missing(self) -> bool:
+        """Whether a process that it needs has ended."""
+        own = bool(self._files) and (not self.envoy.runs() or self.passwords.is_missing())
+        return own or (self.regions is not None and self.regions.is_missing())
+
+    def counting(self) -> Envoy | None:
+        """The Envoy that serves routes and the mesh, if there is one."""
+        return self.envoy if self._files else None
+
+    def stop(self) -> None:
+        """Ends its own processes, and removes what they read."""
+        self.envoy.stop()
+        self.passwords.keep_only({})
+        self._forget_all_but(set())
 
     def apply(self, wanted: Configuration) -> None:
         """Returns when Envoy has taken it. Raises NetworkError, OSError; Envoy then keeps what it had of that part."""
+        try:
+            self._apply_regions(wanted.regions)
+        finally:
+            if wanted.listeners:
+                self._apply(wanted)
+            elif self._files:
+                self.stop()
+
+    def _apply_regions(self, wanted: Configuration | None) -> None:
+        settings = self._settings.of_regions()
+        if wanted is not None:
+            settings.folder.mkdir(exist_ok=True)
+            settings.folder.chmod(0o755)
+            self.regions = self.regions or Proxy(settings)
+            self.regions.apply(wanted)
+        elif self.regions is not None:
+            self.regions.stop()
+            self.regions = None
+            shutil.rmtree(settings.folder)
+
+    def _apply(self, wanted: Configuration) -> None:
         tables = [each["name"] for each in wanted.tables]
         self.passwords.offer(wanted.users)
         for name, key in wanted.keys.items():
@@ -55,11 +94,14 @@ class Proxy:
         if refused := self._not_taken([CLUSTERS, LISTENERS, *tables]):
             raise NetworkError(f"{self._explain(refused)}; see {self._settings.log_folder / OWN_LOG}")
         self._put_clusters(wanted.clusters)
-        for name in self._files.keys() - {CLUSTERS, LISTENERS, *tables, *wanted.keys}:
+        self._forget_all_but({CLUSTERS, LISTENERS, *tables, *wanted.keys})
+        self.passwords.keep_only(wanted.users)
+
+    def _forget_all_but(self, names: set[str]) -> None:
+        for name in self._files.keys() - names:
             (self._settings.folder / f"{name}.json").unlink(missing_ok=True)
             del self._files[name]
             self._written_s.pop(name, None)
-        self.passwords.keep_only(wanted.users)
 
     def _add_internal_listeners(self, wanted: list[Json]) -> None:
         """No route may ask one that is not there."""
@@ -78,11 +120,12 @@ class Proxy:
         if time.monotonic() > self._offered_s + OFFER_AGAIN_S:
             self._offered_s = time.monotonic()
             write(self._settings, f"{LISTENERS}.json", json.dumps(self._files[LISTENERS]))
-        return "the proxy cannot listen; another program may use port 80 or 443"
+        ports = f"{CROSSING_PORT} or {GATEWAY_PORT}" if self._settings.for_regions else "80 or 443"
+        return f"the proxy cannot listen; another program may use port {ports}"
 
     def _put_listeners(self, listeners: list[Json]) -> None:
         known = self._files.get(LISTENERS, {}).get("resources", ())
-        if not self.envoy.runs():
+        if not self.envoy.runs() or self._settings.for_regions:  # which keeps no old versions
             self._budget = ListenerBudget(self._settings.memory_bytes_max)
         elif not self._budget.spend(known, listeners, time.monotonic()):
             raise NetworkError("host names with TLS change so often that some wait; raise proxy.memory_bytes_max")

@@ -7,10 +7,11 @@ from collections.abc import Sequence
 
 from net.proxy import messages, syntax
 from net.proxy.bodies import HTML
-from net.proxy.clusters import cluster_of
+from net.proxy.clusters import Way, cluster_of
 from net.proxy.filters import filters_of
 from net.proxy.model import INGRESS, full_name
 from net.proxy.parts import Lacking, Parts
+from net.proxy.peers import ATTEMPTS_MAX, failing_over
 from net.proxy.syntax import Json, answer, extension, header, header_is, seconds, some, typed
 from net.proxy.table import Entry
 from proto import http_pb2 as http
@@ -117,7 +118,7 @@ def _forward(parts: Parts, entry: Entry, targets: Sequence[Frontend], caller: Fr
     route = entry.route
     weighted = [
         {
-            "name": cluster_of(parts, target, each.port, way=each),
+            "name": _cluster(parts, target, None, each),
             "weight": each.weight,
             **_changes("request", each.request_headers),
         }
@@ -133,14 +134,20 @@ def _forward(parts: Parts, entry: Entry, targets: Sequence[Frontend], caller: Fr
         for each in route.mirrors
     ]
     return _new_path(route, route.rewrite) | some(
-        cluster=not weighted and cluster_of(parts, entry.service, route.port, caller, route),
+        cluster=not weighted and _cluster(parts, entry.service, caller, route),
         weighted_clusters=some(clusters=weighted),
         request_mirror_policies=mirrors,
         host_rewrite_literal=route.rewrite.host,
         timeout=seconds(route.timeout_ms),
         idle_timeout=route.idle_timeout_ms and seconds(route.idle_timeout_ms),
-        retry_policy=_retries(route),
+        retry_policy=retries_of(route, ATTEMPTS_MAX if any(each.export.failover for each in targets) else 3),
         hash_policy=[_hashed(each.http.hash_by) for each in targets if each.http.balance in HASHING][:1],
+    )
+
+
+def _cluster(parts: Parts, target: Frontend, caller: Frontend | None, way: Way) -> str:
+    return failing_over(
+        parts, cluster_of(parts, target, way.port, caller, way), target, way.port, caller, requests=True
     )
 
 
@@ -151,13 +158,14 @@ def _hashed(by: str) -> Json:
     return {"cookie": {"name": name}} if kind == "cookie" else {"connection_properties": {"source_ip": True}}
 
 
-def _retries(route: http.Route) -> Json:
+def retries_of(route: http.Route, attempts: int) -> Json:
+    """`attempts`: to reach a task, where the route does not say."""
     elsewhere = {
         "retry_host_predicate": [extension("retry.host.previous_hosts.v3.PreviousHostsPredicate")],
         "host_selection_retry_max_attempts": 3,
     }
     if not route.HasField("retries"):
-        return {"retry_on": _NOT_SENT, "num_retries": 2, **elsewhere}
+        return {"retry_on": _NOT_SENT, "num_retries": attempts - 1, **elsewhere}
     retries = route.retries
     return {
         "retry_on": f"{_NOT_SENT},reset,unavailable,retriable-status-codes",

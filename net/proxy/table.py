@@ -17,6 +17,7 @@ from spec.http.routes import precedence
 from spec.http.service import hosts_of, route_name
 
 MESH_LABEL = "(mesh)"  # of the entry for calls from other services
+REGIONS_LABEL = "(regions)"  # for calls that come from another region, or may go to one
 
 
 @dataclass(frozen=True)

@@ -15,6 +15,7 @@ from net.proxy.clusters import Way, tcp_cluster
 from net.proxy.listeners import tls_for
 from net.proxy.model import mesh_port
 from net.proxy.parts import Lacking, Parts
+from net.proxy.peers import failing_over, fails_over
 from net.proxy.syntax import Json, answer, extension, header_is, seconds, some
 from net.proxy.table import Entry, tcp_of, tls_of
 from proto.http_pb2 import RouteTls
@@ -119,9 +120,11 @@ def _clusters(parts: Parts, entry: Entry) -> list[Json]:
                 transport_socket=transport,
             )
         name = f"tcp>{min(route.hosts)}/{number}"
-        parts.clusters[name] = tcp_cluster(parts, name, target, port) | {
-            "transport_socket": transport,
-            "metadata": {"filter_metadata": {_ROUTE: {"name": entry.name}}},
-        }
+        named = {"metadata": {"filter_metadata": {_ROUTE: {"name": entry.name}}}}
+        may_leave = tls is None and not route.tcp.proxy_protocol and fails_over(parts, target, port, None)
+        local = f"{name}/local" if may_leave else name
+        parts.clusters[local] = tcp_cluster(parts, local, target, port) | {"transport_socket": transport} | named
+        if may_leave:
+            parts.clusters[failing_over(parts, local, target, port, None, requests=False, name=name)] |= named
         weighted.append({"name": name, "weight": weight})
     return weighted

@@ -15,6 +15,7 @@ from net.proxy.tcp import CONNECT_ATTEMPTS_MAX
 from proto.objects_pb2 import Frontend
 
 ENDS_TUNNEL = {"upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config": {}}]}  # of the callee's route
+THROUGH_TUNNEL = {"tunneling_config": {"hostname": "task:1"}}  # the other proxy goes by the address of the connection
 
 
 def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[Frontend]) -> tuple[list[Json], Json]:
@@ -27,12 +28,11 @@ def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[
             with contextlib.suppress(Lacking):
                 for address, chain in _chains(parts, target, caller).items():
                     chains.append(chain)
-                    name = {"@type": "type.googleapis.com/google.protobuf.StringValue", "value": chain["name"]}
-                    taken = {key: {"action": {"name": "chain", "typed_config": name}} for key in sources}
+                    taken = dict.fromkeys(sources, taking(chain["name"]))
                     for each in parts.both_families(address):
                         chosen.setdefault(each, {}).update(taken)
-    by_target = {address: {"matcher": _by("SourceIPInput", taken)} for address, taken in chosen.items() if taken}
-    return (chains, {"filter_chain_matcher": _by("DestinationIPInput", by_target)}) if by_target else ([], {})
+    by_target = {address: {"matcher": chosen_by("SourceIPInput", taken)} for address, taken in chosen.items() if taken}
+    return (chains, {"filter_chain_matcher": chosen_by("DestinationIPInput", by_target)}) if by_target else ([], {})
 
 
 def _chains(parts: Parts, target: Frontend, caller: Frontend) -> dict[str, Json]:
@@ -49,19 +49,29 @@ def _chains(parts: Parts, target: Frontend, caller: Frontend) -> dict[str, Json]
 
 
 def _chain(name: str, cluster: str, **more: object) -> Json:
+    return {"name": name, **passing_on(cluster, CONNECT_ATTEMPTS_MAX, **THROUGH_TUNNEL, **more)}
+
+
+def passing_on(cluster: str, attempts: int, **more: object) -> Json:
+    """A chain that passes connections on unread."""
     proxy = extension(
         "filters.network.tcp_proxy.v3.TcpProxy",
         stat_prefix="tunnel",
         cluster=cluster,
-        tunneling_config={"hostname": "task:1"},  # the other proxy goes by the address of the connection
         idle_timeout="0s",
-        max_connect_attempts=CONNECT_ATTEMPTS_MAX,
+        max_connect_attempts=attempts,
         hash_policy=[{"source_ip": {}}],
         **more,
     )
-    return {"name": name, "filters": [proxy]}
+    return {"filters": [proxy]}
 
 
-def _by(kind: str, cases: Json) -> Json:
+def taking(chain: str) -> Json:
+    """What a case of `chosen_by` leads to."""
+    name = {"@type": "type.googleapis.com/google.protobuf.StringValue", "value": chain}
+    return {"action": {"name": "chain", "typed_config": name}}
+
+
+def chosen_by(kind: str, cases: Json) -> Json:
     source = {"name": kind, "typed_config": typed(f"extensions.matching.common_inputs.network.v3.{kind}")}
     return {"matcher_tree": {"input": source, "exact_match_map": {"map": cases}}}

@@ -142,9 +142,9 @@ class Lone:
         return self.run("curl", *own, *arguments)
 
     @contextlib.contextmanager
-    def backend(self, handler, port: int, service: str = "") -> Iterator[socketserver.TCPServer]:
-        """Runs a handler of socketserver at the address of a service's task, or of every task."""
-        with self.inside(lambda: _Server((self.address(service) if service else "", port), handler)) as server:
+    def backend(self, handler, port: int, service: str = "", address: str = "") -> Iterator[socketserver.TCPServer]:
+        """Runs a handler of socketserver at the address of a service's task, at `address`, or at all."""
+        with self.inside(lambda: _Server((self.address(service) if service else address, port), handler)) as server:
             self.inside(threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start)
             try:
                 yield server

@@ -193,7 +193,8 @@ def _service(service: objects.Service | None) -> _Service | None:
     )
     targets = {name for route in routes for _, name, _ in targets_of(route, meta.name)}
     published = any(port.published and port.mode != objects.PortSpec.MODE_HOST for port in service.spec.ports)
-    return _Service(named, published, frozenset(targets | {meta.name} if routes else ()))
+    proxied = routes or service.spec.HasField("export")  # the hosts that serve routes are the gateways too
+    return _Service(named, published, frozenset(targets | {meta.name} if proxied else ()))
 
 
 def _sides(policy: Policy | None) -> _Sides | None:

@@ -1,0 +1,40 @@
+"""Which service may connect to which, as the kernel would decide, for calls that the proxy carries. Pure."""
+
+from __future__ import annotations
+
+from daemon.host.network_values import frontend_value, network_value
+from daemon.host.policies import policy_value
+from daemon.host.view import HostView
+from net.firewall.policy import TASK, Connection, Party, Policies, World
+from net.model import NetworkInfo
+from proto.objects_pb2 import Frontend
+
+
+class Reach:
+    def __init__(self) -> None:
+        self.policies = Policies(())
+        self.networks: dict[str, NetworkInfo] = {}
+        self._versions: tuple[int, ...] = ()
+        self._parties: dict[tuple[str, str], Party] = {}
+
+    def follow(self, view: HostView) -> None:
+        """Also before services that may have changed are asked about."""
+        self._parties = {}
+        if self._versions != (versions := tuple(map(view.version, ("policy", "network", "tenant")))):
+            self._versions = versions
+            self.policies = Policies(
+                (policy_value(item.policy) for _, item in view.items_of("policy")),
+                (item.tenant.meta.name for _, item in view.items_of("tenant")),
+            )
+            self.networks = {item.network.meta.id: network_value(item.network) for _, item in view.items_of("network")}
+
+    def allows(self, caller: Frontend, target: Frontend, port: int) -> bool:
+        """A TCP connection."""
+        connection = Connection(self._party(caller, "from"), self._party(target, "to"), "tcp", port)
+        return World(self.policies, self.networks).verdict(connection).allowed
+
+    def _party(self, service: Frontend, end: str) -> Party:
+        """Addresses of tasks only tell whether a task calls itself."""
+        if (key := (service.service_id, end)) not in self._parties:
+            self._parties[key] = Party(TASK, end, service.service, frontend_value(service), tuple(service.networks))
+        return self._parties[key]

@@ -1,0 +1,70 @@
+"""The exports of other regions as this cluster's hosts get them, each with a virtual address of this cluster. Pure."""
+
+from __future__ import annotations
+
+import contextlib
+
+from daemon.errors import Refused
+from daemon.state.exports import name_of
+from daemon.state.leases import LeasePool
+from net.model import GATEWAY_PORT
+from proto import objects_pb2 as objects
+from proto.exports_pb2 import Import, PeerGateway, PeerRegion
+from proto.host_pb2 import HostItem
+from proto.regions_pb2 import Region
+from raft.store import ChangeBatch, Store
+from raft.transaction import TransactionBuilder
+
+IMPORT_VIP = objects.Lease.KIND_IMPORT_VIP
+LEASES_AT_ONCE_MAX = 500
+
+
+def has_calls(region: Region) -> bool:
+    """Whether calls pass to it and from it. They do while its leader is silent."""
+    return region.state in (Region.STATE_ANSWERING, Region.STATE_SILENT)
+
+
+def may_import(store: Store) -> bool:
+    return bool(len(store.table(Region)) or store.table(objects.Lease).by("kind", IMPORT_VIP))
+
+
+def concerns_imports(batch: ChangeBatch) -> bool:
+    stored = (change.after or change.before for change in batch.changes)
+    return any(isinstance(e, Region) or (isinstance(e, objects.Lease) and e.kind == IMPORT_VIP) for e in stored)
+
+
+def region_items(store: Store) -> dict[str, HostItem]:
+    """By their keys."""
+    items, vips = [], {holder: lease.meta.name.partition("/")[2] for holder, lease in _leases(store).items()}
+    for region in store.table(Region).where(has_calls):
+        name, report = region.meta.name, region.report
+        peer = PeerRegion(
+            name=name,
+            cluster_id=region.cluster_id,
+            ca_pem=report.ca_pem.decode(),
+            gateways=[PeerGateway(address=each, port=GATEWAY_PORT) for each in report.gateway_addresses],
+            round_trip_ms=region.round_trip_ms,
+        )
+        items.append(HostItem(key=f"region/{region.meta.id}", region=peer))
+        for export in report.exports:
+            holder = f"{region.meta.id}/{name_of(export)}"
+            imported = Import(region=name, export=export, vip=vips.get(holder, ""))
+            items.append(HostItem(key=f"import/{holder}", imported=imported))
+    return {item.key: item for item in items}
+
+
+def plan_import_addresses(store: Store) -> TransactionBuilder:
+    """The next step to one lease for each import. One that finds the pool full waits, without a name."""
+    builder, pool, leases = TransactionBuilder(), LeasePool(store), _leases(store)
+    regions = store.table(Region).where(has_calls)
+    wanted = {f"{region.meta.id}/{name_of(export)}" for region in regions for export in region.report.exports}
+    for holder in sorted(leases.keys() - wanted)[:LEASES_AT_ONCE_MAX]:
+        builder.delete(leases[holder])
+    with contextlib.suppress(Refused):
+        for holder in sorted(wanted - leases.keys())[:LEASES_AT_ONCE_MAX]:
+            builder.create(pool.vip(holder, IMPORT_VIP)[0])
+    return builder
+
+
+def _leases(store: Store) -> dict[str, objects.Lease]:
+    return {each.holder_id: each for each in store.table(objects.Lease).by("kind", IMPORT_VIP)}

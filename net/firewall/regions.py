@@ -1,0 +1,70 @@
+"""The chains and sets that lead calls which may go to another region to the host's proxy; pure.
+
+A host without such calls has none of these chains. A call that is not led there finds a virtual address without
+backends, or the local tasks of a service.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from net.firewall.balancing import packed, port_key_bytes
+from net.firewall.chains import port_key, rule
+from net.firewall.mesh import BEFORE_BALANCING, to_proxy
+from net.firewall.vouching import BEFORE_FILTERS, MARK
+from net.model import CROSSING_PORT, Regions
+from net.nftables import expressions as nft
+from net.nftables.families import Family
+from net.nftables.ruleset import (
+    INPUT,
+    PREROUTING,
+    TYPE_ADDRESS,
+    TYPE_ADDRESS_IPV6,
+    TYPE_PORT,
+    TYPE_PROTOCOL,
+    Chain,
+    Hook,
+    Rule,
+    SetShape,
+    concatenation,
+)
+from net.nftables.steps import Steps
+
+CHAINS = ("regions_prerouting", "regions_input")
+
+
+def advance_regions(regions: Regions | None, families: Sequence[Family], veths: str, steps: Steps) -> None:
+    crossings = regions.crossings if regions is not None else frozenset()
+    for family in families:
+        name, prefix = f"crossings{family.suffix}", family.prefix
+        keys = (
+            prefix + packed(task) + prefix + packed(vip) + port_key_bytes("tcp", port) for task, vip, port in crossings
+        )
+        if crossings or steps.has_set(name):
+            steps.whole_set(name, dict.fromkeys(keys), _shape(family))
+    if not crossings:
+        steps.remove_chains([name for name in CHAINS if steps.has_chain(name)])
+        return
+    outgoing = tuple(
+        rule("calls that may leave the region", nft.from_interface(veths), _is_one(each), to_proxy(each, CROSSING_PORT))
+        for each in families
+    )
+    incoming = tuple(one for each in families for one in _input(each, veths))
+    steps.chain(CHAINS[0], Chain(outgoing, Hook("nat", PREROUTING, BEFORE_BALANCING)))
+    steps.chain(CHAINS[1], Chain(incoming, Hook("filter", INPUT, BEFORE_FILTERS)))
+
+
+def _shape(family: Family) -> SetShape:
+    address = TYPE_ADDRESS_IPV6 if family.is_ipv6 else TYPE_ADDRESS
+    return SetShape(concatenation(address, address, TYPE_PROTOCOL, TYPE_PORT), 2 * family.address_bytes + 8)
+
+
+def _is_one(family: Family) -> bytes:
+    key = family.source(nft.WORD_0) + port_key(family, at=True, register=nft.WORD_0 + family.address_bytes // 4)
+    return family.only() + key + nft.lookup(f"crossings{family.suffix}")
+
+
+def _input(family: Family, veths: str) -> Iterator[Rule]:
+    to_it, led_here = family.to_own(CROSSING_PORT), nft.connection_has(nft.CT_STATUS, nft.STATUS_DNAT)
+    yield rule("tasks of this host", to_it, nft.from_interface(veths), led_here, MARK, nft.verdict(nft.ACCEPT))
+    yield rule("nobody else reaches the proxy here", to_it, nft.tcp_begins(), nft.verdict(nft.GOTO, "refuse"))

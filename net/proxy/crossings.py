@@ -1,0 +1,78 @@
+"""Calls of local tasks that go to another region, or may: the listener on CROSSING_PORT. Pure.
+
+net/firewall/regions.py leads them here. As in the mesh, the source address says who calls, and the choice of a chain is
+kept apart from the chains, so that tasks can come and go without closing any.
+"""
+
+from __future__ import annotations
+
+import contextlib
+
+from net.model import CROSSING_PORT
+from net.proxy import routes, syntax
+from net.proxy.clusters import KEEPALIVE, tcp_cluster
+from net.proxy.listeners import listener
+from net.proxy.mesh import ORIGINAL_DESTINATION, host_name_for, passing_chain
+from net.proxy.model import Crossing, Remote, full_name, takes_streams
+from net.proxy.parts import Lacking, Parts
+from net.proxy.peers import ATTEMPTS_MAX, failing_over, remote_cluster
+from net.proxy.streamed import with_streamed
+from net.proxy.syntax import Json
+from net.proxy.table import REGIONS_LABEL, Entry
+from net.proxy.tunnels import chosen_by, passing_on, taking
+from proto.http_pb2 import Route
+
+CROSSINGS = "crossings"
+
+
+def plan_crossings(parts: Parts) -> tuple[list[Json], list[Json]]:
+    """Listeners and their route configurations."""
+    chains, hosts = [], []
+    chosen: dict[str, dict[str, dict[str, Json]]] = {}  # by the address that is called, its port, and the caller's
+    for each in parts.desired.crossings:
+        name = host_name_for(each.caller.service_id, each.vip, str(each.port))
+        with contextlib.suppress(Lacking):
+            if route := _route(parts, each):
+                hosts.append({"domains": [name], "routes": with_streamed(parts, {"match": routes.EVERY_PATH, **route})})
+                chains.append({"name": name, **passing_chain(parts, CROSSINGS, name)})
+            else:
+                chains.append({"name": name, **passing_on(_stream_cluster(parts, each), ATTEMPTS_MAX)})
+            for address in parts.both_families(each.vip):
+                sources = chosen.setdefault(address, {}).setdefault(str(each.port), {})
+                sources.update(dict.fromkeys(parts.both_families(*each.sources), taking(name)))
+    if not chains:
+        return [], []
+    by_address = {
+        address: _next("DestinationPortInput", {port: _next("SourceIPInput", taken) for port, taken in ports.items()})
+        for address, ports in chosen.items()
+    }
+    more: Json = {"filter_chain_matcher": chosen_by("DestinationIPInput", by_address), "tcp_keepalive": KEEPALIVE}
+    addresses = parts.both_families(parts.desired.tunnel_address)
+    made = listener(CROSSINGS, addresses, CROSSING_PORT, chains, listener_filters=[ORIGINAL_DESTINATION], **more)
+    return [made], [routes.route_configuration(CROSSINGS, hosts, vhost_header=syntax.TARGET)] if hosts else []
+
+
+def _next(kind: str, cases: Json) -> Json:
+    return {"matcher": chosen_by(kind, cases)}
+
+
+def _route(parts: Parts, crossing: Crossing) -> Json | None:
+    """All of it but its match; None where connections are passed on unread."""
+    target = crossing.target
+    if not isinstance(target, Remote):
+        if takes_streams(target, crossing.port):
+            return None
+        return routes.handling(parts, Entry(target, Route(), REGIONS_LABEL), crossing.caller)
+    if any(each.takes_streams for each in target.target.ports if each.number == crossing.port):
+        return None
+    cluster = remote_cluster(parts, crossing.caller, target, requests=True)
+    return {"route": {"cluster": cluster, "timeout": "0s", "retry_policy": routes.retries_of(Route(), ATTEMPTS_MAX)}}
+
+
+def _stream_cluster(parts: Parts, crossing: Crossing) -> str:
+    caller, target, port = crossing.caller, crossing.target, crossing.port
+    if isinstance(target, Remote):
+        return remote_cluster(parts, caller, target, requests=False)
+    local = f"tcp>{full_name(target)}/{port}"
+    parts.clusters[local] = tcp_cluster(parts, local, target, port)
+    return failing_over(parts, local, target, port, caller, requests=False, name=f"{full_name(caller)}>{local}")

@@ -1,0 +1,97 @@
+"""Calls from other regions: the listener on GATEWAY_PORT. They go to local tasks only, so none can loop. Pure.
+
+There is a filter chain for each peer, exported port and kind of caller. It trusts only that peer's CAs, and only for
+that peer's names. Envoy closes the connections of a chain that goes, and of no other.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Sequence
+
+from net.model import GATEWAY_PORT
+from net.policy import Selector
+from net.proxy import routes, syntax
+from net.proxy.clusters import KEEPALIVE, cluster_of, tcp_cluster, tunnelling
+from net.proxy.listeners import HANDSHAKE_TIME_MAX, TLS_INSPECTOR, listener, tls_for
+from net.proxy.mesh import host_name_for, passing_chain
+from net.proxy.model import INGRESS, ROUTES_SUFFIX, Offer, full_name, mesh_port, spiffe_id, takes_streams
+from net.proxy.parts import Lacking, Parts
+from net.proxy.peers import ATTEMPTS_MAX, HEALTH_HOST, HTTP2, server_name
+from net.proxy.streamed import with_streamed
+from net.proxy.syntax import Json, header_is, http_filter
+from net.proxy.table import REGIONS_LABEL, Entry
+from net.proxy.tunnels import THROUGH_TUNNEL, passing_on
+from proto.http_pb2 import Route
+from proto.objects_pb2 import Frontend
+
+GATEWAY = "gateway"
+_NAMING_CALLER: Json = {"forward_client_cert_details": "SANITIZE_SET", "set_current_client_cert_details": {"uri": True}}
+
+
+def plan_gateway(parts: Parts) -> tuple[list[Json], list[Json]]:
+    """Listeners and their route configurations."""
+    chains: list[Json] = []
+    hosts: dict[str, Json] = {}
+    for offer in parts.desired.offers:
+        with contextlib.suppress(Lacking):
+            served = _served(parts, offer.target, offer.port, hosts)
+            for name, callers in _by_server_name(offer).items():
+                identities = syntax.pattern("|".join(_identities(offer, each) for each in callers))
+                context = parts.mutual_tls_across(INGRESS, offer.peer, identities)
+                chains += [_secured(chain, name, context, alpn) for alpn, chain in served]
+    if not chains:
+        return [], []
+    more: Json = {"listener_filters_timeout": HANDSHAKE_TIME_MAX, "tcp_keepalive": KEEPALIVE}
+    made = listener(GATEWAY, parts.settings.addresses, GATEWAY_PORT, chains, listener_filters=[TLS_INSPECTOR], **more)
+    return [made], [routes.route_configuration(GATEWAY, list(hosts.values()), vhost_header=syntax.TARGET)]
+
+
+def _by_server_name(offer: Offer) -> dict[str, list[Selector]]:
+    """Envoy takes the chain with the longest name that matches. Only that of a whole tenant can hide a caller."""
+    found: dict[str, list[Selector]] = {}
+    for each in offer.callers:
+        steps = [each.tenant, *filter(None, [each.app, each.service] if each.app else [])]
+        found.setdefault(server_name(offer.peer.cluster_id, offer.target, offer.port, steps), []).append(each)
+    return found
+
+
+def _identities(offer: Offer, callers: Selector) -> str:
+    domain = spiffe_id(offer.peer.cluster_id, None).removesuffix(INGRESS)
+    steps = (re.escape(each) or "[^/]+" for each in (callers.app, callers.service))
+    return f"{re.escape(domain + callers.tenant)}/{'/'.join(steps)}(?:{ROUTES_SUFFIX})?"
+
+
+def _served(parts: Parts, target: Frontend, port: int, hosts: dict[str, Json]) -> list[tuple[list[str], Json]]:
+    """Chains without their TLS, each with the protocols that choose it. Adds the port's routes to `hosts`."""
+    host, streams = host_name_for(target.service_id, str(port)), takes_streams(target, port)
+    found: list[tuple[list[str], Json]] = []
+    if port == target.http.port:
+        handled = routes.handling(parts, Entry(target, Route(), REGIONS_LABEL))
+        hosts[host] = {"domains": [host], "routes": with_streamed(parts, {"match": routes.EVERY_PATH, **handled})}
+    if not streams:
+        tasks = cluster_of(parts, target)
+    elif port == mesh_port(target):
+        tasks = tunnelling(parts, cluster_of(parts, target))
+        found.append(([], passing_on(tasks, ATTEMPTS_MAX, **THROUGH_TUNNEL)))
+    else:
+        tasks = f"tcp>{full_name(target)}/{port}"
+        parts.clusters[tasks] = tcp_cluster(parts, tasks, target, port)
+        found.append(([], passing_on(tasks, ATTEMPTS_MAX)))
+    health = http_filter(
+        "health_check.v3.HealthCheck",
+        pass_through_mode=False,
+        headers=[header_is(":authority", [HEALTH_HOST])],
+        cluster_min_healthy_percentages={tasks: {"value": 1}},
+    )
+    requests = passing_chain(parts, GATEWAY, host, [health], **_NAMING_CALLER)
+    requests["filters"][0]["typed_config"]["http2_protocol_options"]["allow_connect"] = True  # upgrades
+    return [*found, ([HTTP2] if streams else [], requests)]
+
+
+def _secured(chain: Json, name: str, context: Json, alpn: Sequence[str]) -> Json:
+    fresh = {"disable_stateless_session_resumption": True, "disable_stateful_session_resumption": True}
+    made = tls_for(name, context | {"alpn_protocols": [HTTP2]}, require_client_certificate=True, **fresh)
+    made["filter_chain_match"] |= syntax.some(application_protocols=list(alpn))
+    return chain | made

@@ -1,0 +1,142 @@
+"""Envoy's clusters for the gateways of other regions, and those that fail over to them. Pure.
+
+The server name of a connection says who calls which export, so that a gateway has a filter chain for each caller that
+it lets in (gateway.py). The name proves nothing: the chain checks the certificate.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from collections.abc import Sequence
+
+from net.model import Import
+from net.proxy.clusters import (
+    EJECTING,
+    HTTP_OPTIONS,
+    KEEPALIVE,
+    MESH_IDLE_MS,
+    TCP_BUFFER_BYTES_MAX,
+    WHOLLY_FIRST,
+    breakers,
+    plain_cluster,
+    single_use_name,
+)
+from net.proxy.messages import TO_SERVERS
+from net.proxy.model import ROUTES_OF, Remote, full_name, spiffe_id
+from net.proxy.parts import Lacking, Parts
+from net.proxy.syntax import extension, socket_address, typed
+from proto.http_pb2 import Http
+from proto.objects_pb2 import Frontend
+
+HEALTH_HOST = "health.fairway.invalid"  # of requests that a gateway answers itself
+GATEWAYS_MAX = 4  # of one region, for one host
+ATTEMPTS_MAX = 6  # of a call that may fail over
+HTTP2 = "h2"
+_WAN_S = 1  # added to the time to connect, which includes the handshake
+# A region that goes dark is given up within 6.5 s, and at once where its gateway says that no task is left.
+_CHECKS = {
+    "interval": "2s",
+    "no_traffic_interval": "2s",
+    "timeout": "2s",
+    "unhealthy_edge_interval": "0.5s",
+    "unhealthy_threshold": 2,
+    "healthy_threshold": 1,
+    "tls_options": {"alpn_protocols": [HTTP2]},
+    "http_health_check": {"host": HEALTH_HOST, "path": "/", "codec_client_type": "HTTP2"},
+}
+_PINGED = {"allow_connect": True, "connection_keepalive": {"interval": "3s", "timeout": "4s"}}
+
+
+def server_name(caller_cluster_id: str, target: Frontend | Import, port: int, caller: Sequence[str]) -> str:
+    """`caller`: its tenant, app and service; with fewer of them, the wildcard for all that begin so."""
+    export = f"{caller_cluster_id}/{target.tenant}/{target.app}/{target.service}/{port}"
+    labels = [hashlib.sha256(each.encode()).hexdigest()[:24] for each in (*reversed(caller), export)]
+    return ".".join([*(["*"] if len(caller) < 3 else []), *labels, "fairway"])
+
+
+def remote_cluster(
+    parts: Parts, caller: Frontend, remote: Remote, *, requests: bool, routes: bool = False, checked: bool = False
+) -> str:
+    """`requests`: HTTP, not connections. `routes`: for the routes to `caller`, not its tasks. Raises Lacking."""
+    peer, target, port = remote
+    identity = ROUTES_OF * routes + caller.service_id
+    name = f"{ROUTES_OF * routes}{full_name(caller)}>{target.tenant}/{target.app}/{target.service}@{peer.name}/{port}"
+    name += "/http" * requests + "/checked" * checked
+    context = parts.mutual_tls_across(identity, peer, {"exact": spiffe_id(peer.cluster_id, None)})
+    tls = extension(
+        "transport_sockets.tls.v3.UpstreamTlsContext",
+        sni=server_name(parts.desired.cluster_id, target, port, (caller.tenant, caller.app, caller.service)),
+        common_tls_context=context | ({"alpn_protocols": [HTTP2]} if requests else {}),
+        max_session_keys=0,
+    )
+    made = plain_cluster(parts, name, Http(http2=True), MESH_IDLE_MS)
+    if requests:
+        options = made["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
+        options["explicit_http_config"] = {"http2_protocol_options": TO_SERVERS["http2_protocol_options"] | _PINGED}
+    else:
+        made["close_connections_on_host_health_failure"] = checked  # their clients would wait for minutes
+    gateways = [{"endpoint": {"address": socket_address(*each)}} for each in _gateways(parts, remote)]
+    parts.clusters[name] = made | {
+        "transport_socket": tls,
+        "connect_timeout": f"{parts.settings.connect_timeout_s + _WAN_S}s",
+        "per_connection_buffer_limit_bytes": TCP_BUFFER_BYTES_MAX,
+        "upstream_connection_options": {"tcp_keepalive": KEEPALIVE},
+        "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": gateways}], **WHOLLY_FIRST},
+        "health_checks": [_CHECKS] if checked else [],
+        **EJECTING,
+    }
+    return name
+
+
+def _gateways(parts: Parts, remote: Remote) -> list[tuple[str, int]]:
+    """Each host has its own choice, which changes little when one comes or goes."""
+    own = parts.desired.tunnel_address
+    known = {(each.address, each.port) for each in remote.peer.gateways}
+    return sorted(sorted(known, key=lambda each: hashlib.sha256(f"{own} {each}".encode()).digest())[:GATEWAYS_MAX])
+
+
+def fails_over(parts: Parts, target: Frontend, port: int, caller: Frontend | None) -> bool:
+    return _key(target, port, caller) in parts.desired.fallbacks
+
+
+def failing_over(
+    parts: Parts, local: str, target: Frontend, port: int, caller: Frontend | None, *, requests: bool, name: str = ""
+) -> str:
+    """The cluster to use in place of `local`: its tasks while any of them answers, then the nearest healthy region.
+    `caller` None: for routes."""
+    if not fails_over(parts, target, port, caller):
+        return local
+    name, remotes = name or f"{local}/failover", []
+    for remote in parts.desired.fallbacks[_key(target, port, caller)]:
+        offered = next(each for each in remote.target.ports if each.number == remote.port)
+        with contextlib.suppress(Lacking):  # local calls do not wait for a key
+            if offered.takes_requests or not requests:
+                remotes.append(
+                    remote_cluster(
+                        parts, caller or target, remote, requests=requests, routes=caller is None, checked=True
+                    )
+                )
+    if requests and target.http.sticky_cookie and any(e.ready for e in parts.desired.endpoints[target.service_id]):
+        return local  # a cookie cannot choose a task through an aggregate
+    _aggregate(parts, name, [local, *remotes], target.http)
+    if single_use_name(local) in parts.clusters:
+        _aggregate(parts, single_use_name(name), [single_use_name(local), *remotes], target.http)
+    return name
+
+
+def _key(target: Frontend, port: int, caller: Frontend | None) -> tuple[str, str, int]:
+    return caller.service_id if caller is not None else "", target.service_id, port or target.http.port
+
+
+def _aggregate(parts: Parts, name: str, clusters: Sequence[str], http: Http) -> None:
+    parts.clusters[name] = typed(
+        "config.cluster.v3.Cluster",
+        name=name,
+        lb_policy="CLUSTER_PROVIDED",
+        circuit_breakers=breakers(http),
+        cluster_type={
+            "name": "envoy.clusters.aggregate",
+            "typed_config": typed("extensions.clusters.aggregate.v3.ClusterConfig", clusters=list(clusters)),
+        },
+    )
