@@ -13,6 +13,7 @@ from daemon.access.accounts import is_valid_address
 from daemon.config.checks import unicast_address_error
 from daemon.errors import Kind, Refused
 from daemon.identity.certificates import CERTIFICATE_BYTES_MAX, certificate_pem, is_ca_of
+from daemon.state.exports import usable_exports
 from proto.accounts_api_pb2 import VoterAddress
 from proto.formats import tickets
 from proto.regions_pb2 import Region, RegionReport
@@ -38,6 +39,8 @@ def accepted(region: Region, report: RegionReport) -> RegionReport:
     kept.voters.extend(usable_addresses(each for each in report.voters if _is_remote(each.host)))
     kept.gateway_addresses[:] = list(filter(_is_remote, report.gateway_addresses[:GATEWAYS_MAX]))
     kept.ingress_addresses[:] = list(filter(_is_remote, report.ingress_addresses[:INGRESS_ADDRESSES_MAX]))
+    del kept.exports[:]
+    kept.exports.extend(usable_exports(report.exports))
     return kept
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Iterable
 
@@ -15,11 +16,12 @@ from net.proxy.model import takes_streams
 from net.regions import Networks, admitted
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import RegionExport
+from proto.rules.regions import REPORT_BYTES_MAX
 from raft.store import Store
 from spec.exports import PORTS_MAX
 
 EXPORTS_MAX = 1_000  # of one region
-CALLERS_MAX = 256  # of one port
+CATALOGUE_BYTES_MAX = REPORT_BYTES_MAX * 3 // 4
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 
 
@@ -36,7 +38,10 @@ def catalogue_for(store: Store, region: str) -> list[RegionExport]:
         entry = entry_for(frontend, region, policies, {each.meta.id: network_value(each) for each in stored})
         entry.isolated = entry.tenant in isolated
         found += [entry] if entry.ports else []
-    return sorted(found, key=name_of)
+    # A report that is too large would be refused whole, so the largest entries give way.
+    found.sort(key=lambda each: (each.ByteSize(), name_of(each)))
+    sizes = itertools.accumulate(each.ByteSize() for each in found)
+    return sorted((each for each, size in zip(found, sizes, strict=True) if size <= CATALOGUE_BYTES_MAX), key=name_of)
 
 
 def entry_for(frontend: objects.Frontend, region: str, policies: Policies, networks: Networks) -> RegionExport:
@@ -54,7 +59,7 @@ def entry_for(frontend: objects.Frontend, region: str, policies: Policies, netwo
     return entry
 
 
-def accepted(entries: Iterable[RegionExport]) -> list[RegionExport]:
+def usable_exports(entries: Iterable[RegionExport]) -> list[RegionExport]:
     """Of a peer's catalogue: the entries that are well-formed, each once."""
     found = {name_of(each): each for each in entries if _is_well_formed(each)}
     return [found[name] for name in sorted(found)[:EXPORTS_MAX]]
@@ -69,5 +74,5 @@ def _is_well_formed(export: RegionExport) -> bool:
     return (
         all(map(_NAME.fullmatch, (export.tenant, export.app, export.service)))
         and 0 < len(numbers) == len(export.ports) <= PORTS_MAX
-        and all(0 < port.number < 1 << 16 and len(port.callers) <= CALLERS_MAX for port in export.ports)
+        and all(0 < number < 1 << 16 for number in numbers)
     )
