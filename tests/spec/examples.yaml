@@ -145,7 +145,7 @@ services:
         check: {port: 9090, path: /metrics, name: errors, labels: {code: "500"}, per_second: true, of: requests, max: 1%}
       disruption_budget: {max_unavailable: 25%}
       metrics: {port: 9090, path: /internal/metrics, tls: true}
-      export: {ports: [80], regions: [us], failover: true}
+      export: {ports: [80], regions: [us], failover: false}
 
   cache:
     image: redis:7
