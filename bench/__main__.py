@@ -22,6 +22,7 @@ from bench import (
     overlay,
     pull,
     recovery,
+    regions,
     rollout,
     schedule,
     start,
@@ -56,6 +57,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "pull": ("an image of 200 MB out of a registry, beside `ctr image pull` and skopeo", pull.measure),
     "maintenance": ("three hosts with 30 services, drained in turn, beside Docker Swarm", maintenance.measure),
     "recovery": ("how long traffic fails after a power cut, a new address or damage to the network", recovery.measure),
+    "regions": ("a call to another region beside the bare link; the time to fail over", regions.measure),
     "rollout": ("a rolling update of ten tasks, two at a time, beside Docker Swarm", rollout.measure),
     "schedule": (
         "placements a second, balance and memory of the scheduler, in simulation, beside published numbers",

@@ -13,7 +13,8 @@ import pytest
 
 from net.model import GATEWAY_PORT
 from net.proxy.peers import server_name
-from proto.objects_pb2 import Frontend
+from net.proxy.plan import plan
+from proto.objects_pb2 import Endpoint, Frontend
 from tests.proxy.paired import paired_proxies
 from tests.proxy.servers import Lines
 
@@ -234,3 +235,37 @@ def test_a_transparent_member_of_the_mesh_is_exported_as_it_is(paired):
     eu.apps = us.apps = shop(db={"export": True, "http": {"port": DB, "mesh": {"transparent": True}}})
     paired.apply()
     assert reached(eu, "shop/web", "shop/db@us") == us.task("shop/db")
+
+
+@pytest.mark.release
+def test_websockets_cross_also_by_a_route_that_fails_over(paired):
+    eu, us, _ = paired.regions
+    eu.apps = us.apps = failing_over()
+    eu.unready = {"shop/api"}
+    paired.apply(us)
+    paired.apply(eu)
+    soon(lambda: answered(paired, paired.lone.dial(eu.gateway, 80)) == us.task("shop/api"))
+    for connection in (paired.lone.dial(eu.gateway, 80), eu.call("shop/web", "shop/api@us", WEB)):
+        with connection:
+            connection.sendall(
+                b"GET / HTTP/1.1\r\nHost: site.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
+            )
+            assert greeting(connection).startswith("HTTP/1.1 101")
+            connection.sendall(b"there and back\n")
+            assert greeting(connection) == "there and back"
+
+
+@pytest.mark.release
+def test_no_call_leaves_while_one_local_task_answers(paired):
+    eu, us, _ = paired.regions
+    eu.apps = us.apps = shop(db={"export": {"ports": [DB + 2], **FAILING_OVER}})
+    paired.apply()
+    desired = eu.desired()
+    desired.endpoints["shop/db"] += [Endpoint(address=eu.task(f"dead/{each}"), ready=True) for each in range(3)]
+    paired.lone.inside(lambda: eu.proxy.apply(plan(desired, eu.settings)))
+    with contextlib.ExitStack() as stack:
+        for region in (eu, us):
+            stack.enter_context(paired.lone.backend(Lines, DB + 2, address=region.task("shop/db")))
+        for _ in range(100):
+            with eu.call("shop/web", "shop/db", DB + 2) as connection:
+                assert greeting(connection) == eu.task("shop/db")

@@ -20,6 +20,7 @@ from tests.simulated.world.disks.host_disks import HostDisks
 from tests.simulated.world.kernel.kernel import Kernel
 from tests.simulated.world.links import Links
 from tests.simulated.world.machine import SimulatedMachine
+from tests.simulated.world.proxy import SimulatedProxy
 from tests.simulated.world.simulation import Process, Simulation
 from tests.simulated.world.wires import Wires
 
@@ -76,6 +77,7 @@ class Host:
         links.hosts.append(self)
         self.raft = HostRaft(self)
         self.kernel = Kernel(self)
+        self.proxy = SimulatedProxy(self)
 
     def note(self, what: str) -> None:
         self.simulation.note(self.name, what)

@@ -25,6 +25,7 @@ from tests.simulated.world.disks.parts import FakeHolds, FakeLocalVolumes, FakeM
 from tests.simulated.world.kernel.floating import SimulatedFloatingAddresses
 from tests.simulated.world.kernel.network import SimulatedNetwork
 from tests.simulated.world.kernel.programs import SimulatedPrograms
+from tests.simulated.world.proxy import SimulatedProxy
 from tests.simulated.world.simulation import Process
 from tests.simulated.world.web import SimulatedWeb
 from tests.simulated.world.wires import DaemonWires, DirectPortal
@@ -55,9 +56,8 @@ class SimulatedMachine:
     def floating_addresses(self) -> SimulatedFloatingAddresses:
         return SimulatedFloatingAddresses(self._host)
 
-    def proxy(self, settings: ProxySettings) -> NoReturn:
-        self._host.simulation.fail("routes and the mesh need Envoy, which is not simulated")
-        raise NotImplementedError("Envoy is not simulated")
+    def proxy(self, settings: ProxySettings) -> SimulatedProxy:
+        return self._host.proxy.open(settings)
 
     async def serve_page(self, _orders: object) -> NoReturn:
         self._host.simulation.fail("the web page needs Envoy, which is not simulated")

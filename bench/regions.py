@@ -1,0 +1,163 @@
+"""A call to another region beside the bare link, and the time to fail over."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import os
+import secrets
+import socket
+import socketserver
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+from bench.programs import ROOT, output_of, wait
+from bench.table import Report, Row, quotient
+from lab import images
+from lab.cluster import Lab
+from lab.host import program_folder
+from lab.sites import parse_sites
+from net.netlink.namespaces import within_namespace
+
+HOSTS = {"eu": "host-1", "us": "host-2", "ap": "host-3"}
+DELAY_MS, CALLS, RUNS = 40, 20, 3
+HTTP_PORT, TCP_PORT = 8000, 9000
+PATIENCE_S, FAILOVER_S_MAX = 1.0, 10.0
+IDLE = {"image": "busybox:1", "init": True, "command": ["sleep", "100000"]}
+EXPORT = {"http": {"port": HTTP_PORT}, "export": {"ports": [HTTP_PORT, TCP_PORT], "failover": True}}
+
+
+class _Server(socketserver.ThreadingTCPServer):
+    daemon_threads = True
+    region = ""
+
+
+class _Handler(socketserver.StreamRequestHandler):
+    server: _Server
+
+    def handle(self) -> None:
+        with contextlib.suppress(OSError):
+            for _ in (line for line in self.rfile if line == b"\r\n"):
+                self.wfile.write(f"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{self.server.region}".encode())
+
+
+@contextlib.contextmanager
+def _serving(namespace: Path, port: int, region: str) -> Iterator[None]:
+    with within_namespace(namespace, lambda: _Server(("", port), _Handler)) as server:
+        server.region = region
+        threading.Thread(target=server.serve_forever, args=[0.1], daemon=True).start()
+        try:
+            yield
+        finally:
+            server.shutdown()
+
+
+class _Regions:
+    """api has tasks in us and ap, and none in eu, where web calls it."""
+
+    def __init__(self, lab: Lab, folder: Path, stack: contextlib.ExitStack) -> None:
+        self.lab = lab
+        for region in ("us", "ap"):
+            self.fairway(region, "region", "join", self.fairway("eu", "region", "invite", "-q").strip())
+        for region in ("us", "ap", "eu"):
+            api = IDLE | {"scale": int(region != "eu"), "x-fairway": EXPORT}
+            (folder / "shop.json").write_text(json.dumps({"name": "shop", "services": {"web": IDLE, "api": api}}))
+            self.fairway(region, "image", "load", str(images.build("busybox")))
+            self.fairway(region, "allow", "export", "shop")
+            self.fairway(region, "deploy", str(folder / "shop.json"), "--settle", "0s")
+            for port in (HTTP_PORT, TCP_PORT) if region != "eu" else ():
+                stack.enter_context(_serving(self.namespace(region, "api"), port, region))
+        stack.enter_context(_serving(self.namespace("us"), TCP_PORT, "us"))
+        self.caller = self.namespace("eu", "web")
+
+    def fairway(self, region: str, *words: str) -> str:
+        environment = {**os.environ, "FAIRWAY_SOCKET": str(self.lab.socket(HOSTS[region]))}
+        return output_of([str(program_folder() / "fairway"), *words], f"`fairway {words[0]}`", environment)
+
+    def namespace(self, region: str, service: str = "") -> Path:
+        """Of the service's task, or of the host."""
+        daemon = Path(f"/proc/{self.lab.process_ids(HOSTS[region])['fairwayd']}")
+        if not service:
+            return daemon / "ns/net"
+        task = json.loads(self.fairway(region, "ps", f"shop/{service}", "-o", "json"))[0]
+        return daemon / "root/run/fairway/netns" / str(task["meta"]["id"] if "meta" in task else task["id"])
+
+    def address(self, name: str) -> str:
+        said = self.fairway("eu", "exec", "shop/web", "--", "nslookup", "-type=a", f"{name}.fairway.internal")
+        return said.rpartition("Address:")[2].strip()
+
+
+def _connect(namespace: Path, address: str, port: int) -> http.client.HTTPConnection:
+    connection = http.client.HTTPConnection(address)
+    connection.sock = within_namespace(namespace, lambda: socket.create_connection((address, port), PATIENCE_S))
+    return connection
+
+
+def _ask(connection: http.client.HTTPConnection) -> str:
+    connection.request("GET", "/")
+    return connection.getresponse().read().decode()
+
+
+def _answerer(namespace: Path, address: str, port: int) -> str:
+    """The region that answers on a new connection; empty if none does."""
+    failures = contextlib.suppress(OSError, http.client.HTTPException)
+    with failures, contextlib.closing(_connect(namespace, address, port)) as connection:
+        return found if (found := _ask(connection)) in HOSTS else ""
+    return ""
+
+
+def _milliseconds(call: Callable[[], str]) -> list[float]:
+    wait(lambda: bool(call()), "a call is answered")
+    found = []
+    for _ in range(CALLS):
+        began_s = time.monotonic()
+        if call():
+            found.append((time.monotonic() - began_s) * 1000)
+    return found
+
+
+def _latencies(namespace: Path, address: str, port: int) -> dict[str, list[float]]:
+    new = _milliseconds(lambda: _answerer(namespace, address, port))
+    with contextlib.closing(_connect(namespace, address, port)) as connection:
+        return {"a new": new, "an open": _milliseconds(lambda: _ask(connection))}
+
+
+def _until_served_elsewhere(regions: _Regions, vip: str) -> float:
+    """From the cut of the region that serves until HTTP and TCP are both answered by the other."""
+
+    def serving() -> set[str]:
+        return {_answerer(regions.caller, vip, port) for port in (HTTP_PORT, TCP_PORT)}
+
+    wait(lambda: serving() in ({"us"}, {"ap"}), "one region serves")
+    dark = max(serving())
+    began_s = time.monotonic()
+    regions.lab.cut(dark)
+    wait(lambda: serving() == {"us", "ap"} - {dark}, "the other region serves")
+    taken_s = time.monotonic() - began_s
+    regions.lab.heal()
+    wait(lambda: serving() == {dark}, "the nearer region serves again")
+    return taken_s
+
+
+def measure(_sides: Sequence[str]) -> Report:
+    report = Report("regions", f"Calls between regions that are {DELAY_MS} ms apart; medians")
+    with contextlib.ExitStack() as stack:
+        sites = parse_sites(",".join(f"{each}/{each}=public" for each in HOSTS))
+        name = f"bench-{secrets.token_hex(3)}"
+        lab = stack.enter_context(Lab.make(name, len(HOSTS), build=ROOT, sites=sites, delay_ms=DELAY_MS))
+        regions = _Regions(lab, Path(stack.enter_context(tempfile.TemporaryDirectory())), stack)
+        bare = _latencies(regions.namespace("eu"), lab.public_address(HOSTS["us"]), TCP_PORT)
+        imported = regions.address("api.shop.us")
+        for kind, port in (("HTTP", HTTP_PORT), ("TCP", TCP_PORT)):
+            for which, own in _latencies(regions.caller, imported, port).items():
+                what, ratio = f"{kind}, a call on {which} connection", quotient(own, bare[which])
+                report.rows.append(Row(what, "ms", own, "bare link", bare[which], "Fairway / bare", ratio))
+        seconds = [_until_served_elsewhere(regions, regions.address("api.shop")) for _ in range(RUNS)]
+        bar, met = f"under {FAILOVER_S_MAX:g} s in every run", max(seconds) < FAILOVER_S_MAX
+        report.rows.append(Row("a region goes dark: another serves", "s", seconds, "", [], "", None, bar, met))
+    report.notes.append(f"The client gives each call {PATIENCE_S:g} s, and then tries again.")
+    return report

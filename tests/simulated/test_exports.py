@@ -1,0 +1,70 @@
+"""Exports and failover among three regions."""
+
+from __future__ import annotations
+
+import json
+import shutil
+
+import pytest
+
+from proto.objects_pb2 import Lease
+from proto.regions_pb2 import Region
+
+PORT = 8000
+
+
+def shop(replicas=1, **export):
+    api = {"image": "static-web:1", "scale": replicas, "x-fairway": {"export": {"ports": [PORT], **export}}}
+    return json.dumps({"name": "shop", "services": {"web": {"image": "static-web:1"}, "api": api}})
+
+
+@pytest.fixture
+def world(monkeypatch, make_world):
+    def unmount(folder):  # here it is a plain folder
+        shutil.rmtree(folder)
+        folder.mkdir()
+
+    monkeypatch.setattr("daemon.ingress.proxy_agent.unmount", unmount)
+    made = make_world(eu=1, us=1, ap=1)
+    made.links.slow_down(made["ap"].hosts[0], 0.1)
+    made.pair_all()
+    for region in made.clusters.values():
+        region.load_image()
+        region.fairway("allow", "export", "shop")
+    return made
+
+
+def answerer(world, caller, name) -> str:
+    task = world[caller].serving("shop/web")[0]
+    found = world[caller].host_of(task).proxy.call(task.address, name, PORT)
+    return found.name.partition("-")[0] if found is not None else ""
+
+
+def test_another_region_serves_within_ten_seconds_of_one_going_dark(world):
+    for name, region in world.clusters.items():
+        region.deploy(shop(int(name != "eu"), failover=True))
+    world.wait(lambda: answerer(world, "eu", "api") == "us", "the nearest region serves")
+    world.go_dark("us")
+    assert not answerer(world, "eu", "api")
+    assert world["eu"].poll(lambda: answerer(world, "eu", "api") == "ap", "the next one serves") < 10
+    world["eu"].fairway("scale", "shop/api=1")
+    world.wait(lambda: answerer(world, "eu", "api") == "eu", "local tasks come first")
+    world["us"].make_whole()
+
+
+def test_an_export_ends_with_its_pairing_or_its_permission(world):
+    for name, region in world.clusters.items():
+        region.deploy(shop(regions=["us"] if name == "ap" else ["eu", "ap"]))
+    world.wait(lambda: answerer(world, "eu", "api.shop.us") == answerer(world, "ap", "api.shop.us") == "us", "calls")
+    web = world["eu"].serving("shop/web")[0].address
+    assert not any(world["eu"].hosts[0].kernel.resolve(each, web) for each in ("api.shop.ap", "web.shop.us", "shop.us"))
+    world.cut_off("eu")
+    world["us"].fairway("region", "rm", "eu")
+    world.sleep(1)
+    world.links.heal()
+    assert (answerer(world, "eu", "api.shop.us"), answerer(world, "ap", "api.shop.us")) == ("", "us")
+    world.wait_state("eu", "us", Region.STATE_REFUSING)
+    leases = world["eu"].store.table(Lease)
+    world["eu"].wait_stored(lambda: not leases.by("kind", Lease.KIND_IMPORT_VIP), "its address is free again")
+    world["us"].fairway("allow", "rm", "export", "shop")
+    assert world.wait(lambda: not answerer(world, "ap", "api.shop.us"), "the export has ended") < 1
