@@ -34,11 +34,12 @@ def test_pairing_calls_and_removal(tmp_path: Path) -> None:
         def wait_state(host: str, region: str, state: str) -> None:
             both.wait(lambda: both.json("region", "show", region, host=host)["state"] == state, f"{region} is {state}")
 
+        public = lab.public_address(US)
         token = both.fairway("region", "invite", "-q", host=EU).stdout
-        joined = both.fairway("region", "join", token, "--role", "developer", host=US)
+        joined = both.fairway("region", "join", token, "--role", "developer", "--address", public, host=US)
         assert "Paired us with eu" in joined.stdout and "has not reached" not in joined.stderr
         both.wait(lambda: both.json("region", "show", "us")["round_trip_ms"] >= DELAY_MS * 0.9, "it is measured")
-        assert both.json("region", "show", "us")["report"]["ingress_addresses"] == [lab.public_address(US)]
+        assert f"{public}:7443" in both.fairway("region", "show", "us").stdout
 
         (tmp_path / "compose.yaml").write_text(APP)
         assert "busybox:1" in in_us("image", "load", str(images.build("busybox")))
